@@ -261,8 +261,10 @@ class World:
 
         Members that only the lost one names are strangers now: an operator takes them away.
         """
+        self.given_up.follow(self.ring.topology, topology)
         self.ring.follow(topology)
         self._take_strangers_away()
+        self.far_rings = self._make_far_rings()
 
     def _take_strangers_away(self) -> None:
         names = {member.id: member.name for member in self.ring.topology.members}

@@ -155,9 +155,12 @@ class Writability:
         present = [each for each in listed if self._comes_back(each, gone)]
         if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
             return False  # A new store needs another holder, to learn the reap generation.
-        if all(self._is_new(each, partition) for each in present) and any(
-            not any(self._comes_back(owner, gone) for owner in ring.owners(partition))
-            for ring in world.far_rings
+        if all(self._is_new(each, partition) for each in present) and (
+            world.given_up.machines
+            or any(
+                not any(self._comes_back(owner, gone) for owner in ring.owners(partition))
+                for ring in world.far_rings
+            )
         ):
             return False  # So does a region, as only others may know it then.
         owners = world.ring.owners(partition)
@@ -240,6 +243,9 @@ class Writability:
         )
 
     def _fail(self, write: Write, error: KvorumError) -> None:
+        gone = [machine.member for machine in self._away]
+        if not self._may_be_put(write.key, write.table, gone):
+            return  # Its owners have changed meanwhile, as somebody was leaving.
         names = ", ".join(machine.name for machine in self._away)
         who = f"{names} is {self._manner} and all else is healed" if names else "all is healed"
         self._world.fail(f"unavailable: {write.name} takes no put though {who}: {error}")
