@@ -14,12 +14,13 @@ import msgspec
 
 from kvorum.config import NodeConfig
 from kvorum.counters import Counters
-from kvorum.model.members import FIRST_INCARNATION, Belief, State
+from kvorum.model.members import FIRST_INCARNATION, Belief, Members, State
 from kvorum.model.tables import TableSettings
-from kvorum.model.topology import Member
+from kvorum.model.topology import TOPOLOGY_FORMAT, Member
 from kvorum.model.users import Register
 from kvorum.protocol.environment import ClientPort, Environment
 from kvorum.protocol.members.membership import Membership
+from kvorum.protocol.rumours import Rumours
 from kvorum.protocol.timers import Timers
 from kvorum.simulator.schedule import Schedule
 from kvorum.simulator.trace import Trace
@@ -69,7 +70,10 @@ class GossipNode(Environment):
         store_id, nonce = me.to_bytes(8, "big"), start_count.to_bytes(8, "big")
         self.own = Belief(me, State.ALIVE, FIRST_INCARNATION, store_id, start_count, nonce)
         others = [member for member in range(1, world.count + 1) if member != me]
+        self.members = Members(others, self.now)
         core: Any = SimpleNamespace(
+            members=self.members, rumours=Rumours(self.members, world.config.gossip_bytes_max),
+            abilities=world.abilities,
             env=self, others=others, me=me, following=world.following_for(self),
             tables=SameTables(), timers=self.timers, handshakes=self, clocks=self,
             config=world.config, ring=SimpleNamespace(is_far=lambda member: False),
@@ -163,6 +167,9 @@ class GossipWorld:
     def __init__(self, count: int, seed: int, loss_permille: int = 0) -> None:
         self.count = count
         self.config = NodeConfig()
+        self.abilities = SimpleNamespace(
+            formats=dict.fromkeys(range(1, count + 1), TOPOLOGY_FORMAT)
+        )
         self._following = SimpleNamespace(newest=SimpleNamespace(epoch=1), epochs={})
         self.schedule = Schedule(seed, Trace(False))
         self.loss_permille = loss_permille
@@ -233,7 +240,7 @@ class GossipWorld:
     def all_heard(self, member: int, incarnation: int) -> bool:
         for node in self.nodes.values():
             if node.me != member:
-                belief = node.membership.members.of(member)
+                belief = node.members.of(member)
                 if belief is None or belief.incarnation < incarnation:
                     return False
         return True
@@ -241,7 +248,7 @@ class GossipWorld:
     def all_believe(self, member: int, state: State) -> bool:
         for node in self.nodes.values():
             if node.me != member:
-                belief = node.membership.members.of(member)
+                belief = node.members.of(member)
                 if belief is None or belief.state != state:
                     return False
         return True

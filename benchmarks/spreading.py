@@ -27,7 +27,6 @@ from kvorum.model.placement.rebalance import Placed, rebalance
 from kvorum.model.succession import Steps, objection, succeed
 from kvorum.model.topology import (
     ENTROPY_BYTES,
-    TOPOLOGY_FORMAT,
     Member,
     PartitionEntry,
     Topology,
@@ -143,9 +142,7 @@ class SpreadingWorld(GossipWorld):
         core: Any = SimpleNamespace(
             env=node,
             ring=SimpleNamespace(topology=self.topology),
-            handshakes=SimpleNamespace(
-                formats=dict.fromkeys(range(1, self.count + 1), TOPOLOGY_FORMAT)
-            ),
+            abilities=self.abilities,
         )
         made = Following(core)
         self.following[node.me] = made

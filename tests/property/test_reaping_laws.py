@@ -99,7 +99,7 @@ class Owners:
             record = record_of(held)
             context = context_of_record(self.key, record, highest_clock(record))
             self.covered |= dict.fromkeys(self.values(member))
-        table = one.node.tables.registry.live(DEFAULT_TABLE_ID)
+        table = one.node.registry.live(DEFAULT_TABLE_ID)
         self.count += 1
         data = b"" if tombstone else b"v%d" % self.count
         put_id = self.count.to_bytes(16, "big")

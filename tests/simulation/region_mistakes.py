@@ -129,7 +129,7 @@ def never_compares_regions(patch: Patch) -> None:
 
 def replaces_whom_a_cut_hides(patch: Patch) -> None:
     def find_dead(self: Planning) -> tuple[int, ...]:
-        members = self._core.membership.members
+        members = self._core.members
         limit = self._core.env.now - self._replace_after
         return tuple(sorted(each for each in members.gone if members.since(each) <= limit))
 

@@ -21,9 +21,9 @@ from kvorum.parts.moves.planner import Planner
 from kvorum.parts.moves.reporter import Reporter
 from kvorum.protocol.copies.catch_up import LATEST, CatchUp
 from kvorum.protocol.copies.partition import Part, Partition, Partitions
+from kvorum.protocol.reconfiguration import Reconfiguration
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
-from kvorum.protocol.topology.following import Following
 from kvorum.simulator.process import Process
 from kvorum.simulator.workload import Operation
 from kvorum.wire.messages import ROLE_DATA
@@ -272,7 +272,9 @@ def forgets_former_fallbacks(patch: Patch) -> None:
 
 
 def keeps_what_it_has_handed_over(patch: Patch) -> None:
-    patch.setattr(Following, "remove_left", lambda self: self._core.partitions.take_left().clear())
+    patch.setattr(
+        Reconfiguration, "remove_left", lambda self: self._core.partitions.take_left().clear()
+    )
 
 
 MOVES: list[tuple[Callable[[Stage], None], Break, str]] = [

@@ -6,11 +6,13 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from kvorum.config import NodeConfig
-from kvorum.model.members import Belief, State
+from kvorum.model.members import Belief, Members, State
 from kvorum.model.ring import Ring
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
+from kvorum.protocol.abilities import Abilities
 from kvorum.protocol.members.membership import Membership
+from kvorum.protocol.rumours import Rumours
 from kvorum.protocol.timers import Timers
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import GossipMessage, News, Probe, TopologyTold
@@ -83,7 +85,10 @@ class OneMember:
         self.env = RecordingEnvironment(1, ids, self.config, count(1))
         self.timers = Timers()
         self.documents = SomeDocuments()
+        self.members = Members(ids[1:], self.env.now)
         core: Any = SimpleNamespace(
+            members=self.members, rumours=Rumours(self.members, self.config.gossip_bytes_max),
+            abilities=Abilities(self.env),
             env=self.env, others=ids[1:], me=1, timers=self.timers, config=self.config,
             following=self.documents, tables=self.documents, handshakes=self.documents,
             clocks=SimpleNamespace(learn=lambda *_: None), ring=Ring(some_topology(members)),
@@ -91,7 +96,6 @@ class OneMember:
         self.membership = core.membership = Membership(core)
         self.detector = self.membership.detector
         self.gossip = self.membership.gossip
-        self.members = self.membership.members
         self.round = self.config.probe_interval_ms * 1000
         self.timeout = self.config.probe_timeout_ms * 1000
 

@@ -424,7 +424,7 @@ class Stage:
     def _engine_key(self, name: str) -> bytes:
         table, _, key = name.rpartition(":")
         process = next(each.process for each in self.world.machines.values() if each.process)
-        settings = process.node.tables.registry.by_name(table or "default")
+        settings = process.node.registry.by_name(table or "default")
         assert settings is not None
         return engine_key(self.world.ring.hash_key, settings.id, key.encode(), b"")
 

@@ -99,7 +99,7 @@ class Api:
     async def overview(self, request: Request) -> Answer:
         topology, statuses = await self.cluster.statuses()
         own, wall = self._node.status(), self._node.turns.env.wall
-        tables = self._node.turns.node.tables.registry.tables()
+        tables = self._node.turns.node.registry.tables()
         return json_response(overview_document(topology, statuses, own, wall, tables))
 
     async def history(self, request: Request) -> Answer:
@@ -116,7 +116,7 @@ class Api:
 
     def resolution_of(self, table: str) -> Resolution:
         """Return what becomes of concurrent writes to a table; siblings if it is not there."""
-        settings = self._node.turns.node.tables.registry.by_name(table)
+        settings = self._node.turns.node.registry.by_name(table)
         return Resolution.SIBLINGS if settings is None else settings.resolution
 
     async def tables(self, request: Request) -> Answer:

@@ -81,7 +81,7 @@ def _has_share(world: World, name: str) -> bool:
 
 def _all_believe(crowd: Crowd, dead: int) -> bool:
     for process in crowd.world.running:
-        belief = process.node.membership.members.of(dead)
+        belief = process.node.members.of(dead)
         if belief is None or belief.state < State.DEAD:
             return False
     return True

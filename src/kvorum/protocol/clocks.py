@@ -156,7 +156,7 @@ class ClockLease:
         Does nothing while no table uses the clock to resolve writes, or the wall clock is wrong.
         """
         core = self._core
-        if not core.tables.registry.clocked or core.clocks.ours_is_skewed:
+        if not core.registry.clocked or core.clocks.ours_is_skewed:
             return
         if self._pending or not core.store.writable:
             return

@@ -2,7 +2,12 @@
 
 The server, the simulator and the unit tests each provide an ``Environment``; the protocol cannot
 tell which. Every call returns at once and none calls back into the node: sending only queues. So no
-method of a component is ever re-entered, and each handler runs to its end.
+method of a component is ever re-entered, and each handler runs to its end. (In a prototype,
+functions that returned lists of effects took 1.7 times the CPU time, and a coroutine for each
+request 4 to 13 times.)
+
+Time is an integer of microseconds and stands still within a turn: runs must repeat exactly, and
+sums of floats depend on their order.
 
 Data for peers goes into links (``wire/link.py``), one for each peer and a second for large
 values; the driver empties them at the end of its turn.

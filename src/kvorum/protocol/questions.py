@@ -54,7 +54,7 @@ def writers(core: "Core", question: Any) -> list[Need]:
 
 def need_of_table(core: "Core", level: Level, table_id: bytes) -> Need:
     """Return the need for a table by its id; none if it is unknown, which the node says itself."""
-    settings = core.tables.registry.live(table_id)
+    settings = core.registry.live(table_id)
     return NOTHING if settings is None else Need(level, settings.name)
 
 
@@ -64,7 +64,7 @@ def need_to_create(core: "Core", name: str) -> Need:
     A table that is there stays as it is, whatever was asked for: programs ask at each start.
     Whoever may write where followers note how far they are may also make that table.
     """
-    if core.tables.registry.by_name(name) is not None:
+    if core.registry.by_name(name) is not None:
         return Need(Level.READ, name)
     return Need(Level.WRITE if name == CONSUMERS else Level.ADMIN, name)
 

@@ -64,11 +64,11 @@ class RestApi(HttpServer):
         return known.name if known is not None else str(member)
 
     def table_named(self, name: str) -> TableSettings | None:
-        return self.turns.node.tables.registry.by_name(name)
+        return self.turns.node.registry.by_name(name)
 
     def table_id(self, name: bytes) -> bytes:
         """Return the id of a table. Raises ``HttpProblem`` if there is none of this name."""
-        settings = self.turns.node.tables.registry.by_name(name.decode("latin-1"))
+        settings = self.turns.node.registry.by_name(name.decode("latin-1"))
         if settings is None:
             shown = name[:128].decode("utf-8", "backslashreplace")
             raise HttpProblem("unknown_table", f"there is no table {shown!r}")

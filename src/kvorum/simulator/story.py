@@ -219,7 +219,7 @@ class Story:
         process = target.process if target is not None else None
         members = None
         if process is not None and not process.machine.paused and not end.path.cuts:
-            members = process.node.membership.members
+            members = process.node.members
         return _gossip(message, members, self.host)
 
     def reported(self, machine: str, event: str, detail: dict[str, Any]) -> None:

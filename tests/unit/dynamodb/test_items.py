@@ -133,9 +133,7 @@ def test_large_items_of_a_batch_come_and_go_in_portions(
 
 def test_a_batch_that_comes_too_early_as_a_whole_is_refused(node: DynamoNode, client: Any) -> None:
     client.create_table(**table("slow", "id"))
-    (stored,) = [
-        each.name for each in node.one.node.tables.registry.tables() if ".slow." in each.name
-    ]
+    (stored,) = [each.name for each in node.one.node.registry.tables() if ".slow." in each.name]
     node.one.question(TableSet(1, stored, limits=[(REQUESTS, 2)]))
     node.pass_time(1_000_000)
     items = [{"id": {"S": str(number)}} for number in range(3)]

@@ -227,7 +227,7 @@ def test_who_looks_for_streams_creates_no_table() -> None:
     assert streams.list_streams()["Streams"] == []
     arn = "arn:aws:dynamodb:eu-west-1:000000000000:table/things/stream/2026"
     assert "not found" in refused(streams.describe_stream, StreamArn=arn)
-    assert node.one.node.tables.registry.by_name(CATALOG) is None
+    assert node.one.node.registry.by_name(CATALOG) is None
 
 
 def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None:

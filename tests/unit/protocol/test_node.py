@@ -107,7 +107,7 @@ def with_lease() -> OneNode:
 
 
 def put_clocked(one: OneNode) -> object:
-    table = one.node.tables.registry.by_name("clocked")
+    table = one.node.registry.by_name("clocked")
     one.client.take()
     one.put(table=table.id)
     return one.client.outcome()

@@ -167,7 +167,7 @@ def test_a_node_that_is_left_alone_begins_with_new_copies() -> None:
 def test_a_region_of_which_nobody_answers_is_cut_off_and_not_dead() -> None:
     one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
-    one.node.membership.members.gone.update(dict.fromkeys(HERE + THERE))
+    one.node.members.gone.update(dict.fromkeys(HERE + THERE))
     planning = one.node.part(Moves).planning
     assert planning.find_dead() == HERE
 
@@ -179,7 +179,7 @@ def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_
     one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
     one.env.on_call = {6: None}
-    one.node.membership.members.gone.update(dict.fromkeys((*HERE, 2, 4)))
+    one.node.members.gone.update(dict.fromkeys((*HERE, 2, 4)))
     assert one.node.part(Moves).planning.find_dead() == HERE
 
 

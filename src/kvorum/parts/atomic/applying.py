@@ -17,7 +17,7 @@ class Applying:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._dropped = core.tables.registry.dropped_ids
+        self._dropped = core.registry.dropped_ids
         self._max_clock_skew = core.config.max_clock_skew_ms * 1000
         self._records = core.records
         self._store = core.store

@@ -101,7 +101,7 @@ class Home:
 
     def is_volatile(self, member: int) -> bool:
         """Return whether a member keeps its data in memory only."""
-        return self._core.handshakes.volatile.get(member, False)
+        return self._core.abilities.volatile.get(member, False)
 
     def oldest_epoch(self, number: int) -> int:
         """Return the epoch under which rows must at least be sent."""

@@ -73,4 +73,4 @@ class Moves(NodePart):
 
     def _on_question(self, client: ClientPort, question: Any) -> None:
         self.planning.on_question(client, question)
-        self._core.following.go_on()
+        self._core.reconfiguration.apply_newest()

@@ -140,7 +140,7 @@ class Planner:
     def _change_home(self) -> bool:
         """Propose the next step to another home; return whether partitions have to wait for it."""
         core = self._core
-        topology, members = core.ring.topology, core.membership.members
+        topology, members = core.ring.topology, core.members
         doubted = [each.member for each in members.beliefs() if each.state == State.SUSPECT]
         step = next_step(topology, core.me, self._planning.words, members.gone, doubted)
         if step is not None:
@@ -169,7 +169,7 @@ class Planner:
         core, queue = self._core, self._queue
         topology = core.ring.topology
         lost = [member.id for member in topology.members if member.state == "lost"]
-        steps = Steps(self._planning.words, lost, core.membership.members.gone, dead)
+        steps = Steps(self._planning.words, lost, core.members.gone, dead)
         entries = list(written_down(topology))
         changes = 0
         for visited in range(len(queue)):

@@ -97,7 +97,7 @@ class Planning:
 
     def look_after_dead(self) -> None:
         """Look some time whether anybody has to be replaced, if anybody is away."""
-        if self._core.membership.members.gone:
+        if self._core.members.gone:
             self.wake(min(LOOK_AFTER_DEAD, self._replace_after or LOOK_AFTER_DEAD))
 
     def follow(self, changed: list[int]) -> None:
@@ -160,7 +160,7 @@ class Planning:
     @property
     def planner(self) -> int:
         """The lowest voter that is believed alive."""
-        gone = self._core.membership.members.gone
+        gone = self._core.members.gone
         voters = self.voters
         return next((each for each in voters if each not in gone), voters[0])
 
@@ -169,7 +169,7 @@ class Planning:
 
         A region of which nobody answers is cut off, not dead: it goes on by itself.
         """
-        members = self._core.membership.members
+        members = self._core.members
         if not self._replace_after or not members.gone:
             return ()
         limit = self._core.env.now - self._replace_after
@@ -195,7 +195,7 @@ class Planning:
     def _find_answering(self) -> dict[int, None]:
         """Return the other members that answer now, as far as this node can tell."""
         core = self._core
-        env, gone = core.env, core.membership.members.gone
+        env, gone = core.env, core.members.gone
         heard = {
             each: None for each, link in env.links.items() if link.connected and not link.silent
         } | env.on_call
@@ -214,7 +214,7 @@ class Planning:
         core = self._core
         if member == core.me:
             self.words[member] = word
-        elif core.handshakes.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
+        elif core.abilities.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
             core.env.send(member, WordTold(word))  # Older software knows no words.
 
     def on_word(self, member: int, told: WordTold) -> None:
@@ -244,7 +244,7 @@ class Planning:
     def outdated(self, wanted: int = TOPOLOGY_FORMAT) -> str:
         """Return the names of the members whose software cannot read a topology of this format."""
         core = self._core
-        formats = core.handshakes.formats
+        formats = core.abilities.formats
         return ", ".join(
             member.name
             for member in core.ring.topology.members
@@ -457,7 +457,7 @@ class Planning:
 
     def _try_recoveries(self) -> None:
         """Go on with a recovery when all voters have answered that can, or had time to."""
-        gone = self._core.membership.members.gone
+        gone = self._core.members.gone
         awaited = [each for each in self.voters if each not in self.words and each not in gone]
         for recovery in self._recoveries[:]:
             if not awaited or self._core.env.now - recovery.began_at >= ROLL_CALL:

@@ -48,7 +48,7 @@ class _Confirmation(Delivery):
     __slots__ = ("_farewell",)
 
     def __init__(self, core: Core, farewell: _Farewell, owner: int, key: bytes) -> None:
-        has_disk = not core.handshakes.volatile.get(owner, False)
+        has_disk = not core.abilities.volatile.get(owner, False)
         super().__init__(core, owner, key, farewell.epoch, wants_disk=has_disk)
         self._farewell = farewell
 

@@ -60,16 +60,15 @@ class OpenedSession(Session):
         if not self._connector.peers.knows(self.target):
             self.connection.end()  # The member has left in this very turn.
             return
-        handshakes = self.node.handshakes
         reply = decode_reply(payload)
         if isinstance(reply, Reject):
-            handshakes.on_reject(self.target, reply)
+            self.node.on_reject(self.target, reply)
             # After a region was given up, the next attempt is made with the newer topology. Who
             # stands still has no connections, and has said why.
             if self.node.standing.by is None:
                 self._connector.complain(reply.text, at_once=reply.code != GIVEN_UP)
         else:
-            problem = handshakes.on_welcome(self.target, reply, self._opened_at)
+            problem = self.node.handshakes.on_welcome(self.target, reply, self._opened_at)
             if not problem:
                 self.reader.payload_bytes_max = self.node.config.frame_bytes_max
                 self._connector.on_welcomed(self.connection)

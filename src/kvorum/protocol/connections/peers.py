@@ -333,7 +333,7 @@ class Peers(ABC):
 
     def send(self, target: int, message: Message) -> bool:
         """Send a control message; return False if there is no connection for it."""
-        if target in self.env.on_call and target in self.node.membership.members.gone:
+        if target in self.env.on_call and target in self.node.members.gone:
             return False
         connector = self._connector(target, ROLE_CONTROL)
         if connector is None:

@@ -80,7 +80,7 @@ class HintDelivery(Delivery):
     def __init__(
         self, handoff: "Handoff", core: Core, owner: int, key: bytes, epoch: int, size: int
     ) -> None:
-        has_disk = not core.handshakes.volatile.get(owner, False)
+        has_disk = not core.abilities.volatile.get(owner, False)
         super().__init__(core, owner, key, epoch, hinted=True, wants_disk=has_disk)
         self._handoff = handoff
         self.size = size  # of the first attempt, which the owner's credit counts
@@ -163,8 +163,8 @@ class Handoff(Task):
         held = core.hints.hint(key)
         if held is None:
             return not core.store.buffer.away  # Else it is damaged, and found by ``_send``.
-        is_dropped = key[17:25] in core.tables.registry.dropped_ids
-        if is_mine and not is_dropped and not core.replica.keep(key, with_own(held.copy, NO_OWN)):
+        is_dropped = key[17:25] in core.registry.dropped_ids
+        if is_mine and not is_dropped and not core.merger.keep(key, with_own(held.copy, NO_OWN)):
             return False
         core.hints.reassign(key, held)
         return True
@@ -230,7 +230,7 @@ class Handoff(Task):
         if hint is None:
             core.hints.give_up(key)
             return RECORD_READ
-        if key[17:25] in core.tables.registry.dropped_ids:
+        if key[17:25] in core.registry.dropped_ids:
             core.hints.forget(key)
             return RECORD_READ
         partition = core.ring.partition_of_engine_key(key)

@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.errors import OVERLOADED as REFUSED
 from kvorum.model.copy import HEAD_BYTES, NO_OWN, checked_record_offset, own_dot, record_offset
 from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
-from kvorum.model.hint import Hint, OtherKey, decode_hint, hinted_copy, joined
+from kvorum.model.hint import Hint, OtherKey, decode_hint, joined
 from kvorum.model.record import RecordInvalid
 from kvorum.model.stored_keys import BEYOND_HINTS
 from kvorum.model.tables import TableSettings
@@ -126,14 +126,9 @@ class Hints:
 
     # Reading.
 
-    def copy_of(self, key: bytes) -> bytes | None:
-        """Return the entry in the hint for a key: None if there is none, empty if it is damaged."""
-        stored = self._core.store.get(SPACE_HINTS + key[1:])
-        return hinted_copy(stored) if stored else stored
-
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
-        """Return the record in the hint for a key; same exceptions as ``copy_of``."""
-        held = self.copy_of(key)
+        """Return the record in the hint for a key: None if there is none, empty if damaged."""
+        held = self._core.records.get_hinted(key)
         if not held:
             return held
         offset = record_offset(held)

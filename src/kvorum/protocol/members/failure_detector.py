@@ -28,7 +28,7 @@ many of them as it probes itself, so all are probed as often as in a small clust
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvorum.model.members import Belief, Members, State, doubted, refuted
+from kvorum.model.members import Belief, State, doubted, refuted
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
@@ -87,9 +87,9 @@ class FailureDetector:
         "health",
     )  # fmt: skip
 
-    def __init__(self, core: Core, members: Members, gossip: Gossip) -> None:
+    def __init__(self, core: Core, gossip: Gossip) -> None:
         self._core = core
-        self._members = members
+        self._members = core.members
         self._gossip = gossip
         self._interval = core.config.probe_interval_ms * 1000
         self._timeout = core.config.probe_timeout_ms * 1000

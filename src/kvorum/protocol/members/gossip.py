@@ -1,9 +1,6 @@
 """Gossip: spreads beliefs about members, and topology, tables and users, at a constant load.
 
-**Rumours.** News travels on the messages that the failure detector sends anyway. Each message
-carries a limited number of rumours, those sent least often first. A rumour is sent about ``4 log2
-n`` times (suspicions half as often, and after all others), which reaches every member with high
-probability. (SWIM, section 4.1; Demers et al. 1987.)
+**Rumours** (``../rumours.py``) travel on the messages that the failure detector sends anyway.
 
 **Push-pull** finds what rumours have missed. Every message names the sender's versions of topology
 and tables. Two nodes whose versions differ exchange all they know. A node also does that with the
@@ -16,66 +13,41 @@ What follows from a belief is decided by ``Membership``.
 from collections.abc import Callable
 from typing import Final
 
-import msgspec
-
 from kvorum.model.members import FIRST_INCARNATION as FIRST
-from kvorum.model.members import INCARNATION_MAX, Belief, Members, State, is_news
-from kvorum.model.tables import TableSettings
-from kvorum.model.users import Register
+from kvorum.model.members import INCARNATION_MAX, Belief, State, is_news
+from kvorum.model.topology import TOPOLOGY_FORMAT
 from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.gossip import News, PushPull, PushPulled, TopologyTold
+from kvorum.wire.messages.gossip import News, PushPull, PushPulled, TopologyTold, TopologyWanted
 
-TELL_FACTOR: Final = 4  # a rumour is sent this many times log2 n
-BELIEFS_MAX: Final = 8  # rumours in one message
 START_PULLS: Final = 3  # push-pulls after a start
 PULLED_MEMBERS: Final = 128  # in larger clusters the interval of push-pulls grows with n
 CORRECTIONS_MAX: Final = 2  # corrections kept for one member
 COMPARED_MAX: Final = 256  # pairs of versions remembered
 ID_BYTES_MAX: Final = 16  # of a store id, and of a nonce
 MEMBER_BITS: Final = 16
-
-_encode = msgspec.msgpack.Encoder().encode
-
-
-class _Rumour:
-    """A belief, a table's settings, a user or right, that other members may not know yet."""
-
-    __slots__ = ("about", "size")
-
-    def __init__(self, about: Belief | TableSettings | Register) -> None:
-        self.about = about
-        self.size = len(_encode(about))
+FETCH_PAUSE: Final = 50_000  # between two requests for a newer topology
 
 
 class Gossip:
     """The gossip of one node."""
 
     __slots__ = (
-        "_bytes_max", "_compared", "_core", "_corrections", "_members", "_number", "_pulls_left",
-        "_queue_of", "_queues", "own",
+        "_compared", "_core", "_corrections", "_fetched_at", "_members", "_number", "_pulls_left",
+        "own",
     )  # fmt: skip
 
-    def __init__(self, core: Core, members: Members) -> None:
+    def __init__(self, core: Core) -> None:
         self._core = core
-        self._members = members
-        self._bytes_max = core.config.gossip_bytes_max
+        self._members = core.members
         self.own = core.handshakes.own_belief()  # Every message carries it.
         self._number = 0
         self._corrections: dict[int, dict[int, Belief]] = {}  # member -> newer beliefs to send it
         # Versions of a peer and of this node -> when a push-pull compared them.
         self._compared: dict[tuple[int, int, int, int], int] = {}
-        # Queue i holds the rumours that were sent i times, oldest first.
-        self._queues: list[dict[int | bytes, _Rumour]] = []
-        self._queue_of: dict[int | bytes, int] = {}  # rumour -> number of its queue
         self._pulls_left = START_PULLS
+        self._fetched_at = -FETCH_PAUSE
         core.timers.at(core.env.now + self._pull_pause(), self.pull_again)
-        self.follow()
-
-    def follow(self) -> None:
-        """Adapt to other members than before."""
-        times = TELL_FACTOR * (len(self._members) + 1).bit_length()
-        self._queues += [{} for _ in range(times - len(self._queues))]
 
     # Learning.
 
@@ -99,7 +71,7 @@ class Gossip:
             return  # This node's topology does not name the member.
         if self._members.take(belief, self._core.env.now):
             if held.incarnation or held.state or not old:
-                self.spread(belief.member, belief)
+                self._core.rumours.spread(belief.member, belief)
             self._core.membership.on_belief(held, belief)
         elif (
             belief.state == State.SUSPECT
@@ -107,7 +79,7 @@ class Gossip:
             and belief.incarnation == held.incarnation
             and self._core.membership.detector.on_same(belief)
         ):
-            self.spread(belief.by << MEMBER_BITS | belief.member, belief)
+            self._core.rumours.spread(belief.by << MEMBER_BITS | belief.member, belief)
 
     def take(self, member: int, news: News) -> None:
         """Merge the news in a message of ``member``, and compare versions."""
@@ -122,7 +94,7 @@ class Gossip:
         if news.tables_version != self._core.tables.version:
             self._compare(member, news, self.pull)
         elif news.topology_epoch > self._core.following.newest.epoch:
-            self._compare(member, news, self._core.following.ask)
+            self._compare(member, news, self._ask_for_topology)
 
     def _learn_versions(self, member: int, news: News) -> None:
         """Merge tables and users, and note which topology the member has."""
@@ -143,21 +115,6 @@ class Gossip:
 
     # Spreading.
 
-    def spread(self, key: int | bytes, about: Belief | TableSettings | Register) -> None:
-        """Queue a rumour, in place of an older one about the same subject."""
-        if not self._members:
-            return
-        number = self._queue_of.get(key)
-        if number is not None:
-            del self._queues[number][key]
-        # A suspicion is sent half as often, and after other rumours: if many members are suspected
-        # falsely, their refutations must come first.
-        start = 0
-        if type(about) is Belief and about.state is State.SUSPECT:
-            start = len(self._queues) // 2
-        self._queues[start][key] = _Rumour(about)
-        self._queue_of[key] = start
-
     def _news(self, beliefs: list[Belief]) -> News:
         """Return news that name this node's versions of topology and tables."""
         core = self._core
@@ -171,46 +128,8 @@ class Gossip:
             news.beliefs.extend(corrections.values())
         if held is not None and held.state != State.ALIVE and held not in news.beliefs:
             news.beliefs.append(held)  # A suspect must learn of it, to refute it.
-        if self._queue_of:
-            self._fill(news, member)
+        self._core.rumours.fill(news, member)
         return news
-
-    def _fill(self, news: News, target: int) -> None:
-        """Add rumours, those sent least often first, as long as there is room."""
-        room = self._bytes_max
-        addressed = len(news.beliefs)  # beliefs that are there already
-        queues = self._queues
-        last = len(queues) - 1
-        taken: list[tuple[int, int | bytes, _Rumour]] = []
-        for number, queue in enumerate(queues):
-            for key, rumour in queue.items():
-                about = rumour.about
-                if rumour.size > room:
-                    break
-                if type(about) is Belief:
-                    if about.member == target and about.by == 0:
-                        continue  # The target has announced this itself.
-                    if not addressed or about not in news.beliefs[:addressed]:
-                        news.beliefs.append(about)
-                elif isinstance(about, Register):
-                    news.users.append(about)
-                else:
-                    assert isinstance(about, TableSettings)
-                    news.tables.append(about)
-                room -= rumour.size
-                taken.append((number, key, rumour))
-                if len(taken) >= BELIEFS_MAX:
-                    break
-            else:
-                continue
-            break
-        for number, key, rumour in taken:
-            del queues[number][key]
-            if number < last:
-                queues[number + 1][key] = rumour
-                self._queue_of[key] = number + 1
-            else:
-                del self._queue_of[key]
 
     # Push-pull.
 
@@ -256,6 +175,22 @@ class Gossip:
             self._compared.clear()
         if ask(member):
             self._compared[pair] = now
+
+    def _ask_for_topology(self, member: int) -> bool:
+        """Ask a member for its newer topology; return False if there is no connection to it."""
+        core = self._core
+        if core.abilities.formats.get(member, 0) < TOPOLOGY_FORMAT:
+            return self.pull(member)  # It knows no changes.
+        return core.env.send(member, TopologyWanted(core.following.newest.epoch))
+
+    def fetch_topology(self, member: int) -> bool:
+        """Ask a member that requests have shown to be ahead; return False if it is too early."""
+        now = self._core.env.now
+        if now - self._fetched_at < FETCH_PAUSE:
+            return False
+        if self._ask_for_topology(member):
+            self._fetched_at = now
+        return True
 
     def pull(self, member: int) -> bool:
         """Make a push-pull with a member; return False if there is no connection to it."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.model.members import Belief, Members, State
+from kvorum.model.members import Belief, State
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.failure_detector import FailureDetector
 from kvorum.protocol.members.gossip import Gossip
@@ -41,18 +41,17 @@ FAREWELLS: Final = 8  # members that a stopping node informs itself; gossip info
 class Membership:
     """One node's view of the membership."""
 
-    __slots__ = ("_core", "detector", "gossip", "members")
+    __slots__ = ("_core", "detector", "gossip")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.members = Members(core.others, core.env.now)
-        self.gossip = Gossip(core, self.members)
-        self.detector = FailureDetector(core, self.members, self.gossip)
+        self.gossip = Gossip(core)
+        self.detector = FailureDetector(core, self.gossip)
 
     def follow(self, others: Sequence[int]) -> None:
         """Watch exactly these members."""
-        self.members.follow(others, self._core.env.now)
-        self.gossip.follow()
+        self._core.members.follow(others, self._core.env.now)
+        self._core.rumours.follow()
         self.detector.follow()
 
     def on_control(self, member: int, message: GossipMessage) -> Message | None:
@@ -105,7 +104,7 @@ class Membership:
 
     def ask(self, member: int) -> bool:
         """Probe a member; return False if it is believed dead or has no connection."""
-        return member not in self.members.gone and self.detector.greet(member)
+        return member not in self._core.members.gone and self.detector.greet(member)
 
     def leave(self) -> None:
         """Announce that this node is about to stop, to some members, which pass it on."""
@@ -115,7 +114,7 @@ class Membership:
         self.gossip.own = msgspec.structs.replace(own, state=State.LEFT)
         informed = 0
         on_call = self._core.env.on_call
-        for belief in self.members.beliefs():
+        for belief in self._core.members.beliefs():
             if (
                 informed < FAREWELLS
                 and belief.state == State.ALIVE

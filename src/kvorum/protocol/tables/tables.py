@@ -25,9 +25,7 @@ from kvorum.model.tables import (
     FIXED,
     FIXED_TEXT,
     MAX_ELEMENTS,
-    TableRegistry,
     TableSettings,
-    default_table,
     difference,
     settings_problem,
     with_options,
@@ -91,8 +89,8 @@ class Tables:
     """
 
     __slots__ = (
-        "_awaiting", "_changes", "_core", "_missing", "_number", "_tellers", "counting", "dropped",
-        "registry", "users",
+        "_awaiting", "_changes", "_core", "_missing", "_number", "_registry", "_tellers",
+        "counting", "dropped", "users",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -108,10 +106,7 @@ class Tables:
         self.users = UserRegistry()
         for _, encoded in _all_below(store, SPACE_USERS):
             self.users.merge(_decode_register(encoded))
-        topology = ring.topology
-        self.registry = TableRegistry(
-            [default_table(topology.default_r, topology.default_w, topology.default_durability)]
-        )
+        self._registry = core.registry
         self.dropped = Dropped(core)
         self.counting = Counting(core)
         for _, encoded in _all_below(store, SPACE_TABLES):
@@ -152,18 +147,18 @@ class Tables:
     @property
     def version(self) -> int:
         """A hash of all table settings, users, rights and limits known here."""
-        return self.registry.version ^ self.users.version
+        return self._registry.version ^ self.users.version
 
     def live(self, table_id: bytes) -> TableSettings:
         """Return a table's settings. Raises ``UnknownTable`` if there is none, or none any more."""
-        settings = self.registry.live(table_id)
+        settings = self._registry.live(table_id)
         if settings is None:
             raise UnknownTable(no_table(table_id))
         return settings
 
     def everything(self) -> tuple[list[TableSettings], list[Register]]:
         """Return all tables and users, dropped and removed ones included."""
-        return self.registry.all_settings(), self.users.all()
+        return self._registry.all_settings(), self.users.all()
 
     def next_version(self, held: TableSettings | Register | None) -> tuple[int, int]:
         """Return a version for what this node changes, above that of what is there."""
@@ -173,7 +168,7 @@ class Tables:
 
     def _merge(self, settings: TableSettings) -> bool:
         """Merge settings into the registry; return whether they were new."""
-        changed = self.registry.merge(settings)
+        changed = self._registry.merge(settings)
         if changed and settings.dropped:
             self.dropped.ids[settings.id] = None
         return changed
@@ -183,7 +178,7 @@ class Tables:
         if not self._merge(settings):
             return False
         self._core.store.put(SPACE_TABLES + settings.id, _encode(settings))
-        self._core.membership.gossip.spread(settings.id, settings)
+        self._core.rumours.spread(settings.id, settings)
         self._core.lease.renew()
         self.dropped.wake()
         return True
@@ -228,7 +223,7 @@ class Tables:
                 assert held is not None
                 name = f"{register.user}\0{register.tables}".encode()
                 core.store.put(SPACE_USERS + name, _encode(held))
-                core.membership.gossip.spread(name, held)
+                core.rumours.spread(name, held)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
         """Take a member's confirmation.
@@ -257,10 +252,10 @@ class Tables:
 
     def on_query(self, client: ClientPort, query: TableQuery) -> None:
         """Answer with the table of a name."""
-        settings = self.registry.by_name(query.name)
+        settings = self._registry.by_name(query.name)
         if settings is None:
             raise UnknownTable(f"{_no_table_named(query.name)}; create it first")
-        tables = list(self.registry.conflicts(query.name)) or [settings]
+        tables = list(self._registry.conflicts(query.name)) or [settings]
         client.send(encode(self.described(client, query.request, tables)))
 
     def on_list(self, client: ClientPort, query: TableList) -> None:
@@ -269,7 +264,7 @@ class Tables:
         self.counting.count(partial(self._answer_list, client, query.request))
 
     def _answer_list(self, client: ClientPort, request: int) -> None:
-        client.answer(encode(self.described(client, request, self.registry.tables())))
+        client.answer(encode(self.described(client, request, self._registry.tables())))
 
     def described(
         self, client: ClientPort, request: int, tables: list[TableSettings],
@@ -280,7 +275,7 @@ class Tables:
         An older one, which could not read a new resolution, is told that siblings are kept.
         """
         conflicts = dict.fromkeys(
-            [settings.name for settings in tables if self.registry.conflicts(settings.name)]
+            [settings.name for settings in tables if self._registry.conflicts(settings.name)]
         )
         told = [
             table if client.resolutions >> table.resolution & 1
@@ -298,7 +293,7 @@ class Tables:
         What the client does not ask about may have been changed by somebody else, whose affair it
         is: a program that creates its tables at each start must not stop over that.
         """
-        default = self.registry.live(DEFAULT_TABLE_ID)
+        default = self._registry.live(DEFAULT_TABLE_ID)
         assert default is not None
         try:
             options = {"ttl_seconds": 0} | wish.options
@@ -315,7 +310,7 @@ class Tables:
         if settings.resolution == Resolution.ATOMIC:
             settings = self._as_atomic(settings, wish)
         limits = self._new_limits(settings.id, wish.limits)
-        held = self.registry.by_name(wish.name)
+        held = self._registry.by_name(wish.name)
         if held is not None:
             unlike = difference(held, settings, wish.options)
             unlike = unlike or self._other_limits(held.id, wish.limits)
@@ -325,7 +320,7 @@ class Tables:
             return
         if text := _unfit_name(wish.name) or self._unknown_resolution(settings.resolution):
             raise BadRequest(text)
-        if len(self.registry.tables()) >= TABLES_MAX:
+        if len(self._registry.tables()) >= TABLES_MAX:
             text = f"there are {TABLES_MAX} tables already, which is the limit"
             raise Overloaded(text)
         if absent := self._absent_home():
@@ -357,7 +352,7 @@ class Tables:
         if isinstance(self._core.kinds.get(resolution), Unserved):
             return UNSERVED
         for member in self._core.ring.topology.members:
-            known = self._core.handshakes.resolutions_of(member.id)
+            known = self._core.abilities.resolutions_of(member.id)
             if member.id != self._core.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
                 kind = resolution.name.lower()
                 why = (
@@ -377,7 +372,7 @@ class Tables:
         number, name = 0, settings.name.encode()
         while True:
             hashed = blake2b(name, digest_size=8, key=core.ring.hash_key, salt=b"%d" % number)
-            held = self.registry.by_id(hashed.digest())
+            held = self._registry.by_id(hashed.digest())
             if held is None or (held.name == settings.name and not held.dropped):
                 break
             number += 1
@@ -401,13 +396,13 @@ class Tables:
 
     def on_set(self, client: ClientPort, wish: TableSet) -> None:
         """Change the settings of a table."""
-        held = self.registry.by_name(wish.name)
+        held = self._registry.by_name(wish.name)
         if held is None:
             raise UnknownTable(_no_table_named(wish.name))
         if wish.new_name:
             if wish.name == DEFAULT_TABLE:
                 text = f"table {DEFAULT_TABLE!r} is always there and keeps its name"
-            elif self.registry.by_name(wish.new_name) is not None:
+            elif self._registry.by_name(wish.new_name) is not None:
                 text = f"there is a table {wish.new_name!r} already"
             else:
                 text = _unfit_name(wish.new_name)
@@ -428,10 +423,10 @@ class Tables:
 
     def on_drop(self, client: ClientPort, wish: TableDrop) -> None:
         """Drop a table."""
-        held = self.registry.by_name(wish.name)
-        conflicts = self.registry.conflicts(wish.name)
+        held = self._registry.by_name(wish.name)
+        conflicts = self._registry.conflicts(wish.name)
         if wish.table_id:
-            held = self.registry.live(wish.table_id)
+            held = self._registry.live(wish.table_id)
         elif conflicts:
             ids = ", ".join(settings.id.hex() for settings in conflicts)
             text = f"two tables carry the name {wish.name!r}; say which by its id: {ids}"
@@ -475,7 +470,7 @@ class Tables:
     ) -> None:  # fmt: skip
         """Store new settings and limits and send them to all members, unless they are invalid."""
         problem = settings_problem(settings, self._core.ring.n)
-        held = self.registry.by_id(settings.id)
+        held = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
         stands = 0 if held is None else held.max_record_bytes  # another node may permit more
         allowed = self._core.config.record_bytes_max
@@ -542,7 +537,7 @@ class Tables:
     def _is_in_reach(self, member: int) -> bool:
         core = self._core
         if member in core.env.on_call:
-            return member not in core.membership.members.gone
+            return member not in core.members.gone
         link = core.env.links.get(member)
         return link is not None and link.connected  # Else it has left the cluster meanwhile.
 

@@ -74,7 +74,7 @@ class Standing:
     def _halt(self, by: Topology) -> None:
         self.by = by
         self._core.tables.wait_no_longer()  # Nobody would tell this node of users.
-        self._core.limits.close()
+        self._core.limits.close(self._admit)
         self._core.timers.hold()
 
     def end(self) -> None:
@@ -86,7 +86,7 @@ class Standing:
         core.timers.release()
         core.env.report("goes_on_again")
 
-    def admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
+    def _admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
         """Return the client if its question is answered all the same; else refuse it."""
         if payload[0] != CONTROL:
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]

@@ -22,7 +22,7 @@ def doubts(world: "World") -> list[str]:
     """Return who is not believed alive though it runs, and by whom."""
     found = []
     for process in world.running:
-        name, members = process.machine.name, process.node.membership.members
+        name, members = process.machine.name, process.node.members
         for other in [each.machine for each in world.running]:
             belief = members.of(other.member)
             if belief is not None and belief.state != State.ALIVE:

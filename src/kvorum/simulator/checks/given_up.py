@@ -48,9 +48,7 @@ class GivenUp:
     def _has_tables_alone(self) -> bool:
         """Return whether those who go on have yet to hear of a table that has records."""
         world = self._world
-        known = {
-            table.name for each in world.running for table in each.node.tables.registry.tables()
-        }
+        known = {table.name for each in world.running for table in each.node.registry.tables()}
         written = {each.table.name for each in world.history.writes.values()}
         return not written <= {*known, *world.checks.drop_begun}
 

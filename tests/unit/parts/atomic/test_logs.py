@@ -32,7 +32,7 @@ HOUR = 3_600_000_000
 
 def follower() -> tuple[OneNode, Seat]:
     one = OneNode(count=3, n=3).connect()
-    one.node.handshakes.volatile |= {2: False, 3: False}
+    one.node.abilities.volatile |= {2: False, 3: False}
     return one, one.node.part(AtomicTables).seats.open(NUMBER)
 
 
@@ -115,7 +115,7 @@ def test_a_seat_whose_last_row_is_damaged_counts_only_once_it_has_it_again() -> 
     one, _ = follower()
     take_rows(one, LEVEL, 2)
     one.damage(log_key(NUMBER, 2))
-    one.restart().node.handshakes.volatile |= {2: False, 3: False}
+    one.restart().node.abilities.volatile |= {2: False, 3: False}
     seat = one.node.part(AtomicTables).seats.open(NUMBER)
     take_rows(one, 0, 1)
     assert not seat.counts
@@ -162,7 +162,7 @@ def test_a_damaged_record_is_written_anew_from_the_log_and_not_from_who_is_behin
     assert older
     assert older != newer
     one.damage(key)
-    one.node.replica.keep(key, older)
+    one.node.merger.keep(key, older)
     assert one.node.records.get(key) == newer
 
 
@@ -316,7 +316,7 @@ def test_what_later_releases_add_to_the_state_of_a_log_changes_nothing() -> None
 
 def test_a_log_begins_with_row_1_beside_an_early_release() -> None:
     one, seat = follower()
-    one.node.handshakes.any_row[3] = False
+    one.node.abilities.any_row[3] = False
     win(one, seat)
     assert seat.last == 1
 
@@ -427,7 +427,7 @@ def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
 def test_a_restored_record_waits_until_no_owner_expects_its_row_as_its_index() -> None:
     one, seat = follower()
     one.node.tables.learn([SEATS])
-    one.node.handshakes.any_row[3] = False
+    one.node.abilities.any_row[3] = False
     win(one, seat)
     keys = [b"%d" % each for each in range(1000)]
     key = next(

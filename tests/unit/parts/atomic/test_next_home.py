@@ -35,7 +35,7 @@ def node(member: int, topology: Topology) -> tuple[OneNode, Seat]:
     one = OneNode(member, topology=FOUNDED).connect()
     one.learn(topology, teller=5)
     one.node.catch_up.settle(6 if member in EU else 5, [NUMBER], whole=[NUMBER])
-    one.node.handshakes.volatile |= dict.fromkeys((*EU, *US), False)
+    one.node.abilities.volatile |= dict.fromkeys((*EU, *US), False)
     return one, one.node.part(AtomicTables).seats.open(NUMBER)
 
 

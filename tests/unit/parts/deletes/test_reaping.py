@@ -179,7 +179,7 @@ def test_a_tombstone_that_is_damaged_here_is_no_matter_for_a_round() -> None:
     one.advance(20 * SECOND)
     assert one.env.counters.reap_rounds == 0
     assert one.node.records.noted == 0
-    one.node.replica.keep(one.key(), tombstone)
+    one.node.merger.keep(one.key(), tombstone)
     assert one.node.records.noted == 1
 
 

@@ -91,7 +91,7 @@ def test_a_member_with_a_new_disk_that_most_voters_refuse_stops_if_it_has_nothin
         monkeypatch.setattr(gone.store, "scan", fail_to_scan)
     for refusing in (1, 2):
         assert not gone.env.stopped
-        gone.node.handshakes.on_reject(refusing, Reject("left", "you have left"))
+        gone.node.on_reject(refusing, Reject("left", "you have left"))
         gone.node.part(Moves).planning.wake()
         gone.advance(SECOND)
     assert bool(gone.env.stopped) is not bool(holds)
@@ -117,7 +117,7 @@ def test_a_member_that_was_down_when_it_left_stops_when_most_voters_refuse_it() 
         assert not gone.env.stopped
         refused = voter.node.handshakes.on_hello(gone.node.handshakes.hello(1, ROLE_CONTROL))
         assert isinstance(refused, Reject)
-        gone.node.handshakes.on_reject(refusing, refused)
+        gone.node.on_reject(refusing, refused)
         gone.advance(SECOND)
     assert gone.env.stopped
 
@@ -269,7 +269,7 @@ def test_what_a_client_asks_for_in_vain_is_refused_at_once() -> None:
     older = JoinQuery(1, "z", "127.0.0.1", 7500)
     assert "z runs an older kvorum, without the resolution map of 'carts'" in refusal_of(one, older)
     assert "no member 'z'" in refusal_of(one, MemberChange(1, "z", "stay"))
-    one.node.handshakes.formats[2] = 1
+    one.node.abilities.formats[2] = 1
     assert "b runs an older version" in refusal_of(one, MemberChange(1, "d", "leave"))
 
 
@@ -277,9 +277,9 @@ def test_while_a_member_runs_an_older_version_nothing_is_planned() -> None:
     cluster = Cluster(count=4)
     decide(cluster)
     for one in cluster.nodes.values():
-        one.node.handshakes.formats[1] = 1
+        one.node.abilities.formats[1] = 1
     before = topology_at(cluster).epoch
-    cluster[1].node.handshakes.formats[2] = 1
+    cluster[1].node.abilities.formats[2] = 1
     assert not cluster[1].node.part(Moves).planning.may_plan()
     cluster[1].node.part(Moves).planning._planner.on_timer()
     cluster[2].env.sent.clear()

@@ -33,7 +33,7 @@ class Keeping:
     def follow(self, document: bytes) -> None:
         for one in self.cluster.nodes.values():
             one.node.following.learn_topology(document)
-            one.node.following.go_on()
+            one.node.reconfiguration.apply_newest()
         self.cluster.settle()
 
     @property

@@ -145,7 +145,7 @@ def test_what_comes_after_a_delivery_changes_nothing(
     """An owner without a disk has it when it says so; its mark, or its end, is no news."""
     monkeypatch.setattr(handoff, "AHEAD_ENTRIES", 1)
     story = Story(hints=2)
-    story.node.handshakes.volatile[2] = True
+    story.node.abilities.volatile[2] = True
     story.back(entries=1)
     story.accepts(2)
     assert story.hints.count == 1
@@ -162,7 +162,7 @@ def test_what_comes_after_a_delivery_changes_nothing(
 
 def test_hints_of_dropped_tables_are_let_go_and_damaged_ones_given_up() -> None:
     story = Story(hints=2)
-    story.node.tables.registry.dropped_ids[story.keys[0][17:25]] = None
+    story.node.registry.dropped_ids[story.keys[0][17:25]] = None
     story.back()
     assert story.hints.count == 0
     assert story.sent() == []

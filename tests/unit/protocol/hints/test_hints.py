@@ -129,7 +129,7 @@ def test_a_later_write_of_this_nodes_own_shows_that_it_has_lost_something() -> N
         keeper.disconnect(owner)
     name = keeper.owned_key(False)
     keeper.put(key=name, w=1, durability=0)
-    mine = own_dot(keeper.hints.copy_of(keeper.key(name)) or b"")
+    mine = own_dot(keeper.node.records.get_hinted(keeper.key(name)) or b"")
     assert mine[:8] == keeper.store.store_id
     later = mine[:12] + (9).to_bytes(4, "big")
     assert keeper.keep(name, first_record(value(later, b"from the future"))) == OK

@@ -2,7 +2,7 @@
 
 from kvorum.model.members import INCARNATION_MAX, Belief, State
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.members.gossip import BELIEFS_MAX, TELL_FACTOR
+from kvorum.protocol.rumours import BELIEFS_MAX, TELL_FACTOR
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPulled, TopologyTold
 from tests.support.gossiping import EPOCH, VERSION, OneMember, news_of, word_of
 

@@ -79,7 +79,7 @@ def test_a_member_that_could_not_read_a_table_is_told_which() -> None:
     one, two = OneNode(), OneNode(2)
     welcome = welcomed(two, one.node.handshakes.hello(2, "control"))
     kept = TableSettings("newest", b"a table!", 1, 1, Resolution.LWW)
-    one.node.tables.registry.merge(kept)
+    one.node.registry.merge(kept)
     answer = one.node.handshakes.on_hello(hello_of_two(resolutions=0b1))
     assert isinstance(answer, Reject)
     text = "runs an older kvorum, without the resolution lww of 'newest': upgrade it"
@@ -195,7 +195,7 @@ def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -
     other.env.now += 3 * 2_000_000 - 1
     waited = 0
     while isinstance(other.node.handshakes.on_hello(hello), Reject):
-        one.node.handshakes.on_reject(2, reject)
+        one.node.on_reject(2, reject)
         assert one.env.stopped == []
         for each in (one, other):
             each.env.now += 100_000
@@ -206,14 +206,14 @@ def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -
 def test_a_node_whose_place_stays_taken_stops() -> None:
     one = OneNode(config=NodeConfig(probe_interval_ms=100))
     reject = Reject("twice", "another process is running as member 1")
-    one.node.handshakes.on_reject(2, Reject("version", "too old"))
-    one.node.handshakes.on_reject(2, reject)
+    one.node.on_reject(2, Reject("version", "too old"))
+    one.node.on_reject(2, reject)
     for _ in range(3):
         one.env.now += TWICE_PATIENCE // 3
-        one.node.handshakes.on_reject(2, reject)
+        one.node.on_reject(2, reject)
         assert one.env.stopped == []
     one.env.now += 1
-    one.node.handshakes.on_reject(2, reject)
+    one.node.on_reject(2, reject)
     (reason,) = one.env.stopped
     assert "Stop one of the two" in reason
 

@@ -60,7 +60,7 @@ def test_a_table_that_is_not_there_is_counted_nowhere_and_one_dropped_no_more() 
     one.get(table=b"no table")
     assert list(one.env.counters.tables) == []
     one.question(TableCreate(1, "carts", r=1, w=1, durability="none"))
-    table_id = one.node.tables.registry.tables()[0].id
+    table_id = one.node.registry.tables()[0].id
     assert table_id != DEFAULT_TABLE_ID
     one.get(table=table_id, r=1)
     assert operations(one) == [OperationStatus("carts", "get", 0, 0, once(0))]

@@ -168,7 +168,7 @@ def test_a_damaged_copy_that_is_written_over_does_not_count_for_reads(way: str) 
     if way == "put":
         one.connect().put(ALICE, durability=0)
     else:
-        one.node.replica.keep(one.key(), sent(NEW))
+        one.node.merger.keep(one.key(), sent(NEW))
     partition = one.ring.partition_of_engine_key(one.key())
     assert one.node.partitions.behind[partition]
     assert read(one) == RECORD_BEHIND
@@ -205,7 +205,7 @@ def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
     for write in (
         lambda: given(one, sent(BESIDE)) == UNWRITABLE,
         lambda: run() == UNWRITABLE,
-        lambda: not one.node.replica.keep(one.key(), sent(BESIDE)),
+        lambda: not one.node.merger.keep(one.key(), sent(BESIDE)),
         adopt,
         lambda: put() == Refusal(OVERLOADED, "the server is gone"),
     ):

@@ -64,7 +64,7 @@ def test_a_node_that_has_started_hears_of_all_tables_before_it_creates_one() -> 
     """Else it makes a second one of the name, and the records of one of the two are hidden."""
     other = OneNode(2)
     other.question(TableCreate(1, "carts"))
-    settings = other.node.tables.registry.by_name("carts")
+    settings = other.node.registry.by_name("carts")
     one = OneNode(1, adopts=False)
     one.question(TableCreate(5, "carts"))
     assert one.client.take() == []
@@ -88,11 +88,11 @@ def test_a_new_table_takes_the_defaults_and_is_known_everywhere() -> None:
     answer = answer_of(cluster[1])
     (settings,) = answer.tables
     assert (answer.request, answer.unreached) == (5, [])
-    default = cluster[1].node.tables.registry.live(DEFAULT_TABLE_ID)
+    default = cluster[1].node.registry.live(DEFAULT_TABLE_ID)
     assert (settings.r, settings.w, settings.sloppy) == (default.r, default.w, default.sloppy)
     assert (settings.durability, settings.max_siblings) == (Durability.ALL, 7)
     for member in (1, 2, 3):
-        assert cluster[member].node.tables.registry.by_name("carts") == settings
+        assert cluster[member].node.registry.by_name("carts") == settings
     assert "table_learned" in cluster[2].env.events
 
 
@@ -227,7 +227,7 @@ def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
     one.client.take()
     one.question(TableDrop(2, "carts"))
     one.get(table=table)
-    assert one.node.tables.registry.live(table) is None
+    assert one.node.registry.live(table) is None
     one.restart()  # the sweep goes on after a start
     assert table in one.node.tables.dropped.ids
     one.advance(2 * SECOND)
@@ -240,7 +240,7 @@ def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
     one.restart()
     assert one.node.tables.dropped.ids == {}
     assert one.node.tables.dropped.step(1_000) == 0
-    assert table in one.node.tables.registry.dropped_ids
+    assert table in one.node.registry.dropped_ids
 
 
 def test_the_hints_of_a_dropped_table_go_with_its_records() -> None:
@@ -307,7 +307,7 @@ def test_what_is_learned_of_many_tables_takes_one_look_at_each(
     with monkeypatch.context() as watched:
         watched.delattr(TableRegistry, "tables")
         one.node.on_control(2, TablesUpdate(3, told))
-    assert len(one.node.tables.registry.tables()) == 22
+    assert len(one.node.registry.tables()) == 22
     assert one.store.get(KEY_LEASE), "for the one that lives by the clock"
 
 

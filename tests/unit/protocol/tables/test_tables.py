@@ -28,9 +28,8 @@ def tables_on(store: Store) -> Tables:
     core = core_on(store, ring=RING)
     core.background = Background(core)
     core.records = Records(core)
-    ignored: Any = SimpleNamespace(spread=lambda *_: None, renew=lambda: None)
-    ignored.gossip = ignored
-    core.lease, core.membership = ignored, ignored
+    ignored: Any = SimpleNamespace(renew=lambda: None)
+    core.lease = ignored
     return Tables(core)
 
 
@@ -41,7 +40,7 @@ def test_a_table_is_there_again_after_a_start_whatever_its_id(first_byte: int) -
     table_id = bytes((first_byte,)) + b"\xff" * 7
     settings = TableSettings("carts", table_id, 1, 1, durability=Durability.NONE)
     tables_on(store).on_update(TablesUpdate(1, [settings]))
-    assert tables_on(store).registry.live(table_id) == settings
+    assert tables_on(store).live(table_id) == settings
 
 
 def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> None:
@@ -57,7 +56,7 @@ def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> Non
     while tables.dropped.ids:
         tables.dropped.step(1_000)
     again = tables_on(store)
-    assert again.registry.live(carts.id) == carts
+    assert again.live(carts.id) == carts
     assert again.dropped.ids == {}
 
 

@@ -72,7 +72,7 @@ def test_a_change_of_another_topology_is_not_applied() -> None:
 
 def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:
     one = OneNode(topology=topology, adopts=False)
-    one.node.handshakes.formats[2] = TOPOLOGY_FORMAT if takes_changes else FOUNDING_FORMAT
+    one.node.abilities.formats[2] = TOPOLOGY_FORMAT if takes_changes else FOUNDING_FORMAT
     return one
 
 

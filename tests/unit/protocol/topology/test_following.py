@@ -18,7 +18,7 @@ def tell(cluster: Cluster, topology: Topology, *members: int) -> None:
     """Bring a topology to these nodes, or to all."""
     for member in members or tuple(cluster.nodes):
         cluster[member].node.following.learn_topology(encode_topology(topology))
-        cluster[member].node.following.go_on()
+        cluster[member].node.reconfiguration.apply_newest()
     cluster.settle()
 
 
@@ -142,10 +142,10 @@ def test_without_a_topology_of_its_own_a_store_begins_with_the_file(kept: bytes 
 def test_a_member_that_cannot_be_asked_for_its_topology_is_asked_again_at_once() -> None:
     one = OneNode()
     one.env.unreachable[2] = None
-    assert one.node.following.fetch(2)
+    assert one.node.membership.gossip.fetch_topology(2)
     del one.env.unreachable[2]
-    assert one.node.following.fetch(2)
-    assert not one.node.following.fetch(2), "it has been asked"
+    assert one.node.membership.gossip.fetch_topology(2)
+    assert not one.node.membership.gossip.fetch_topology(2), "it has been asked"
 
 
 def test_a_new_topology_is_passed_on_where_nobody_tells_all_members() -> None:

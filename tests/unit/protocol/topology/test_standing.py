@@ -37,7 +37,7 @@ def greet(one: OneNode, other: OneNode) -> bool:
     """One opens a control connection to the other; whether it stands."""
     answer = other.node.handshakes.on_hello(one.node.handshakes.hello(other.me, "control"))
     if isinstance(answer, Reject):
-        one.node.handshakes.on_reject(other.me, answer)
+        one.node.on_reject(other.me, answer)
         one.sync()  # Only then it is in force.
         return False
     return one.node.handshakes.on_welcome(other.me, answer, one.env.now) == ""

@@ -1,8 +1,8 @@
 """Keeps the stale copies of partitions, until a person has decided about them.
 
-A stale copy has missed a reap round (``generations.py``), so it may contain deleted values. It is
-never served, exchanged or sent to a member. But a person may want values from it: he can list its
-records, put those that are still wanted again as new writes, and discard the rest (``kvorum
+A stale copy has missed a reap round (``copies/generations.py``), so it may hold deleted values.
+It is never served, exchanged or sent to a member. But a person may want values from it: he can list
+its records, put those that are still wanted again as new writes, and discard the rest (``kvorum
 aside``). If a key becomes stale a second time, its two copies are merged.
 
 A restored disk can hold nothing but stale copies, so they are moved aside by background work, one
@@ -57,8 +57,19 @@ class StaleCopies(Task):
 
     def begin(self, partition: int, generation: int, dropped: int) -> None:
         """Start to move a partition's copy; ``generation`` is to be entered afterwards."""
+        core = self._core
+        self._start_over(partition)
+        known = core.generations.known(partition)
+        core.env.report("copy_set_aside", partition=partition, generation=known, dropped=dropped)
         self._moving[partition] = self._move(partition, generation, dropped)
-        self._core.background.wake(self)
+        core.background.wake(self)
+
+    def _start_over(self, partition: int) -> None:
+        """Count on nothing that this node's copy of the partition has held."""
+        self._core.catch_up.forget(partition)
+        self._core.requests.on_stale_copy(partition)
+        for part in self._core.parts:
+            part.on_forgotten([partition])
 
     def end(self, partition: int) -> None:
         """Stop to move a partition's copy: this node holds the partition no more."""
@@ -81,7 +92,8 @@ class StaleCopies(Task):
             self._store.drop_range(*bounds)  # damaged records
         del self._moving[partition]
         core.env.counters.partitions_set_aside += 1
-        core.generations.on_gone(partition, generation, dropped)
+        self._start_over(partition)  # It is empty now.
+        core.generations.enter(partition, generation, dropped)
         yield 1
 
     def _read(self, walk: Walk) -> list[tuple[bytes, bytes]] | None:

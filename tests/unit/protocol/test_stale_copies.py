@@ -9,8 +9,8 @@ from kvorum.model.hint import Hint
 from kvorum.model.record import Value, first_record, record_digest, split_values
 from kvorum.protocol.copies.generations import CONFIRM_PATIENCE, make_generation
 from kvorum.protocol.copies.partition import FIRST, NOT_READY
-from kvorum.protocol.copies.stale_copies import TROUBLE_PAUSE, StaleCopies
 from kvorum.protocol.copies.walk import ROWS_MAX
+from kvorum.protocol.stale_copies import TROUBLE_PAUSE, StaleCopies
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.reaping import GenerationStates
@@ -42,7 +42,7 @@ class Keeping:
 
     @property
     def aside(self) -> StaleCopies:
-        return self.one.node.generations.stale_copies
+        return self.one.node.stale_copies
 
     def take(self, *names: bytes, data: bytes = b"book") -> "Keeping":
         self.aside.take([(self.one.key(name), stored(name, data=data)) for name in names])
@@ -152,7 +152,7 @@ def test_all_copies_that_have_missed_a_drop_go_a_few_records_at_a_time() -> None
         one.node.advance()
         one.end_turn()
         moved.append(counters.records_set_aside - before)
-    assert sum(moved) == 40 * ROWS_MAX == one.node.generations.stale_copies.count
+    assert sum(moved) == 40 * ROWS_MAX == one.node.stale_copies.count
     assert max(moved) <= ROWS_MAX
     assert all(one.node.generations.known(partition) == SIXTH for partition, *_ in everything)
 
@@ -174,7 +174,7 @@ def test_while_the_engine_fails_it_is_asked_now_and_then_however_many_copies_wai
         one.advance(10 * TROUBLE_PAUSE)
     assert 2 <= scans <= 12
     one.advance(SECOND)
-    assert one.node.generations.stale_copies.count == 10
+    assert one.node.stale_copies.count == 10
 
 
 def rolled_back(full: bool) -> tuple[OneNode, int]:
@@ -194,7 +194,6 @@ def rolled_back(full: bool) -> tuple[OneNode, int]:
 def test_a_copy_that_has_to_go_is_not_served_while_the_disk_is_full() -> None:
     """Nothing can be entered, which does not make the copy a confirmed one."""
     one, partition = rolled_back(full=True)
-    generations = one.node.generations
     one.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
     assert generation_of(one.node, one.key()) == NOT_READY
     with_room, one.end_turn = one.end_turn, lambda: one
@@ -205,7 +204,7 @@ def test_a_copy_that_has_to_go_is_not_served_while_the_disk_is_full() -> None:
     one.end_turn()
     one.advance(3 * SECOND)
     assert generation_of(one.node, one.key()) == SIXTH
-    assert generations.stale_copies.count == 1
+    assert one.node.stale_copies.count == 1
 
 
 def test_a_store_of_before_there_were_generations_has_the_first() -> None:

@@ -1,0 +1,109 @@
+"""Puts the newest topology that this node knows in force (``topology/following.py``).
+
+The node applies it to all components in one step, between two messages. Requests that are under way
+go on under the new topology. The store keeps the document, so the next start begins with it,
+whatever older file it is given.
+
+A document that the cluster itself has decided can move partitions (``model/topology.py``). One that
+a person has written cannot: nobody would have waited for the new owners to get their copies. So a
+running node takes from it only what leaves the holders of all partitions as they are, and takes the
+rest at its next start.
+"""
+
+from functools import partial
+
+from kvorum.model.neighbours import members_on_call
+from kvorum.model.ring import Ring
+from kvorum.model.stored_keys import KEY_TOPOLOGY
+from kvorum.model.topology import Topology, encode_topology
+from kvorum.protocol.copies.partition import is_decided
+from kvorum.protocol.core import Core
+
+
+def obstacle(ring: Ring, topology: Topology) -> str:
+    """Return why a running node cannot put this topology in force; empty if it can."""
+    if topology.ring_size != ring.partitions or topology.hash_key != ring.hash_key:
+        return "it cuts the ring into other partitions"
+    if is_decided(topology):
+        return ""
+    before = {member.id: member.zone for member in ring.topology.members}
+    if before != {member.id: member.zone for member in topology.members}:
+        return "it changes members or zones, and was not made by the cluster itself"
+    if any(
+        old.owners != new.owners or old.fallbacks != new.fallbacks
+        for old, new in zip(ring.topology.partitions, topology.partitions, strict=True)
+    ):
+        return "it changes owners, and was not made by the cluster itself"
+    return ""
+
+
+class Reconfiguration:
+    """Tells the components and parts of one node of each new topology, in a fixed order."""
+
+    __slots__ = ("_core",)
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    def apply_newest(self) -> None:
+        """Put the newest topology in force. Called after each message, never while one is taken."""
+        core, following = self._core, self._core.following
+        if following.is_new:
+            following.is_new = False
+            topology = following.newest
+            if topology.removals == core.ring.topology.removals:
+                self._apply(topology)
+                return
+            # Whoever hears of removals talks to nobody who has not, so this node must not forget.
+            core.store.put(KEY_TOPOLOGY, encode_topology(topology))
+            core.when_durable.then(partial(self._apply_lasting, topology))
+
+    def _apply_lasting(self, topology: Topology) -> None:
+        if topology is self._core.following.newest:
+            self._apply(topology)
+
+    def _apply(self, topology: Topology) -> None:
+        core = self._core
+        env = core.env
+        reason = obstacle(core.ring, topology)
+        if reason:
+            env.report("topology_waits", epoch=topology.epoch, reason=f"{reason}; restart the node")
+            return
+        others = [member for member in topology.members if member.id != core.me]
+        env.follow(others, members_on_call(topology, core.me, core.config.mesh_members_max))
+        # Before what follows from it: a crash in between must not leave marks of a topology that
+        # the next start does not know.
+        core.store.put(KEY_TOPOLOGY, encode_topology(topology))
+        before, last = core.ring.topology, core.ring.entries
+        changed = core.partitions.change(topology)
+        self.remove_left()
+        core.membership.follow([member.id for member in others])
+        core.generations.follow()
+        core.hints.follow(changed)
+        core.exchange.follow(core.ring.affected)
+        core.requests.follow(changed)
+        for part in core.parts:
+            part.on_topology(changed)
+        core.handoff.wake()
+        env.counters.topologies_followed += 1
+        env.report("topology_in_force", epoch=topology.epoch, partitions_changed=len(changed))
+        if before.removals != topology.removals:
+            core.part_company()
+        has_moved = any(last[each].owners != core.ring.owners(each) for each in changed)
+        if has_moved or _addresses(before) != _addresses(topology):
+            core.on_new_owners()
+
+    def remove_left(self) -> None:
+        """Remove the copies of partitions that the cluster has taken from this node."""
+        core = self._core
+        for partition in core.partitions.take_left():
+            core.stale_copies.end(partition)
+            core.hints.drop(partition)
+            core.records.drop(partition)
+            for part in core.parts:
+                part.on_partition_left(partition)
+            core.env.counters.partitions_left += 1
+
+
+def _addresses(topology: Topology) -> list[tuple[str, int]]:
+    return [(member.host, member.port) for member in topology.members]
