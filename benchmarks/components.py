@@ -176,7 +176,7 @@ def batches_sent() -> Iterator[Repeat]:
             link = _link()
             for _ in range(BATCH):
                 link.put(KEY, COPY, 1, 0, handler)
-            link.take(0)
+            link.take_frames(0)
 
     yield repeat
 
@@ -191,7 +191,7 @@ def puts_answered() -> Iterator[Repeat]:
         for _ in range(calls):
             for _ in range(BATCH):
                 link.put(KEY, COPY, 1, 0, handler)
-            link.on_answers(server.on_batch(link.take(0)[0][4:])[4:], 0)
+            link.on_answers(server.on_batch(link.take_frames(0)[0][4:])[4:], 0)
 
     yield repeat
 
@@ -206,7 +206,7 @@ def gets_answered() -> Iterator[Repeat]:
         for _ in range(calls):
             for _ in range(BATCH):
                 link.get(KEY, 1, 0, handler)
-            link.on_answers(server.on_batch(link.take(0)[0][4:])[4:], 0)
+            link.on_answers(server.on_batch(link.take_frames(0)[0][4:])[4:], 0)
 
     yield repeat
 

@@ -81,7 +81,7 @@ class Meter:
         self.messages = self.bytes = self.nanoseconds = 0
 
     def __enter__(self) -> "Meter":
-        for name in ("on_due", "on_message", "step"):
+        for name in ("on_due", "on_message", "work_for"):
             self._replace(Exchange, name, self._timed)
         self._replace(Delivery, "send", self._counting_records)
         self._replace(SimulatedEnvironment, "send", self._counting)

@@ -151,7 +151,7 @@ class GossipNode(Environment):
     def report(self, event: str, **detail: Any) -> None:
         self.world.on_report(self, event, detail)
 
-    def follow(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
+    def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
         raise AssertionError("nobody joins or leaves here")
 
     def leave(self, reason: str) -> None:

@@ -46,7 +46,7 @@ TURNS: Final = (5, 45)  # The difference is counted, so that the start is not.
 NODE: Final = (
     "CPyDef_node___Node___on_client",
     "CPyDef_batch_server___BatchServer___on_batch",
-    "CPyDef_link___Link___take",
+    "CPyDef_link___Link___take_frames",
     "CPyDef_link___Link___on_answers",
     "CPyDef_protocol___environment___ClientPort___send__ClientPort_glue",  # Not: it is inside.
 )

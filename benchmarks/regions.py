@@ -148,7 +148,7 @@ class Sea:
         ]
         host = FIRST_CLIENT + place
         client = SimulatedShell(self.world, host, near, host.to_bytes(8, "little"), PATIENCE)
-        client.step(lambda session: session.start())
+        client.call_session(lambda session: session.start())
         return client
 
     def spend(self, microseconds: int) -> int:
@@ -178,7 +178,7 @@ def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
 
     def put(client: SimulatedShell, key: int) -> None:
         request = make_put(TABLE, f"key {key}", bytes(plan.value_bytes))
-        client.step(lambda session: session.submit(request))
+        client.call_session(lambda session: session.submit(request))
 
     for number in range(count):
         for client in sea.clients:

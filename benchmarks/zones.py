@@ -65,7 +65,7 @@ class Far:
         for client in self.clients:
             if shape.is_near:
                 client.session.routes.zone = self.plan.zone_of(client.host)
-            client.step(lambda session: session.start())
+            client.call_session(lambda session: session.start())
         self._pass(SECOND)
 
     def _pass(self, microseconds: int) -> None:
@@ -75,7 +75,7 @@ class Far:
         """Return the answer, and how many microseconds it took."""
         schedule = self.world.schedule
         began = schedule.now
-        client.step(lambda session: session.submit(request))
+        client.call_session(lambda session: session.submit(request))
         schedule.run_until(began + PATIENCE, lambda: request.done)
         return request.outcome(), schedule.now - began
 

@@ -237,10 +237,10 @@ def _real_batches(topology: Topology) -> list[bytes]:
             for record in RECORDS.values():
                 link.put(key, pack_copy(NO_OWN, name, record), 1, 0, RecordingHandler())
                 link.get(key, 1, 0, RecordingHandler())
-                batches += link.take(0)
+                batches += link.take_frames(0)
         for record in RECORDS.values():
             link.put(key, pack_copy(NO_OWN, name, record), 1, 0, RecordingHandler())
-        batches += link.take(0)
+        batches += link.take_frames(0)
     return batches
 
 

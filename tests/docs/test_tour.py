@@ -1,7 +1,7 @@
 """The tour of the source names code that exists, and shows what nodes really do.
 
-Code is named in one form, `wire/link.py:Link.take`, below src/kvorum. Later on a page or the next
-ones `Link.take` is enough.
+Code is named in one form, `wire/link.py:Link.take_frames`, below src/kvorum. Later on a page or the
+next ones `Link.take_frames` is enough.
 """
 
 import ast
@@ -104,6 +104,6 @@ def test_the_architecture_has_every_part() -> None:
 
 
 def test_code_that_is_gone_is_noticed() -> None:
-    assert "Link.take" in defined_in("wire/link.py")
+    assert "Link.take_frames" in defined_in("wire/link.py")
     assert "Link.gone" not in defined_in("wire/link.py")
     assert not defined_in("wire/gone.py")

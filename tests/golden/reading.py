@@ -155,7 +155,7 @@ def read_link(framed: bytes) -> Any:
     if payload[2] != 1:
         link.get(KEY, 4, 0, _Answered(told))
         link.get(KEY[:33], 4, 0, _Answered(told))
-    link.take(0)
+    link.take_frames(0)
     if payload[0] == framing.ANSWERS:
         link.on_answers(payload, 10)
     else:

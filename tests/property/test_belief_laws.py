@@ -25,7 +25,7 @@ def test_incarnations_only_grow(heard: list[Belief]) -> None:
     members = Members([ME], 0)
     for belief in heard:
         before = members.of(ME)
-        members.take(belief, 5)
+        members.merge_belief(belief, 5)
         after = members.of(ME)
         assert after.incarnation >= before.incarnation
         assert rank(after) >= rank(before)
@@ -38,10 +38,10 @@ def test_whoever_hears_the_same_in_another_order_believes_the_same(
 ) -> None:
     one, other = Members([ME], 0), Members([ME], 0)
     for belief in heard:
-        one.take(belief, 0)
+        one.merge_belief(belief, 0)
     random.shuffle(heard)
     for belief in heard:
-        other.take(belief, 0)
+        other.merge_belief(belief, 0)
     assert rank(one.of(ME)) == rank(other.of(ME))
 
 
@@ -52,7 +52,7 @@ def test_a_refutation_wins_over_all_that_was_said_before(own: Belief, heard: lis
         own = refuted(own, belief) or own
     members = Members([ME], 0)
     for belief in [*heard, own, *heard]:
-        members.take(belief, 0)
+        members.merge_belief(belief, 0)
     believed = members.of(ME)
     assert (believed.state, believed.incarnation) == (State.ALIVE, own.incarnation)
 

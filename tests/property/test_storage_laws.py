@@ -225,7 +225,7 @@ class StoreAgainstDict:
             if self.commit is None:
                 self.commit = Commit(self.engine, frozen)
             if not self.commit.done:
-                self.commit.step()
+                self.commit.commit_slice()
             else:
                 self.store.buffer.retire()
                 self.commit = None

@@ -115,7 +115,7 @@ class Run:
                     self.plan.client_timeout,
                 )  # fmt: skip
                 self.shells.append(shell)
-                shell.step(lambda session: session.start())
+                shell.call_session(lambda session: session.start())
             for resolution in ("set", "map", "counter"):
                 options: Any = {"resolution": resolution, "sloppy": not self.is_strict}
                 self.create(resolution, options)
@@ -204,7 +204,7 @@ class Run:
 
     def submit(self, request: Request[Any], shell: SimulatedShell) -> Answered:
         answered = Answered(self.world, request)
-        shell.step(lambda session: session.submit(request))
+        shell.call_session(lambda session: session.submit(request))
         return answered
 
     def ask(self, request: Request[Any]) -> Any:

@@ -29,7 +29,7 @@ class Busy(Task):
     def __init__(self) -> None:
         self.done = False
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         cost = 0 if self.done else UNITS
         self.done = True
         return cost

@@ -53,9 +53,9 @@ def test_steps_cost_what_they_may_whoever_sends(
     world = written_without(1, seed)
     excess: list[int] = []
     sent = {True: 0, False: 0}  # records in answers to queries, and those that answers ask for
-    real_step, real_ship = Exchange.step, Reading.ship
+    real_step, real_ship = Exchange.work_for, Reading.ship
 
-    def step(self: Exchange, allowance: int) -> int:
+    def work_for(self: Exchange, allowance: int) -> int:
         cost = real_step(self, allowance)
         excess.append(cost - allowance)
         return cost
@@ -64,7 +64,7 @@ def test_steps_cost_what_they_may_whoever_sends(
         sent[shipment.in_runs] += 1
         return real_ship(self, shipment, key, copy)
 
-    monkeypatch.setattr(Exchange, "step", step)
+    monkeypatch.setattr(Exchange, "work_for", work_for)
     monkeypatch.setattr(Reading, "ship", ship)
     world.machines[1].start()
     until_equal(world)

@@ -150,7 +150,7 @@ def a_get_meets_a_turn(stage: Stage) -> None:
     mover.await_ready(3, 4)
     stage.play("cut a b", "cut a c", "cut d b", "cut d c", "put b k=1", "pass 60ms")
     read = Operation(stage.client, "final", stage._tables["default"], "k")  # from owners alone
-    stage.client.step(lambda session: stage.client.get(read, 2, 1))
+    stage.client.call_session(lambda session: stage.client.get(read, 2, 1))
     stage.play("pass 3ms")
     mover.turn()
     stage.play("pass 3s", "heal")

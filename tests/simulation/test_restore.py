@@ -59,7 +59,8 @@ def test_a_restore_ends_with_the_same_record_on_every_owner(
         puts = {key: put_of(key, record) for key, record in left.items()}
         for number, put in enumerate(puts.values()):
             schedule.after(
-                number * 100, lambda put=put: client.step(lambda session: session.submit(put))
+                number * 100,
+                lambda put=put: client.call_session(lambda session: session.submit(put)),
             )
         schedule.after(len(puts) * 50, machine.kill)
         schedule.run_until(schedule.now + 12 * SECOND)

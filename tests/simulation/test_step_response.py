@@ -91,7 +91,7 @@ class LoadedCluster:
         client = TimedClient(self.world, 1001 + len(self.world.clients))
         client.tell = lambda since, took: self.latencies.append((since, took))
         self.world.clients.append(client)
-        client.step(lambda session: session.start())
+        client.call_session(lambda session: session.start())
         return client
 
     def _preload(self) -> None:
@@ -181,7 +181,7 @@ class LoadedCluster:
 class Endless(Task):
     """Work of which there is always more."""
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         return min(allowance, 25)
 
 

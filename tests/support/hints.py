@@ -31,4 +31,4 @@ class Keeper(OneNode):
     ) -> int:
         """Take one more hint, if there is room; the status."""
         copy = pack_copy(NO_OWN, name, record)
-        return self.hints.take(self.key(name), owner, w, disks, copy)
+        return self.hints.keep_hint(self.key(name), owner, w, disks, copy)

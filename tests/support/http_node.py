@@ -108,7 +108,7 @@ class FakeTurns:
         arrived, self.arrived = self.arrived, []
         for connection, data in arrived:
             if not connection.closed:
-                connection.step(data)
+                connection.take_in(data)
         while self.put_off:
             put_off, self.put_off = self.put_off, []
             for connection in put_off:

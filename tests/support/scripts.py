@@ -264,7 +264,7 @@ class Stage:
             self._pass(BEGIN)
             return
         after = self._context(words, "after") or b""
-        self.client.step(lambda session: self.client.get(operation, r, target, after))
+        self.client.call_session(lambda session: self.client.get(operation, r, target, after))
         self._begin(operation, words)
 
     def _do_range(self, words: list[str], options: dict[str, str]) -> None:
@@ -272,7 +272,9 @@ class Stage:
         r = int(options["r"]) if "r" in options else None
         target = self._member(words[0])
         reverse = "reverse" in words
-        self.client.step(lambda session: self.client.read_range(operation, reverse, r, target))
+        self.client.call_session(
+            lambda session: self.client.read_range(operation, reverse, r, target)
+        )
         self._begin(operation, words)
 
     def _do_put(self, words: list[str], options: dict[str, str]) -> None:
@@ -298,7 +300,7 @@ class Stage:
             self.world.atomic.put(self.client, operation.key, value or None, target=target)
             self._pass(BEGIN)
             return
-        self.client.step(
+        self.client.call_session(
             lambda session: self.client.write(
                 operation, context, value, w, options.get("durability"), "retry" in words, target
             )
@@ -314,7 +316,7 @@ class Stage:
         put = operation.request
         assert isinstance(put, Put)
         self.client.pending[operation] = None
-        self.client.step(lambda session: session.submit(put))
+        self.client.call_session(lambda session: session.submit(put))
         self._pass(BEGIN)
 
     # Time.

@@ -389,7 +389,7 @@ class AsyncTableCalls(AnyTable[V]):
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
         while made := walk.next_requests():
-            for record in walk.take(await self._client._run_many(made, True)):
+            for record in walk.read_page(await self._client._run_many(made, True)):
                 yield record.key, record.found
 
     async def records(
@@ -398,7 +398,7 @@ class AsyncTableCalls(AnyTable[V]):
         """Yield every record: key, sort key and what ``get`` finds there."""
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
         while made := walk.next_requests():
-            for record in walk.take(await self._client._run_many(made, True)):
+            for record in walk.read_page(await self._client._run_many(made, True)):
                 yield record
 
     async def range(
@@ -414,7 +414,7 @@ class AsyncTableCalls(AnyTable[V]):
         query = range_query(key, start, end, reverse, r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
         while not walk.done:
-            for record in walk.take(await self._client._run(walk.next_page())):
+            for record in walk.read_page(await self._client._run(walk.next_page())):
                 yield record
 
     async def changes(self, name: str = "", *, anew: bool = False) -> AsyncIterator[Change[V]]:
@@ -435,7 +435,7 @@ class AsyncTableCalls(AnyTable[V]):
             except UnknownTable:
                 await self._client._run(follower.create())
         while True:
-            for change in follower.take(await self._client._run(follower.next_changes())):
+            for change in follower.read_answer(await self._client._run(follower.next_changes())):
                 yield change
             if (position := follower.save()) is not None:
                 await self._client._run(position)

@@ -130,7 +130,7 @@ class AsyncStoreCalls(Store, AsyncCalls):
 
     async def learn_topology(self) -> Topology:
         """Return the topology as a node knows it now: members, owners, and moves under way."""
-        await self._run(self._entered().updates.ask())
+        await self._run(self._entered().updates.make_question())
         return self.topology  # What another node has told may be newer.
 
     async def _member_named(self, node: str | int) -> int:

@@ -112,7 +112,7 @@ class AsyncClient(AsyncStoreCalls):
         self._loop.add_reader(self._sockets.fileno(), self._on_events, self._session)
         try:
             self._session.start()
-            await self._run(self._session.updates.ask())
+            await self._run(self._session.updates.make_question())
             if problem := self._session.routes.zone_problem():
                 warnings.warn(problem, stacklevel=4)  # the line that connects
         except BaseException:
@@ -204,7 +204,7 @@ class AsyncClient(AsyncStoreCalls):
     def _on_events(self, session: Session) -> None:
         """Called by the loop when something has arrived or can be sent."""
         self._sockets.now = monotonic_ns() // 1000
-        self._sockets.take(self._sockets.watch(0), session)
+        self._sockets.deliver_events(self._sockets.watch(0), session)
         self._sockets.flush()
         self._set_alarm(session)
 

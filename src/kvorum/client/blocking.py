@@ -116,7 +116,7 @@ class Client(StoreCalls):
         try:
             with self._mutex:
                 self._session.start()
-            self._run(self._session.updates.ask())
+            self._run(self._session.updates.make_question())
             if problem := self._session.routes.zone_problem():
                 warnings.warn(problem, stacklevel=4)  # the line that connects
         except BaseException:
@@ -302,7 +302,7 @@ class Client(StoreCalls):
         with self._mutex:
             self._begin_turn()
             if not self._session.closed:
-                sockets.take(events, self._session)
+                sockets.deliver_events(events, self._session)
                 self._session.advance()
             self._end_turn()
 
@@ -342,7 +342,7 @@ class Client(StoreCalls):
         What is sent to it all the same may have been done, for all that anybody can tell.
         """
         if not self._session.closed:
-            self._sockets.take(self._sockets.watch(0), self._session)
+            self._sockets.deliver_events(self._sockets.watch(0), self._session)
             self._session.advance()
 
     def _end_turn(self) -> None:

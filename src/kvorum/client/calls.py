@@ -383,7 +383,7 @@ class TableCalls(AnyTable[V]):
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
         while made := walk.next_requests():
-            for record in walk.take(self._client._run_many(made, True)):
+            for record in walk.read_page(self._client._run_many(made, True)):
                 yield record.key, record.found
 
     def records(
@@ -392,7 +392,7 @@ class TableCalls(AnyTable[V]):
         """Yield every record: key, sort key and what ``get`` finds there."""
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
         while made := walk.next_requests():
-            yield from walk.take(self._client._run_many(made, True))
+            yield from walk.read_page(self._client._run_many(made, True))
 
     def range(
         self, key: Key, *, start: Key | None = None, end: Key | None = None,
@@ -407,7 +407,7 @@ class TableCalls(AnyTable[V]):
         query = range_query(key, start, end, reverse, r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
         while not walk.done:
-            yield from walk.take(self._client._run(walk.next_page()))
+            yield from walk.read_page(self._client._run(walk.next_page()))
 
     def changes(self, name: str = "", *, anew: bool = False) -> Iterator[Change[V]]:
         """Yield every change of an atomic table from now on, those of one key in their order.
@@ -427,6 +427,6 @@ class TableCalls(AnyTable[V]):
             except UnknownTable:
                 self._client._run(follower.create())
         while True:
-            yield from follower.take(self._client._run(follower.next_changes()))
+            yield from follower.read_answer(self._client._run(follower.next_changes()))
             if (position := follower.save()) is not None:
                 self._client._run(position)

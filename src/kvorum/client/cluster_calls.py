@@ -127,7 +127,7 @@ class StoreCalls(Store, Calls):
 
     def learn_topology(self) -> Topology:
         """Return the topology as a node knows it now: members, owners, and moves under way."""
-        self._run(self._entered().updates.ask())
+        self._run(self._entered().updates.make_question())
         return self.topology  # What another node has told may be newer.
 
     def _member_named(self, node: str | int) -> int:

@@ -179,7 +179,7 @@ class Connections(ABC):
             contact.barred = True
             self._drop(contact, str(failure))
             return b""
-        if answer := tls.take():
+        if answer := tls.take_output():
             self.shell.send(contact.channel, answer)
         if tls.is_open and not was_open:
             self._say_hello(contact)

@@ -84,11 +84,11 @@ class Listing:
         self.done = False
 
     def next_page(self) -> Ask[KeysAnswer]:
-        """Return the request for the next page; its result goes to ``take``."""
+        """Return the request for the next page; its result goes to ``read_page``."""
         self._asked = ask_keys(self._table, self._prefix, self._start)
         return self._asked
 
-    def take(self, result: KeysAnswer | KvorumError) -> list[KeyPair]:
+    def read_page(self, result: KeysAnswer | KvorumError) -> list[KeyPair]:
         """Return the keys of the page that was asked for; none if it is to be asked for again."""
         assert self._asked is not None
         if isinstance(result, KvorumError):
@@ -127,7 +127,7 @@ class KeyWalk(Listing):
     def take_keys(self, result: KeysAnswer | KvorumError) -> list[Any]:
         """Return the keys of a page, in the type that the user's keys have."""
         keys = []
-        for key, _ in self.take(result):
+        for key, _ in self.read_page(result):
             if key != self._last:  # The records of one key follow each other.
                 self._last = key
                 keys.append(key_of(key, self._as_text))
@@ -163,7 +163,7 @@ class RecordWalk:
         self._page_asked = False
 
     def next_requests(self) -> list[Request[Any]]:
-        """Return what to ask for now; nothing at the end. All results go to ``take``."""
+        """Return what to ask for now; nothing at the end. All results go to ``read_page``."""
         pairs = self._pairs[: self._count]
         del self._pairs[: self._count]
         self._gets = [
@@ -173,10 +173,10 @@ class RecordWalk:
         self._page_asked = len(self._pairs) < self._count and not self._listing.done
         return [self._listing.next_page(), *self._gets] if self._page_asked else [*self._gets]
 
-    def take(self, results: list[Any]) -> list[Record[Any]]:
+    def read_page(self, results: list[Any]) -> list[Record[Any]]:
         """Return the records that were read; those that are gone by now are left out."""
         if self._page_asked:
-            listed = self._listing.take(results[0])
+            listed = self._listing.read_page(results[0])
             self._pairs += [pair for pair in listed if not (self._plain and pair[1])]
         records: list[Record[Any]] = []
         largest = 1
@@ -218,14 +218,14 @@ class RangeWalk:
         self.done = self._left == 0
 
     def next_page(self) -> Ask[RangeAnswer]:
-        """Return the request for the next page; its result goes to ``take``."""
+        """Return the request for the next page; its result goes to ``read_page``."""
         query = self._query
         if self._left is not None:
             query.limit = min(self._left, PAGE_ROWS)
         self._page = Ask(query, RangeAnswer, self._table, query.partition_key)
         return self._page
 
-    def take(self, answer: RangeAnswer) -> list[Record[Any]]:
+    def read_page(self, answer: RangeAnswer) -> list[Record[Any]]:
         """Return the records of the page that was asked for."""
         assert self._page is not None
         self._table_id = self._table_id or self._page.table_id

@@ -48,7 +48,7 @@ class TableNames:
         """Give a request the id of its table; return False if it has to wait for that."""
         table_id = self.ids.get(request.table)
         if table_id is None:
-            self._ask(request)
+            self._ask_for_table(request)
             return False
         request.table_id = table_id
         if table_id in self._atomic and isinstance(request, Put):
@@ -58,7 +58,7 @@ class TableNames:
             request.patience = LEADER_PATIENCE
         return True
 
-    def take(self, answer: ClientAnswer) -> None:
+    def learn_from(self, answer: ClientAnswer) -> None:
         """Learn from an answer, if it has tables."""
         if not isinstance(answer, TableAnswer):
             return
@@ -76,7 +76,7 @@ class TableNames:
         if request.table_id in self._atomic:
             self._session.routes.learn_leader(request, member)
 
-    def _ask(self, request: Request[Any]) -> None:
+    def _ask_for_table(self, request: Request[Any]) -> None:
         waiting = self._waiting.get(request.table)
         if waiting is not None:
             waiting.append(request)
@@ -133,7 +133,7 @@ class TopologyUpdates:
         self._question: Ask[TopologyAnswer] | None = None
         self._parts = False  # nodes may be connected whose region was given up
 
-    def ask(self) -> Ask[TopologyAnswer]:
+    def make_question(self) -> Ask[TopologyAnswer]:
         """Return the question for the topology; until it is answered, no other is needed."""
         self._asked_at = self._session.shell.now
         self._question = ask_topology()
@@ -152,7 +152,7 @@ class TopologyUpdates:
         self._asked_at = -ASK_AGAIN
         self.hear_of(epoch)
 
-    def take(self, message: ClientAnswer) -> None:
+    def learn_from(self, message: ClientAnswer) -> None:
         """Learn from an answer, if it has a topology or an epoch."""
         if isinstance(message, TopologyAnswer | JoinAnswer):
             routes = self._session.routes
@@ -183,4 +183,4 @@ class TopologyUpdates:
         if now < due and session.routes.epoch:
             session.wake_by(due)
         elif self._question is None or self._question.done:
-            session.submit(self.ask())
+            session.submit(self.make_question())

@@ -357,8 +357,8 @@ class Session(OpenRequests):
         else:
             self._strike_off(request, contact)
         if message is not None:
-            self.tables.take(message)
-            self.updates.take(message)  # It may end this very connection.
+            self.tables.learn_from(message)
+            self.updates.learn_from(message)  # It may end this very connection.
         request.finish(result)
 
     def _on_late_refusal(self, request: Request[Any], refused: ControlRefused) -> None:

@@ -139,7 +139,7 @@ class Sockets(Shell):
         with contextlib.suppress(BlockingIOError):
             self._waker_out.send(b"\0")
 
-    def take(self, events: list[Event], session: Session) -> None:
+    def deliver_events(self, events: list[Event], session: Session) -> None:
         """Bring to the session what ``watch`` has found."""
         for key, mask in events:
             connection: Connection | None = key.data

@@ -104,7 +104,7 @@ class TlsStream:
                     sent += self._tls.write(rest[sent:])
         return self._outgoing.read()
 
-    def take(self) -> bytes:
+    def take_output(self) -> bytes:
         """Return what the handshake wants to send now, also where it has failed."""
         return self._outgoing.read()
 

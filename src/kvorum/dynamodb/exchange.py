@@ -196,13 +196,13 @@ class Call(Exchange):
             if self._is_due:
                 yield from self.pause(0)
             self._awaited = 1
-            number = connection.ask(self)
+            number = connection.number_request(self)
             self._send(questions[0](number))
             yield
             return [self._answers.pop(number)]
         if not questions:
             return []
-        numbers = [connection.ask(self) for _ in questions]
+        numbers = [connection.number_request(self) for _ in questions]
         self._awaited = len(questions)
         for number, question in zip(numbers, questions, strict=True):
             if self._is_due:

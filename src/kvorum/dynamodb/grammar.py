@@ -106,7 +106,7 @@ class _Reader:
         self.at += 1
         return True
 
-    def take(self, expected: str) -> None:
+    def expect_token(self, expected: str) -> None:
         """Go past a token. Raises ``ExpressionInvalid`` if another one is there."""
         if self.tokens[self.at] != expected:
             raise self.unexpected()
@@ -146,7 +146,7 @@ class _Reader:
                     raise self.unexpected()
                 parts.append(self._index(int(self.tokens[self.at])))
                 self.at += 1
-                self.take("]")
+                self.expect_token("]")
             else:
                 if len(parts) > PATH_MAX:
                     fault = (
@@ -210,7 +210,7 @@ class _OperandReader(_Reader, ABC):
         if self.closed == (start + 1, self.at - 1):
             self.faults["parentheses"] = "The expression has redundant parentheses;"
         self.closed = (start, self.at)
-        self.take(")")
+        self.expect_token(")")
         self.depth -= 1
         return inner
 
@@ -239,11 +239,11 @@ class _OperandReader(_Reader, ABC):
 
     def operands(self) -> tuple[Operand, ...]:
         """Return the operands in the parentheses that begin here."""
-        self.take("(")
+        self.expect_token("(")
         found = [self.value_of(self.operand())]
         while self.took(","):
             found.append(self.value_of(self.operand()))
-        self.take(")")
+        self.expect_token(")")
         return tuple(found)
 
     def call(self, name: str, operands: tuple[Operand, ...]) -> Call:
@@ -307,7 +307,7 @@ class _ConditionReader(_OperandReader):
         if operator != "BETWEEN":
             return (left, self.value_of(self.operand()))
         low = self.value_of(self.operand())
-        self.take("AND")
+        self.expect_token("AND")
         return (left, low, self.value_of(self.operand()))
 
     def condition_of(self, operand: Operand) -> Operand:
@@ -348,7 +348,7 @@ class _UpdateReader(_OperandReader):
             return Action(clause, path, None)
         if clause != "SET":
             return Action(clause, path, self.placeholder())
-        self.take("=")
+        self.expect_token("=")
         return Action(clause, path, self.whole())
 
     def whole(self) -> Operand:

@@ -76,7 +76,7 @@ class _Reader:
             self.at = space.end()
         return byte
 
-    def take(self, wanted: bytes) -> int:
+    def expect_byte(self, wanted: bytes) -> int:
         """Go past one of these bytes, and return which it was."""
         byte = self.next()
         if byte not in wanted:
@@ -133,9 +133,9 @@ class _Reader:
             if self.next() != ord('"'):
                 raise ValueError("a member has no name")
             name = self.text()
-            self.take(b":")
+            self.expect_byte(b":")
             found[name] = self.value(level)
-            if self.take(b",}") == ord("}"):
+            if self.expect_byte(b",}") == ord("}"):
                 return found
 
     def _elements(self, level: int) -> list[Any]:
@@ -146,7 +146,7 @@ class _Reader:
             return found
         while True:
             found.append(self.value(level))
-            if self.take(b",]") == ord("]"):
+            if self.expect_byte(b",]") == ord("]"):
                 return found
 
 

@@ -88,7 +88,7 @@ class _Reader:
         self.at += 1
         return True
 
-    def take(self, word: str, fault: str = "") -> None:
+    def expect_word(self, word: str, fault: str = "") -> None:
         """Go past a keyword or sign. Raises ``Failure`` if something else comes next."""
         if self.marks[self.at] != word:
             self.unexpected(fault)
@@ -127,7 +127,7 @@ class _Reader:
                 else:
                     self.unexpected()
                 self.at += 1
-                self.take("]")
+                self.expect_word("]")
             else:
                 return tuple(parts)
 
@@ -150,7 +150,7 @@ class _Reader:
         parts: list[Part] = []
         while not self.took(end):
             if parts:
-                self.take(",")
+                self.expect_word(",")
             parts.append(self.deeper(read))
         return parts
 
@@ -190,7 +190,7 @@ class _Reader:
         if kind not in ("text", "quoted", "word"):
             self.unexpected()
         self.at += 1
-        self.take(":")
+        self.expect_word(":")
         return name, self.value()
 
     def _set(self, members: list[Value]) -> Value:
@@ -208,7 +208,7 @@ class _Reader:
         if kind == "word" and word.lower() == "size" and self.tokens[self.at + 1] == ("sign", "("):
             self.at += 2
             call = self.call("size", self.path())
-            self.take(")")
+            self.expect_word(")")
             return call
         return self.path()
 
@@ -226,7 +226,7 @@ class _Reader:
             return self.call("NOT", self.deeper(self._negated))
         if self.took("("):
             inner = self.deeper(self.condition)
-            self.take(")")
+            self.expect_word(")")
             return inner
         return self._test()
 
@@ -255,13 +255,13 @@ class _Reader:
         negated = self.took("NOT")
         if self.took("BETWEEN"):
             low = self.operand()
-            self.take("AND")
+            self.expect_word("AND")
             test = self.call("BETWEEN", left, low, self.operand())
         else:
-            self.take("IN")
+            self.expect_word("IN")
             end = "]" if self.took("[") else ")"
             if end == ")":
-                self.take("(")
+                self.expect_word("(")
             values = self.separated(end, self.operand)
             if len(values) > OPERANDS_OF_IN_MAX:
                 raise invalid(f"IN takes at most {OPERANDS_OF_IN_MAX} values")
@@ -316,7 +316,7 @@ class _Reader:
         exists = kind == "word" and word.upper() == "EXISTS"
         if exists:
             self.at += 1
-            self.take("(")
+            self.expect_word("(")
             kind, word = self.tokens[self.at]
         if kind != "keyword" or word not in (["SELECT"] if exists else readers):
             is_two_words = {kind, *[kind for kind, _ in self.tokens[1:2]]} <= {"word", "quoted"}
@@ -324,7 +324,7 @@ class _Reader:
         self.at += 1
         found = readers[word]()
         if exists:
-            self.take(")")
+            self.expect_word(")")
             found = found._replace(kind="EXISTS")
         if self.tokens[self.at][0] != "end":
             _malformed(TOO_MUCH)
@@ -338,13 +338,13 @@ class _Reader:
             columns.append(self._column())
             while self.took(","):
                 columns.append(self._column())
-        self.take("FROM", "Expected FROM after SELECT list")
+        self.expect_word("FROM", "Expected FROM after SELECT list")
         table = self.name()
         index = self.name() if self.took(".") else ""
         where = self.where()
         order = []
         if self.took("ORDER"):
-            self.take("BY")
+            self.expect_word("BY")
             if where is None:
                 raise invalid("Must have WHERE clause in the statement when using ORDER BY clause.")
             order.append(self._direction())
@@ -368,16 +368,16 @@ class _Reader:
         return name, descending
 
     def _insert(self) -> Statement:
-        self.take("INTO")
+        self.expect_word("INTO")
         table = self.name(NO_NAME)
-        self.take("VALUE")
+        self.expect_word("VALUE")
         item = self.value()
         if "M" not in item:
             _malformed("Expected one item behind VALUE")
         return Statement("INSERT", table, item=item["M"])
 
     def _delete(self) -> Statement:
-        self.take("FROM", "Expected FROM after DELETE")
+        self.expect_word("FROM", "Expected FROM after DELETE")
         table, where, returning = self.name(NO_NAME), self.where(), self._returning()
         if returning not in ("NONE", "ALL_OLD"):
             shown = returning.replace("UPDATED", "MODIFIED").replace("_", " ")
@@ -394,7 +394,7 @@ class _Reader:
         if words[0] not in ("ALL", "MODIFIED") or words[1] not in ("OLD", "NEW"):
             _malformed("Expected ( MODIFIED | ALL ) ( NEW | OLD ) in each returning element.")
         self.at += 2
-        self.take("*")
+        self.expect_word("*")
         return f"{'ALL' if words[0] == 'ALL' else 'UPDATED'}_{words[1]}"
 
     def _update(self) -> Statement:
@@ -413,7 +413,7 @@ class _Reader:
         path = self.path(NO_NAME)
         if clause == "REMOVE":
             return Change(clause, path, None)
-        self.take("=", "Expected '='")
+        self.expect_word("=", "Expected '='")
         kind, word = self.tokens[self.at]
         function = word.lower()
         if kind == "word" and function in _CHANGES and self.tokens[self.at + 1] == ("sign", "("):

@@ -87,7 +87,7 @@ class ShardReader:
         """Whether nothing can follow."""
         return all(log.is_over for log in self._logs.logs)
 
-    def take(self, most: int) -> Steps[list[Raw]]:
+    def read_records(self, most: int) -> Steps[list[Raw]]:
         """Return the next records, as many as one answer has.
 
         Raises ``Failure`` if some are gone.

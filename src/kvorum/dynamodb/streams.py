@@ -294,7 +294,9 @@ def get_records(call: Call) -> Steps[bytes]:
     reader = ShardReader(call, table, stream, order, *place)
     if is_old:
         yield from reader.enter()
-    answer: dict[str, Any] = {"Records": (yield from reader.take(request.limit or RECORDS_MAX))}
+    answer: dict[str, Any] = {
+        "Records": (yield from reader.read_records(request.limit or RECORDS_MAX))
+    }
     if not reader.is_over:
         own = iterator.table, iterator.label, iterator.shard
         answer["NextShardIterator"] = _iterator_of(call, reader, *own)

@@ -78,14 +78,14 @@ class Crowd:
         )  # fmt: skip
         self._next_host += 1
         shell.session.routes.only_given = member != 0
-        shell.step(lambda session: session.start())
+        shell.call_session(lambda session: session.start())
         self._clients.append(shell)
         return shell
 
     def go(self) -> None:
         """Close all clients, whose visitors have ended."""
         for client in self._clients:
-            client.step(lambda session: session.close())
+            client.call_session(lambda session: session.close())
         self._clients.clear()
 
     def run(self, seconds: float) -> None:
@@ -128,7 +128,7 @@ class Visitor:
         self._at = self._crowd.world.schedule.now
         # The session that calls is not done yet.
         request.on_done = partial(self._crowd.world.schedule.after, 0, self._go_on)
-        self._client.step(lambda session: session.submit(request))
+        self._client.call_session(lambda session: session.submit(request))
 
     def _go_on(self) -> None:
         """Note the answer, and write what was read, or rest if that is done."""

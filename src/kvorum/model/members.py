@@ -102,7 +102,7 @@ class Members:
         """Return when the state of the member last changed here."""
         return self._since.get(member, self._began)
 
-    def follow(self, members: Iterable[int], now: int) -> None:
+    def on_topology(self, members: Iterable[int], now: int) -> None:
         """Hold beliefs about exactly these members; new ones are believed alive."""
         wanted = dict.fromkeys(members)
         for member in [each for each in self._beliefs if each not in wanted]:
@@ -113,7 +113,7 @@ class Members:
                 self._beliefs[member] = Belief(member)
                 self._since[member] = now
 
-    def take(self, heard: Belief, now: int) -> bool:
+    def merge_belief(self, heard: Belief, now: int) -> bool:
         """Merge a belief about a known member; return whether it was new."""
         held = self._beliefs[heard.member]
         if not is_news(held, heard):

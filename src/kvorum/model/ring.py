@@ -57,7 +57,7 @@ class Ring:
         self._take(topology)
         self._begin()
 
-    def follow(self, topology: Topology) -> list[int]:
+    def put_in_force(self, topology: Topology) -> list[int]:
         """Put another topology of the same cluster in force.
 
         Returns the partitions whose entries have changed, in the order of the ring.

@@ -60,7 +60,7 @@ class Task(ABC):
     __slots__ = ()
 
     @abstractmethod
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         """Do work for about ``allowance`` units; return the cost, or 0 if there is nothing to do.
 
         After returning 0 the task is not called again before ``Background.wake``.
@@ -146,7 +146,7 @@ class Background:
         while self._tokens > 0 and active and visits < VISITS_MAX:
             visits += 1
             task = active.popleft()
-            cost = task.step(self._tokens)
+            cost = task.work_for(self._tokens)
             if cost:
                 self._tokens -= cost
                 self.spent += cost

@@ -115,7 +115,7 @@ class Environment(ABC):
         """
         return None if self.peers is None else self.peers.forward(target)
 
-    def follow(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
+    def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
         """Keep a link and connections to exactly these members, at their addresses.
 
         A new link is there at once; connections open and close after the turn. To members that are
@@ -132,7 +132,7 @@ class Environment(ABC):
             for member, link in links.items():
                 link.on_call = member in self.on_call
         if self.peers is not None:
-            self.peers.follow(others)
+            self.peers.on_topology(others)
 
     def link_to(self, member: int) -> Link | None:
         """Return the link to a member, also to one on call; None if it has left the cluster."""

@@ -70,18 +70,18 @@ class Reconfiguration:
             env.report("topology_waits", epoch=topology.epoch, reason=f"{reason}; restart the node")
             return
         others = [member for member in topology.members if member.id != core.me]
-        env.follow(others, members_on_call(topology, core.me, core.config.mesh_members_max))
+        env.on_topology(others, members_on_call(topology, core.me, core.config.mesh_members_max))
         # Before what follows from it: a crash in between must not leave marks of a topology that
         # the next start does not know.
         core.store.put(KEY_TOPOLOGY, encode_topology(topology))
         before, last = core.ring.topology, core.ring.entries
         changed = core.partitions.change(topology)
         self.remove_left()
-        core.membership.follow([member.id for member in others])
-        core.generations.follow()
-        core.hints.follow(changed)
-        core.exchange.follow(core.ring.affected)
-        core.requests.follow(changed)
+        core.membership.on_topology([member.id for member in others])
+        core.generations.on_topology()
+        core.hints.on_topology(changed)
+        core.exchange.on_topology(core.ring.affected)
+        core.requests.on_topology(changed)
         for part in core.parts:
             part.on_topology(changed)
         core.handoff.wake()

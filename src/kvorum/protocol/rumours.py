@@ -43,9 +43,9 @@ class Rumours:
         # Queue i holds the rumours that were sent i times, oldest first.
         self._queues: list[dict[int | bytes, _Rumour]] = []
         self._queue_of: dict[int | bytes, int] = {}  # rumour -> number of its queue
-        self.follow()
+        self.on_topology()
 
-    def follow(self) -> None:
+    def on_topology(self) -> None:
         """Send rumours more often if the cluster has grown."""
         times = TELL_FACTOR * (len(self._members) + 1).bit_length()
         self._queues += [{} for _ in range(times - len(self._queues))]

@@ -75,7 +75,7 @@ class StaleCopies(Task):
         """Stop to move a partition's copy: this node holds the partition no more."""
         self._moving.pop(partition, None)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         if not self._moving or self._pauses:
             return 0
         self._allowance = allowance
@@ -114,7 +114,7 @@ class StaleCopies(Task):
 
     def _move_rows(self, space: bytes, rows: list[tuple[bytes, bytes]]) -> int:
         """Move some records or hints aside; return the cost."""
-        self.take(rows)
+        self.set_aside(rows)
         cost = 0
         for key, held in rows:
             cost += RECORD_TAKEN + (len(held) >> BYTES_SHIFT)
@@ -125,7 +125,7 @@ class StaleCopies(Task):
         self._core.env.counters.records_set_aside += len(rows)
         return cost
 
-    def take(self, rows: list[tuple[bytes, bytes]]) -> None:
+    def set_aside(self, rows: list[tuple[bytes, bytes]]) -> None:
         """Keep these records or hints; the caller removes them from where they were."""
         for key, held in rows:
             before = self._store.get(SPACE_ASIDE + key)

@@ -111,7 +111,7 @@ class Batch(NodeRequest):
         sort_key = json_key("sort_key", operation.sort_key)
         options = operation_options(operation)
         connection = self.connection
-        number = connection.ask(self)
+        number = connection.number_request(self)
         self._open[number] = result, None
         frame = get_frame(number, 0, self._table, key, sort_key, options.r, options.sloppy)
         connection.turns.node.on_client(connection, frame[LENGTH_BYTES:])
@@ -136,7 +136,7 @@ class Batch(NodeRequest):
         connection = self.connection
         steady = connection.turns.node.handshakes.steady
         sent = self.api.put_ids.send(operation_put_id(operation), steady)
-        number = connection.ask(self)
+        number = connection.number_request(self)
         self._open[number] = result, sent
         frame = sent.frame(
             number, flags, self._table, key, sort_key, context, value, content_type, options

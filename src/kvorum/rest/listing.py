@@ -86,7 +86,7 @@ class KeyListing(NodeRequest):
             super().on_message(message)
             return
         rows = self._rows
-        self._write_rows(rows.take(message))
+        self._write_rows(rows.read_page(message))
         if rows.problem:
             self._end(problem_document("quorum_not_met", rows.problem))
         elif not rows.position or self._counted >= self._limit:

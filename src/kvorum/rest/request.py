@@ -37,7 +37,7 @@ class NodeRequest(Exchange):
     def _send(self, question: Any) -> None:
         """Ask the node by a control message, whose ``request`` is set here."""
         connection = self.connection
-        question.request = self._number = connection.ask(self)
+        question.request = self._number = connection.number_request(self)
         connection.turns.node.on_client(connection, encode(question)[LENGTH_BYTES:])
 
     def on_answer(self, number: int, frame: bytes) -> None:

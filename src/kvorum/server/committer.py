@@ -129,7 +129,7 @@ class Committer:
             self._moving = False
             return
         if not commit.done:
-            commit.step()
+            commit.commit_slice()
             self._call_loop(partial(self._move_on_loop, commit, frozen))
         else:
             self._moved(frozen, "")
@@ -155,7 +155,7 @@ class Committer:
             commit = Commit(self._buffer.engine, frozen)
             while not commit.done and not self._stopping.is_set():
                 try:
-                    commit.step()
+                    commit.commit_slice()
                     sleep(GIVE_WAY)
                     if pause > FIRST_PAUSE_SECONDS:
                         pause = FIRST_PAUSE_SECONDS

@@ -92,7 +92,7 @@ class Connection(SessionConnection):
     def on_open(self) -> None: ...
 
     @abstractmethod
-    def step(self, data: bytes) -> None:
+    def take_in(self, data: bytes) -> None:
         """Take in what has arrived, in the middle of the turn."""
 
     def go_on(self) -> None:
@@ -243,10 +243,10 @@ class FrameConnection(Connection):
     def on_open(self) -> None:
         self.session.begin()
 
-    def step(self, data: bytes) -> None:
+    def take_in(self, data: bytes) -> None:
         session = self.session
         try:
-            session.take(session.reader.feed(data))
+            session.handle_frames(session.reader.feed(data))
         except (FrameInvalid, MessageInvalid) as error:
             session.on_invalid(str(error), data)
         except AssertionError:
@@ -288,7 +288,7 @@ class Accepted(FrameConnection):
     def go_on(self) -> None:
         self.is_put_off = False
         if not self.closed:
-            self.step(b"")
+            self.take_in(b"")
             self._accepted.read_on()
 
     def flush(self) -> None:

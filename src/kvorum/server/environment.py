@@ -49,7 +49,7 @@ class ServerEnvironment(Environment):
         self.random = random.SystemRandom()
         self._random_bytes = b""
         self._data_path = data_path
-        self.follow(
+        self.on_topology(
             [member for member in ring.topology.members if member.id != me],
             members_on_call(ring.topology, me, config.mesh_members_max),
         )

@@ -63,7 +63,7 @@ class Turns:
         self.arrived = []
         for connection, data in arrived:
             if not connection.closed:
-                connection.step(data)
+                connection.take_in(data)
         deadline = node.next_deadline()
         if 0 <= deadline <= env.now:
             node.advance()
@@ -90,7 +90,7 @@ class Turns:
             dirty_links = links[:]
             links.clear()
             for link in dirty_links:
-                peers.write(link, link.take(now))
+                peers.write(link, link.take_frames(now))
         connections = self.dirty
         self.dirty = []
         for connection in connections:

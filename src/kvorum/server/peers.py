@@ -49,7 +49,7 @@ class Outgoing(FrameConnection):
         decrypt = self.transport.get_extra_info("decrypt")
         with contextlib.suppress(OSError), self.transport.get_extra_info("socket").dup() as rest:
             while not self.closed and (data := rest.recv(RECEIVE_BYTES)):
-                self.step(data if decrypt is None else decrypt(data))
+                self.take_in(data if decrypt is None else decrypt(data))
 
     @property
     def is_held_up(self) -> bool:

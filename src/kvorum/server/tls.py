@@ -236,12 +236,12 @@ class AcceptedTls(TlsTransport):
             plain = stream.receive(data)
         except TlsFailed as failure:
             self._report(str(failure))
-            transport.write(stream.take())
+            transport.write(stream.take_output())
             transport.close()
             return
         transport.resume_reading()
         if not stream.is_open:
-            transport.write(stream.take())
+            transport.write(stream.take_output())
             if stream.ended:
                 transport.close()
             return
@@ -302,10 +302,10 @@ class OpenedTls(TlsTransport):
                 self._on_plain()
             if not (self._security.plain_too and isinstance(failure, SpeaksPlain)):
                 self._report(str(failure))
-            self._transport.write(stream.take())
+            self._transport.write(stream.take_output())
             self._transport.close()
             return
-        if output := stream.take():
+        if output := stream.take_output():
             self._transport.write(output)
         if stream.is_open:
             self._inner.connection_made(self)

@@ -49,7 +49,7 @@ class Connection(SessionConnection, Receiver):
         self.process.arrived(self, self.finish, b"")
 
     def on_data(self, data: bytes) -> None:
-        self.process.arrived(self, self.take, data)
+        self.process.arrived(self, self.take_in, data)
 
     def on_end(self, cause: str) -> None:
         self.process.arrived(self, self.finish, b"")
@@ -59,13 +59,13 @@ class Connection(SessionConnection, Receiver):
     def begin(self, data: bytes) -> None:
         self.session.begin()
 
-    def take(self, data: bytes) -> None:
+    def take_in(self, data: bytes) -> None:
         session = self.session
         try:
             payloads = session.reader.feed(data)
             for payload in payloads:
                 self.note(payload)
-            session.take(payloads)
+            session.handle_frames(payloads)
         except (FrameInvalid, MessageInvalid) as error:
             session.on_invalid(str(error), data)
 
@@ -235,7 +235,7 @@ class Accepted(Connection):
 
     def go_on(self) -> None:
         if not self.closed:
-            self.take(b"")
+            self.take_in(b"")
             self.accepted.read_on()
 
     def weigh(self, frame: bytes) -> bytes:

@@ -49,7 +49,7 @@ class Wish:
         self.done = False
         self._client = SimulatedClient(world, FIRST_ASKER + len(world.wishes), True, only)
         world.wishes.append(self)
-        self._client.step(lambda session: session.start())
+        self._client.call_session(lambda session: session.start())
         self.again()
 
     def again(self) -> None:

@@ -31,18 +31,18 @@ class Channel(Receiver):
 
     def on_connected(self, end: End) -> None:
         self.end = end
-        self.client.step(lambda session: session.on_opened(self.number))
+        self.client.call_session(lambda session: session.on_opened(self.number))
 
     def on_refused(self, cause: str) -> None:
         self.client.channels.pop(self.number, None)
-        self.client.step(lambda session: session.on_closed(self.number, cause, True))
+        self.client.call_session(lambda session: session.on_closed(self.number, cause, True))
 
     def on_data(self, data: bytes) -> None:
-        self.client.step(lambda session: session.on_received(self.number, data))
+        self.client.call_session(lambda session: session.on_received(self.number, data))
 
     def on_end(self, cause: str) -> None:
         self.client.channels.pop(self.number, None)
-        self.client.step(lambda session: session.on_closed(self.number, cause))
+        self.client.call_session(lambda session: session.on_closed(self.number, cause))
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -63,7 +63,7 @@ class SimulatedShell(Shell):
     def ask(self, request: Request[Any], then: Callable[[], None]) -> None:
         """Submit a request; when it is done, ``then`` is called behind the session."""
         request.on_done = partial(self.world.schedule.after, 0, then)
-        self.step(lambda session: session.submit(request))
+        self.call_session(lambda session: session.submit(request))
 
     # For the session.
 
@@ -85,7 +85,7 @@ class SimulatedShell(Shell):
             if found.end is not None:
                 found.end.close()
 
-    def step(self, job: Any) -> None:
+    def call_session(self, job: Any) -> None:
         """Call the session, and see to it that it is called again when something falls due."""
         self.now = SHELL_START + self.world.schedule.now
         job(self.session)
@@ -99,4 +99,4 @@ class SimulatedShell(Shell):
     def _advance(self, due: int) -> None:
         if self._wakes_at == due:
             self._wakes_at = -1
-            self.step(lambda session: session.advance())
+            self.call_session(lambda session: session.advance())

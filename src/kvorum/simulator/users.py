@@ -81,7 +81,7 @@ class Users:
 
     def judge_end(self) -> None:
         for client in self._clients.values():
-            client.step(lambda session: session.close())
+            client.call_session(lambda session: session.close())
         self.checks.judge_end(self._logins)
 
     def _client(self, user: str, key: str, member: int) -> SimulatedClient:
@@ -91,7 +91,7 @@ class Users:
             client = SimulatedClient(self._world, self._new_host(), True, member)
             client.session.user, client.session.key = user, key
             self._clients[user, member] = client
-            client.step(lambda session: session.start())
+            client.call_session(lambda session: session.start())
         return client
 
     def _new_host(self) -> int:
@@ -173,7 +173,7 @@ class Users:
             # It does not try again by itself, and the login may come to hold.
             if self._clients.get((login.name, member)) is client:
                 del self._clients[login.name, member]
-            client.step(lambda session: session.close())
+            client.call_session(lambda session: session.close())
         if refused or request.error is None:
             world.count(f"visitors {'refused' if refused else 'served'}")
             self.checks.judge(login, member, sent_at, not refused)
@@ -181,6 +181,8 @@ class Users:
     def _send_impostor(self) -> None:
         role = self._random.choice((ROLE_CONTROL, ROLE_FORWARD))
         impostor = Impostor(self._world, self._new_host(), self._any_member(), role)
-        impostor.step(lambda session: session.start())
-        impostor.step(lambda session: session.submit(make_get(DEFAULT_TABLE, "k", b"", None, None)))
+        impostor.call_session(lambda session: session.start())
+        impostor.call_session(
+            lambda session: session.submit(make_get(DEFAULT_TABLE, "k", b"", None, None))
+        )
         self._world.count("impostors")

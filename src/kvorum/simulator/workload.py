@@ -120,7 +120,7 @@ class SimulatedClient(SimulatedShell):
             return
         key = key_name(work.key % plan.keys, plan.keys)
         operation = Operation(self, work.kind, table, key, work.dice)
-        self.step(lambda session: self._do(operation))
+        self.call_session(lambda session: self._do(operation))
 
     def _do(self, operation: Operation) -> None:
         self.world.operations += 1
@@ -226,7 +226,7 @@ class SimulatedClient(SimulatedShell):
         """Put with the table's settings."""
         self._written += 1
         value = self._value(random)
-        self.step(lambda session: self.write(operation, context, value, None, None, False))
+        self.call_session(lambda session: self.write(operation, context, value, None, None, False))
 
     def drop_table(self, table: TablePlan) -> None:
         """Drop a table."""
@@ -285,7 +285,7 @@ class SimulatedClient(SimulatedShell):
         if operation.kind == "update":
             operation.kind = "merge"
             value = self._value(operation.random)
-            self.step(lambda session: self._put(operation, found.context, value))
+            self.call_session(lambda session: self._put(operation, found.context, value))
 
     def _is_judged(self, coordinator: int) -> bool:
         """Return whether an answer counts: not that of a region that was given up."""

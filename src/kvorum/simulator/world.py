@@ -168,7 +168,7 @@ class World:
         there = [each for each in self.everybody.values() if HOSTS[each.name] == address.host]
         return there[0].member if there else 0
 
-    def follow(self, machine: Machine, topology: Topology) -> None:
+    def on_topology(self, machine: Machine, topology: Topology) -> None:
         """Note that a node has put a topology in force; the newest one counts.
 
         If all who have had a topology lose it with their disks, the founding one is followed anew.
@@ -195,8 +195,8 @@ class World:
                     if entry.epoch > self.ring.epoch:
                         self._follow_entry(last.get(region), number, entry, topology.epoch)
             gives_up = topology.removals != self.ring.topology.removals
-            self.given_up.follow(self.ring.topology, topology)
-            self.ring.follow(topology)
+            self.given_up.on_topology(self.ring.topology, topology)
+            self.ring.put_in_force(topology)
             if gives_up:  # Those who were given up may just have let somebody in.
                 self._take_strangers_away()
             self.far_rings = self._make_far_rings()
@@ -261,8 +261,8 @@ class World:
 
         Members that only the lost one names are strangers now: an operator takes them away.
         """
-        self.given_up.follow(self.ring.topology, topology)
-        self.ring.follow(topology)
+        self.given_up.on_topology(self.ring.topology, topology)
+        self.ring.put_in_force(topology)
         self._take_strangers_away()
         self.far_rings = self._make_far_rings()
 
@@ -298,7 +298,7 @@ class World:
         """
         client = SimulatedClient(self, FIRST_CLIENT + len(self.clients), knows_all, only, region)
         self.clients.append(client)
-        client.step(lambda session: session.start())
+        client.call_session(lambda session: session.start())
         return client
 
     def start(self) -> None:

@@ -5,7 +5,8 @@ survives the process after the turn's log write, and survives a power loss after
 the overlay is large enough it is *frozen*, and the log begins a new segment. A committer moves the
 frozen overlay into the engine, and then the log segments behind it are removed. Reads look in the
 active overlay, the frozen one, and the engine. (Dynamo paper, section 5: the buffered write; safe
-here because of the log.)
+here because of the log.) So a client does not wait for the engine, where a commit of few writes
+takes several times as long, and all engines have the same durability and recovery.
 
 **Dropped ranges.** A drop empties the range in the active overlay and masks everything below. So
 within a layer all drops come before all records, and replay and commit apply them in that order.

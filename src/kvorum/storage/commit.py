@@ -43,7 +43,7 @@ class Commit:
         """Whether everything is committed."""
         return not self._drops and not self._left and not self._note
 
-    def step(self) -> None:
+    def commit_slice(self) -> None:
         """Commit one slice.
 
         If it raises `EngineFull` or `EngineFailed`, nothing was committed.
@@ -139,6 +139,6 @@ def drain(buffer: Buffer) -> bool:
             return False
         commit = Commit(buffer.engine, frozen)
         while not commit.done:
-            commit.step()
+            commit.commit_slice()
         buffer.retire()
         sync_now(buffer)

@@ -46,7 +46,7 @@ class SimulatedClient(Client):
         self._shell = self.cluster.join(addresses, only_given, self._timeout, self._software)
         self._session = self._shell.session
         try:
-            self._run(self._session.updates.ask())
+            self._run(self._session.updates.make_question())
         except BaseException:
             self.close()
             raise
@@ -54,7 +54,7 @@ class SimulatedClient(Client):
     def close(self) -> None:
         if not self.cluster.is_over:
             with self.cluster.turns:
-                self._shell.step(lambda session: session.close())
+                self._shell.call_session(lambda session: session.close())
 
     def _draw_id(self) -> bytes:
         return self.cluster.draw(8)
@@ -88,7 +88,7 @@ def submit(cluster: "Cluster", shell: SimulatedShell, made: list[Any], call: Cal
     if cluster.is_over:
         raise Refused(OVER)
     with cluster.turns:
-        shell.step(send)
+        shell.call_session(send)
 
 
 def tell(cluster: "Cluster", shell: SimulatedShell, made: list[Any]) -> None:

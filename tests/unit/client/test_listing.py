@@ -47,7 +47,7 @@ def test_what_will_not_pass_is_raised_at_once(error: Any) -> None:
     walk = KeyWalk("default", b"", BYTES)
     walk.next_page()
     with pytest.raises(type(error)):
-        walk.take(error)
+        walk.read_page(error)
 
 
 def test_another_table_of_the_same_name_is_no_continuation() -> None:
@@ -56,17 +56,17 @@ def test_another_table_of_the_same_name_is_no_continuation() -> None:
         page = walk.next_page()
         page.table_id = table_id
         if table_id == b"1" * 8:
-            walk.take(KeysAnswer(0, [], b"\1x"))
+            walk.read_page(KeysAnswer(0, [], b"\1x"))
     with pytest.raises(UnknownTable, match="was dropped"):
-        walk.take(KeysAnswer(0, [], b""))
+        walk.read_page(KeysAnswer(0, [], b""))
 
 
 def test_few_large_values_are_read_at_a_time() -> None:
     walk = RecordWalk("default", b"", None, None, BYTES, False)
     walk.next_requests()
-    walk.take([KeysAnswer(0, [(b"%d" % number, b"") for number in range(1000)], b"")])
+    walk.read_page([KeysAnswer(0, [(b"%d" % number, b"") for number in range(1000)], b"")])
     gets: list[Any] = walk.next_requests()
     first = len(gets)
     gets[0].answer_bytes = 4 << 20
-    assert walk.take([()] * first) == []
+    assert walk.read_page([()] * first) == []
     assert len(walk.next_requests()) == 2 < first

@@ -30,7 +30,7 @@ def test_a_range_goes_to_a_node_that_knows_ranges_or_is_refused() -> None:
     (query,) = shell.questions(2)
     assert isinstance(query, RangeQuery)
     shell.deliver(2, encode(RangeAnswer(query.request, [], None)))
-    assert walk.take(page.outcome()) == []
+    assert walk.read_page(page.outcome()) == []
     assert walk.done
 
 

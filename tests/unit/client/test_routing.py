@@ -36,7 +36,7 @@ def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
     world: ScriptedShell,
 ) -> None:
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
-    world.session.tables.take(TableAnswer(0, [seats]))
+    world.session.tables.learn_from(TableAnswer(0, [seats]))
     first, second, third = world.owners_of(b"alice", seats.id)
 
     def get(asked_first: int, coordinator: int) -> None:
@@ -79,7 +79,7 @@ def test_gets_go_to_the_owner_in_the_clients_zone_and_puts_to_the_first_one() ->
 def test_gets_in_an_atomic_table_go_to_whoever_leads_not_to_the_nearest() -> None:
     world = in_zone("west")
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
-    world.session.tables.take(TableAnswer(0, [seats]))
+    world.session.tables.learn_from(TableAnswer(0, [seats]))
     for key in "abcdefgh":
         world.get(key, table="seats")
         assert only(world)[0] == world.owners_of(key.encode(), seats.id)[0]

@@ -404,7 +404,7 @@ def test_an_answer_that_was_not_asked_for_ends_only_the_connection(
 ) -> None:
     http = HttpNode()
     client, other = http.client(), http.client()
-    assert client.connection.ask(Unasking(client.connection)) == 1
+    assert client.connection.number_request(Unasking(client.connection)) == 1
     with capture_logs() as logged:
         client.connection.send(answer)
         http.turns.end()

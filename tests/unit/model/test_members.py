@@ -22,12 +22,12 @@ def test_members_are_believed_alive_until_something_is_heard() -> None:
     assert members.of(2) == Belief(2)
     assert members.of(9) is None
     assert members.since(2) == 70
-    assert members.take(ALIVE, 80)
+    assert members.merge_belief(ALIVE, 80)
     assert members.since(2) == 70, "it was believed alive before"
-    assert members.take(doubted(ALIVE, State.DEAD, 3), 90)
+    assert members.merge_belief(doubted(ALIVE, State.DEAD, 3), 90)
     assert members.since(2) == 90
-    assert not members.take(ALIVE, 95)
+    assert not members.merge_belief(ALIVE, 95)
     assert list(members.gone) == [2]
     assert [belief.state for belief in members.beliefs()] == [State.DEAD, State.ALIVE]
-    assert members.take(Belief(2, State.ALIVE, 6), 99)
+    assert members.merge_belief(Belief(2, State.ALIVE, 6), 99)
     assert not members.gone

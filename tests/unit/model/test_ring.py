@@ -51,7 +51,7 @@ def test_a_ring_that_follows_a_topology_says_the_same_as_a_new_one() -> None:
     ]
     for changes, changed in steps:
         topology = with_entry(topology, 2, **changes)
-        assert ring.follow(topology) == changed
+        assert ring.put_in_force(topology) == changed
         new = Ring(topology)
         assert ring.unsettled() == new.unsettled()
         for partition in range(4):

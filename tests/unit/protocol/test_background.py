@@ -20,7 +20,7 @@ class Counted(Task):
         self.step_cost = step_cost
         self.allowances: list[int] = []
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         if self.left <= 0:
             return 0
         self.allowances.append(allowance)
@@ -67,7 +67,7 @@ def test_steps_that_cost_next_to_nothing_do_not_hold_up_a_turn():
     class Restless(Task):
         steps = 0
 
-        def step(self, allowance: int) -> int:
+        def work_for(self, allowance: int) -> int:
             self.steps += 1
             world.background.wake(self)
             return 0
@@ -123,7 +123,7 @@ def test_a_share_that_is_not_taken_does_not_grow():
 
         done = False
 
-        def step(self, allowance: int) -> int:
+        def work_for(self, allowance: int) -> int:
             self.done = not self.done
             return 1 if self.done else 0
 
@@ -143,7 +143,7 @@ def test_what_work_causes_besides_is_earned_and_taken_too():
     caused = 50
 
     class Asking(Task):
-        def step(self, allowance: int) -> int:
+        def work_for(self, allowance: int) -> int:
             world.background.charge(caused)
             return 10
 

@@ -45,7 +45,7 @@ class Keeping:
         return self.one.node.stale_copies
 
     def take(self, *names: bytes, data: bytes = b"book") -> "Keeping":
-        self.aside.take([(self.one.key(name), stored(name, data=data)) for name in names])
+        self.aside.set_aside([(self.one.key(name), stored(name, data=data)) for name in names])
         return self
 
     def page(self, start: bytes = b"", limit: int = ASIDE_PAGE_MAX) -> list[CopyAside]:
@@ -79,7 +79,7 @@ def test_a_hint_says_for_whom_it_was_kept() -> None:
     keeping = Keeping().take(b"own")
     hint = Hint(2, 1, 7, (2, 3), stored(b"hinted"))
     position = SPACE_HINTS + keeping.one.key(b"hinted")[1:]
-    keeping.aside.take([(position, hint.encode())])
+    keeping.aside.set_aside([(position, hint.encode())])
     own, kept = keeping.page()
     assert (own.key[:1], own.hint_for) == (SPACE_RECORDS, [])
     assert (kept.key, kept.partition_key, kept.hint_for) == (position, b"hinted", [2, 3])
@@ -93,7 +93,7 @@ def test_a_key_that_is_set_aside_twice_keeps_what_both_copies_held() -> None:
     hinted = SPACE_HINTS + key[1:]
     first, second = stored(b"k", 8, b"book"), stored(b"k", 9, b"pen")
     for held, owner in ((first, 2), (second, 3)):
-        keeping.aside.take([(key, held), (hinted, Hint(1, 1, 7, (owner,), held).encode())])
+        keeping.aside.set_aside([(key, held), (hinted, Hint(1, 1, 7, (owner,), held).encode())])
     own, kept = keeping.page()
     assert values_of(own.record) == values_of(kept.record) == [b"book", b"pen"]
     assert kept.hint_for == [2, 3]

@@ -43,8 +43,8 @@ def meet(caller: Security, accepted: Security) -> tuple[str, str]:
     to_other = one.start()
     while to_other:
         other.receive(to_other)
-        one.receive(other.take())
-        to_other = one.take()
+        one.receive(other.take_output())
+        to_other = one.take_output()
     assert other.receive(one.encrypt(b"hello")) == b"hello"
     return one.node, other.node
 
@@ -79,7 +79,7 @@ def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
     node = TlsStream(security_of(tmp_path, "b", both).visitors, accepted=True)
     client = trust.connect(logins[0].addresses[0])
     node.receive(client.start())
-    client.receive(node.take())
+    client.receive(node.take_output())
     assert client.is_open
     assert client.node == "b"
 
@@ -115,8 +115,8 @@ def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None
         said = client.start()
         with nullcontext() if is_taken else pytest.raises(TlsFailed):
             node.receive(said)
-            client.receive(node.take())
-            node.receive(client.take())
+            client.receive(node.take_output())
+            node.receive(client.take_output())
             client.receive(node.encrypt(b""))
         assert client.is_open == node.is_open == is_taken
 
@@ -129,15 +129,15 @@ def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
     node = TlsStream(security_of(tmp_path, "a", new_cluster()).members, accepted=True)
     node.receive(client.start())
     with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.: was all of it copied\?"):
-        client.receive(node.take())
+        client.receive(node.take_output())
 
 
 def test_an_end_that_both_sides_tell_each_other_is_none_that_failed(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
     client, node = TlsStream(security.opening), TlsStream(security.visitors, accepted=True)
     node.receive(client.start())
-    client.receive(node.take())
-    node.receive(client.take())
+    client.receive(node.take_output())
+    node.receive(client.take_output())
     said = node.end()
     assert client.receive(said) == b""
     assert client.ended

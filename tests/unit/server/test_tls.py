@@ -71,7 +71,7 @@ class DamagedHandshake:
         if not self._stream.is_open:
             return b""
         self.waits = False
-        return damaged(self._stream.take(), self._random)
+        return damaged(self._stream.take_output(), self._random)
 
 
 class Inside(asyncio.Protocol):

@@ -56,7 +56,7 @@ class Asking:
 
     def take(self, now: int = 0) -> list[bytes]:
         self.dirty.clear()
-        return [frame[LENGTH_BYTES:] for frame in self.link.take(now)]
+        return [frame[LENGTH_BYTES:] for frame in self.link.take_frames(now)]
 
 
 def test_numbers_wrap() -> None:

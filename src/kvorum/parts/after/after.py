@@ -55,16 +55,16 @@ class FarHolders(ReplyHandler):
         self.awaited: dict[int, None] = {}  # members that may still answer
         self.missing: dict[int, None] = {}  # those that have not said what they have
 
-    def ask(self, members: list[int]) -> None:
+    def ask_all(self, members: list[int]) -> None:
         """Ask all members that can be reached."""
         for member in members:
             link = self.get.env.link_to(member)
-            if link is not None and self._ask(link):
+            if link is not None and self._ask_holder(link):
                 self.awaited[member] = None
             else:
                 self.missing[member] = None
 
-    def _ask(self, link: Link) -> bool:
+    def _ask_holder(self, link: Link) -> bool:
         """Ask a member, or have one on call connected, so that the next round can ask it."""
         if link.alive:
             return self.get.ask_far(link, self.get.core.ring.epoch, self)
@@ -87,7 +87,7 @@ class FarHolders(ReplyHandler):
         return self.get.core.ring.is_far(peer) and self.get.take_far(generation, record)
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        if status == ELSEWHERE and self._ask(self.get.env.large_links[peer]):
+        if status == ELSEWHERE and self._ask_holder(self.get.env.large_links[peer]):
             return
         if status == STALE_GENERATION and self.get.far is self:
             self.get.on_refusal(peer, status, payload)  # The round begins anew under a higher one.
@@ -165,7 +165,7 @@ class GetAfter(GetCoordinator):
             for other in others:
                 if not self.asked & other.bit:
                     self.asked |= other.bit
-                    if not other.link.alive or not self._ask(other.link):
+                    if not other.link.alive or not self._ask_replica(other.link):
                         self.failed |= other.bit
             if self._is_awaited:
                 return
@@ -173,7 +173,7 @@ class GetAfter(GetCoordinator):
         if ring.far and self.far is None:
             near, partition = self.replicas.bits, ring.partition_of_engine_key(self.key)
             self.far = FarHolders(self)
-            self.far.ask([one for one in ring.all_holders(partition) if one not in near])
+            self.far.ask_all([one for one in ring.all_holders(partition) if one not in near])
         if self.far is None or not self.far.awaited:
             self._end_round()
 
@@ -320,7 +320,7 @@ class After(NodePart):
             frame = get_frame(
                 query.request, 0, query.table_id, partition_key, sort_key, query.r, query.sloppy
             )
-            core.kinds[settings.resolution].take(client, frame[LENGTH_BYTES:])
+            core.kinds[settings.resolution].on_request(client, frame[LENGTH_BYTES:])
             return
         core.env.counters.gets += 1
         if requests.is_full(client):

@@ -39,9 +39,9 @@ class Home:
         # By partition, as in ``Partitions``: whether this node owns the log, or takes its rows.
         self.owned = core.partitions.owned
         self.taken = core.partitions.taken
-        self.follow()
+        self.on_topology()
 
-    def follow(self) -> bool:
+    def on_topology(self) -> bool:
         """Look up where home is, in another topology; return whether that has changed."""
         ring, partitions = self._core.ring, self._core.partitions
         topology, change = ring.topology, ring.topology.home_change

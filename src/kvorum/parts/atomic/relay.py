@@ -74,7 +74,7 @@ class Relay:
             if one.client.closed:
                 del self._open[number]
             elif one.asked not in self._home.answering():
-                self._ask(number, one)
+                self._ask_home(number, one)
             elif env.now >= one.until + PATIENCE:
                 problem = QuorumNotMet(f"no node of {self._home.name} has answered in time")
                 self._finish(number, refused(one.query.request, problem))
@@ -86,7 +86,7 @@ class Relay:
         self._looks = False
         self._look()
 
-    def _ask(self, number: int, one: _Relayed) -> None:
+    def _ask_home(self, number: int, one: _Relayed) -> None:
         env, query = self._core.env, one.query
         wait_ms = max(1, (one.until - env.now) // 1000)
         asked = ChangesQuery(number, query.table_id, query.position, wait_ms)

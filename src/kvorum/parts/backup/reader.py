@@ -110,7 +110,7 @@ class BackupReader(Task, NodePart):
         behind = [number for number in known if partitions.behind[number]]
         return HashesAnswer(query.request, known, hashes, behind)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         """Read slices for one page after the other."""
         cost = 0
         while self._pages and cost < allowance:

@@ -180,7 +180,7 @@ class Reaping(Task):
         if self._to_look:
             core.background.wake(self)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         """Examine one partition, and begin a round for its notes if it is time."""
         if not self._to_look or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
             return 0

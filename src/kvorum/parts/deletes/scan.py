@@ -97,7 +97,7 @@ class ReapScan(Task):
         if partition in self.walks and self._core.records.room(partition) >= ROOM_MIN:
             self._core.background.wake(self)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         core = self._core
         partition = self._next()
         if partition < 0:

@@ -125,7 +125,7 @@ class Listing(Task, NodePart):
             ):
                 page.tried[owner] = None
                 page.end = self._range_end(partition, owner)
-                if self._ask(page, owner):
+                if self._ask_for_page(page, owner):
                     return
         self._finish(page, page.start, f"no owner of partition {partition} answers")
 
@@ -147,7 +147,7 @@ class Listing(Task, NodePart):
             partition += 1
         return ring.partition_range(partition)[1]
 
-    def _ask(self, page: _Page, owner: int) -> bool:
+    def _ask_for_page(self, page: _Page, owner: int) -> bool:
         """Ask an owner for the page's range; return False if it is not connected."""
         core = self._core
         query = page.query
@@ -232,7 +232,7 @@ class Listing(Task, NodePart):
         self._scans.append(_Scan(member, query, walk))
         self._core.background.wake(self)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         """Read a slice of the scan whose turn it is."""
         if not self._scans:
             return 0

@@ -90,9 +90,9 @@ class Decree:
         self._hash = b""
         self._is_forked = False
         self.disk = (VOLATILE if store.volatile else "") + store.identity.data
-        self.follow()
+        self.on_topology()
 
-    def follow(self) -> None:
+    def on_topology(self) -> None:
         """Begin anew: another topology is to be succeeded."""
         topology = self._core.ring.topology
         self.voters = topology.voters or choose_voters(topology.members, ())

@@ -79,7 +79,7 @@ class EditedFile:
         if is_decided(topology) and not self.moved:
             self._remember()
 
-    def follow(self) -> None:
+    def on_topology(self) -> None:
         """Note the node's own address where it has begun with nothing but the file.
 
         The cluster may know another one from the time before its disk was replaced.

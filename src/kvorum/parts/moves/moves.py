@@ -49,9 +49,9 @@ class Moves(NodePart):
         }
 
     def on_topology(self, changed: list[int]) -> None:
-        self.decree.follow()
-        self.edited_file.follow()
-        self.planning.follow(changed)
+        self.decree.on_topology()
+        self.edited_file.on_topology()
+        self.planning.on_topology(changed)
 
     def on_message_taken(self) -> None:
         self.planning.tell_made()

@@ -108,7 +108,7 @@ class Planner:
         present = (without_disks(self._core.ring.topology), self._planning.find_dead())
         return targets is not None and targets.made_for == present and not self._queue
 
-    def follow(self, changed: list[int]) -> None:
+    def on_topology(self, changed: list[int]) -> None:
         """Begin anew under another topology, in which these entries are others."""
         self._round = None
         ring, queue = self._core.ring, self._queue

@@ -100,11 +100,11 @@ class Planning:
         if self._core.members.gone:
             self.wake(min(LOOK_AFTER_DEAD, self._replace_after or LOOK_AFTER_DEAD))
 
-    def follow(self, changed: list[int]) -> None:
+    def on_topology(self, changed: list[int]) -> None:
         """Go on under another topology, which the log has by now; these entries are others."""
         core = self._core
-        self._reporter.follow()
-        self._planner.follow(changed)
+        self._reporter.on_topology()
+        self._planner.on_topology(changed)
         topology = core.ring.topology
         core.when_durable.then(partial(self._on_stored, topology.epoch))
         self._finish_edits()
@@ -327,7 +327,7 @@ class Planning:
                 self._edits.remove(edit)
                 # Their answers say which topology they have. In a large cluster neighbours do.
                 near = [each for each in core.others if each not in core.env.on_call]
-                asked = [each for each in near if core.membership.ask(each)]
+                asked = [each for each in near if core.membership.probe_member(each)]
                 until = core.env.now + CONFIRM_PATIENCE
                 made = _Made(edit, edit.answer(topology), topology.epoch, until, asked)
                 self._made.append(made)

@@ -71,7 +71,7 @@ class Reporter:
         self._farewells: dict[int, _Farewell] = {}  # by partition that this node is a keeper of
         self._putting: dict[int, None] = {}  # partitions with open puts
 
-    def follow(self) -> None:
+    def on_topology(self) -> None:
         """Forget what was found out: it holds for the entries of another topology."""
         self._report = None
 
@@ -154,10 +154,10 @@ class Reporter:
         farewell = self._farewells.get(number)
         if farewell is None or farewell.epoch != epoch or farewell.failed:
             farewell = self._farewells[number] = _Farewell(epoch, partition.owners)
-            self._ask(number, farewell)
+            self._confirm_handover(number, farewell)
         return not farewell.awaited
 
-    def _ask(self, number: int, farewell: _Farewell) -> None:
+    def _confirm_handover(self, number: int, farewell: _Farewell) -> None:
         core = self._core
         low, high = core.ring.partition_range(number)
         try:

@@ -252,15 +252,15 @@ class Tracer(NodePart):
                 query.request, 0, query.table_id, query.partition_key, query.sort_key,
                 query.quorum, DEFAULT,
             )  # fmt: skip
-        self.follow(client, query.request, frame[LENGTH_BYTES:])
+        self.start_trace(client, query.request, frame[LENGTH_BYTES:])
 
     def on_request(self, client: ClientPort, request: int, payload: bytes) -> None:
         """Take a client's get or put and answer it by a ``TraceAnswer`` to ``request``."""
         port = self._core.limits.admit(client, payload)
         if port is not None:
-            self.follow(port, request, payload)
+            self.start_trace(port, request, payload)
 
-    def follow(self, client: ClientPort, request: int, payload: bytes) -> None:
+    def start_trace(self, client: ClientPort, request: int, payload: bytes) -> None:
         """Start a client's get or put, and send the client its trace. Raises ``FrameInvalid``."""
         if len(self.open) >= TRACES_MAX:
             client.refuse(request, Overloaded(f"{TRACES_MAX} requests are traced here already"))

@@ -46,7 +46,7 @@ class OpenedSession(Session):
         self._opened_at = node.env.now
         self.connection.send(encode(node.handshakes.hello(self.target, self.role)))
 
-    def take(self, payloads: list[bytes]) -> None:
+    def handle_frames(self, payloads: list[bytes]) -> None:
         if not payloads:
             return
         if not self.is_welcomed:

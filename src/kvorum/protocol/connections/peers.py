@@ -273,7 +273,7 @@ class Peers(ABC):
         """Run a job so many microseconds from now, when the node is in the middle of nothing."""
         self.node.timers.at(self.env.now + delay, job)
 
-    def follow(self, others: Sequence[Member]) -> None:
+    def on_topology(self, others: Sequence[Member]) -> None:
         """Keep connections to exactly these members, at their addresses."""
         self.later(0, lambda: self.keep(others))  # Ending a connection calls the node.
 

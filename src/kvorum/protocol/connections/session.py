@@ -110,14 +110,14 @@ class Session(ABC):
     def __init__(self, node: "Node", connection: SessionConnection) -> None:
         self.node = node
         self.connection = connection
-        self.reader = FrameReader()  # fed by the driver, which passes the frames to ``take``
+        self.reader = FrameReader()  # The driver feeds it, and calls ``handle_frames``.
 
     @abstractmethod
     def begin(self) -> None:
         """Act on the new connection."""
 
     @abstractmethod
-    def take(self, payloads: list[bytes]) -> None:
+    def handle_frames(self, payloads: list[bytes]) -> None:
         """Handle frames. Raises ``FrameInvalid`` or ``MessageInvalid``."""
 
     def on_invalid(self, text: str, data: bytes) -> None:

@@ -203,7 +203,7 @@ class Partitions:
         since every owner has what they say.
         """
         had_far = bool(self.ring.far)
-        changed = self.ring.follow(topology)
+        changed = self.ring.put_in_force(topology)
         if had_far and not self.ring.far:
             for partition in list(self.awaiting.values()):
                 self._met(partition, ANYBODY)  # Nobody else can have more than those here.

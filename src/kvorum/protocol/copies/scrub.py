@@ -90,7 +90,7 @@ class Scrub(Task):
         self._walk.begin(leaf_start(first), leaf_start(min(end, LEAVES)))
         self.trees.begin_scan(first)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         core = self._core
         trees, walk, inventory = self.trees, self._walk, core.records.inventory
         if walk.done or (trees.stale_count and not trees.stale[self._leaf]):

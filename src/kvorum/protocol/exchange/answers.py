@@ -60,7 +60,7 @@ class Answerer:
         self._allowance = 0  # units for the present step
         self._asked_at: dict[int, int] = {}  # member -> when its last query was worked on
 
-    def ask(self, member: int, question: Question) -> None:
+    def queue_query(self, member: int, question: Question) -> None:
         """Queue a query, in place of the member's last one."""
         self._give_up(member)
         self._open[member] = question
@@ -83,7 +83,7 @@ class Answerer:
         if member == self._member:
             self._work = None
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         """Send some records, or answer one query.
 
         Return the cost, or 0 if there is nothing to do.

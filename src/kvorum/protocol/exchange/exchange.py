@@ -161,9 +161,9 @@ class Exchange(Task):
         self.lag = Lag(core.ring)
         self._sharers: dict[int, tuple[int, ...]] = {}  # by partition: with whom it is compared
         self.shift = core.ring.shift
-        self.follow(range(core.ring.partitions))
+        self.on_topology(range(core.ring.partitions))
 
-    def follow(self, changed: Sequence[int]) -> None:
+    def on_topology(self, changed: Sequence[int]) -> None:
         """Share with each member what the topology says, after a change of these partitions.
 
         Descents under way go on.
@@ -312,7 +312,7 @@ class Exchange(Task):
             case BlocksQuery() | LeavesQuery() | EntriesQuery() | StretchesQuery():
                 if session.is_far and member < self._core.me:
                     self._yield_to(session)
-                self._answerer.ask(member, message)
+                self._answerer.queue_query(member, message)
                 self._wake()
             case _:
                 descent = session.descent
@@ -414,8 +414,8 @@ class Exchange(Task):
             self._ready.append(descent)
         self._wake()
 
-    def step(self, allowance: int) -> int:
-        cost = self._answerer.step(allowance)
+    def work_for(self, allowance: int) -> int:
+        cost = self._answerer.work_for(allowance)
         if cost:
             return cost
         while self._ready:
@@ -424,7 +424,7 @@ class Exchange(Task):
             if session is None or session.descent is not descent:
                 continue
             reached = descent.reached
-            cost = descent.step(allowance)
+            cost = descent.work_for(allowance)
             if self._core.catch_up.busy and descent.reached > reached:
                 passed = descent.settled(session.compared, reached)
                 self._caught_up(session, passed, session.losses, session.epoch)

@@ -76,7 +76,7 @@ class Eviction:
             return
         owner = self._crowded()
         if owner:
-            self._ask(owner)
+            self._ask_for_cover(owner)
 
     def _crowded(self) -> int:
         """Return the owner whose hints take the most room; 0 if there is room enough.
@@ -102,7 +102,7 @@ class Eviction:
             return owner
         return owner if hints.refused_at + PATIENCE >= core.env.now else 0
 
-    def _ask(self, owner: int) -> None:
+    def _ask_for_cover(self, owner: int) -> None:
         """Ask the owners of the keys about the next hints in one owner's backlog."""
         core = self._core
         begin = self._cursors.get(owner, 0)

@@ -119,7 +119,7 @@ class Handoff(Task):
             recipient.forget_credit()
         self.wake()
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         core = self._core
         if not core.hints.loaded:
             core.hints.load()

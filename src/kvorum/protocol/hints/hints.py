@@ -116,7 +116,7 @@ class Hints:
         # By owner: what waits for it. Others read it by ``backlog``, which makes no new ones.
         self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
         self.bytes = 0  # size of all hints
-        self.refusal = ""  # why ``take`` has refused the last hint
+        self.refusal = ""  # why ``keep_hint`` has refused the last hint
         self.refused_at = -FOREVER  # when a hint was last refused for lack of room
         # Partitions whose hints may wait for members that do not own them any more, and the keys
         # that are still to be looked at; None: all.
@@ -165,7 +165,7 @@ class Hints:
 
     # Writing.
 
-    def take(self, key: bytes, owner: int, w: int, disks: int, copy: bytes) -> int:
+    def keep_hint(self, key: bytes, owner: int, w: int, disks: int, copy: bytes) -> int:
         """Keep a record for an owner. Returns ``OK`` or the status of a refusal.
 
         ``w`` and ``disks`` are what the put has asked for; eviction respects them.
@@ -244,7 +244,7 @@ class Hints:
         self._write(key, owners, created, Hint(w, disks, created, owners, version.copy).encode())
         return version
 
-    def follow(self, changed: list[int]) -> None:
+    def on_topology(self, changed: list[int]) -> None:
         """Note that these partitions have changed hands; ``reassign`` is to be called for them."""
         self.outdated |= dict.fromkeys(each for each in changed if each in self._by_partition)
 

@@ -105,9 +105,9 @@ class FailureDetector:
         self._suspicions: dict[int, Suspicion] = {}
         self._due = core.env.now + core.env.random.randrange(self._interval)
         core.timers.at(self._due, self._on_round)
-        self.follow()
+        self.on_topology()
 
-    def follow(self) -> None:
+    def on_topology(self) -> None:
         """Adapt to other members than before."""
         on_call = self._core.env.on_call
         self._order = [

@@ -69,7 +69,7 @@ class Gossip:
         held = self._members.of(belief.member)
         if held is None:
             return  # This node's topology does not name the member.
-        if self._members.take(belief, self._core.env.now):
+        if self._members.merge_belief(belief, self._core.env.now):
             if held.incarnation or held.state or not old:
                 self._core.rumours.spread(belief.member, belief)
             self._core.membership.on_belief(held, belief)
@@ -81,7 +81,7 @@ class Gossip:
         ):
             self._core.rumours.spread(belief.by << MEMBER_BITS | belief.member, belief)
 
-    def take(self, member: int, news: News) -> None:
+    def merge_news(self, member: int, news: News) -> None:
         """Merge the news in a message of ``member``, and compare versions."""
         if news.own.member == member:
             self.learn(news.own)

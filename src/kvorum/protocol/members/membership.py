@@ -48,18 +48,18 @@ class Membership:
         self.gossip = Gossip(core)
         self.detector = FailureDetector(core, self.gossip)
 
-    def follow(self, others: Sequence[int]) -> None:
+    def on_topology(self, others: Sequence[int]) -> None:
         """Watch exactly these members."""
-        self._core.members.follow(others, self._core.env.now)
-        self._core.rumours.follow()
-        self.detector.follow()
+        self._core.members.on_topology(others, self._core.env.now)
+        self._core.rumours.on_topology()
+        self.detector.on_topology()
 
     def on_control(self, member: int, message: GossipMessage) -> Message | None:
         """Take a gossip message; return the answer for the same connection, if there is one."""
         detector = self.detector
         if isinstance(message, Probe | ProbeAck | ProbeRequest | ProbeRelayed):
             detector.on_message(member, message.news.own.nonce)
-            self.gossip.take(member, message.news)
+            self.gossip.merge_news(member, message.news)
         match message:
             case Probe():
                 return detector.on_probe(member, message)
@@ -102,7 +102,7 @@ class Membership:
                 start_count=start.start_count,
             )  # fmt: skip
 
-    def ask(self, member: int) -> bool:
+    def probe_member(self, member: int) -> bool:
         """Probe a member; return False if it is believed dead or has no connection."""
         return member not in self._core.members.gone and self.detector.greet(member)
 

@@ -6,8 +6,8 @@ it. If a connection ends before an owner's ack or mark, the record is sent again
 connection; merging a record twice does no harm.
 
 **Moves.** While the partition moves to other owners, both sets of owners must take the write. A put
-that is under way when the topology changes goes on under the new one (``follow``): who has acked
-has the record, and whoever has become an owner is asked as well.
+that is under way when the topology changes goes on under the new one (``on_topology``): who has
+acked has the record, and whoever has become an owner is asked as well.
 
 **Fallbacks.** In a sloppy table an owner that is silent, loses its connection or refuses is
 replaced: the next listed fallback gets the record with a hint for that owner, and its ack counts
@@ -93,7 +93,7 @@ class PutFallbacks:
         self.absent_owner[chosen.member] = owner
         return chosen
 
-    def follow(self, replicas: ReplicaSet, before: ReplicaSet) -> None:
+    def on_topology(self, replicas: ReplicaSet, before: ReplicaSet) -> None:
         """Go on with the preference list of another topology."""
         self._replicas = replicas
         self.asked = replicas.translate(self.asked, before)
@@ -162,7 +162,7 @@ class Replication(ReplyHandler):
         if (stood_in and not owner.link.alive) or not link.put_entry(entry, self):
             self.lost |= owner.bit
 
-    def _ask(self, owner: Owner) -> bool:
+    def _send_to(self, owner: Owner) -> bool:
         """Send the record to one node; return False if it can take nothing now.
 
         It is then noted in ``lost``, and asked when its connection is back.
@@ -199,7 +199,7 @@ class Replication(ReplyHandler):
         if put_fallbacks is None:
             put_fallbacks = self.put_fallbacks = PutFallbacks(self.replicas)
         fallback = put_fallbacks.next_for(absent)
-        while fallback is not None and not self._ask(fallback):
+        while fallback is not None and not self._send_to(fallback):
             fallback = put_fallbacks.next_for(fallback.member)
         self.failed |= put_fallbacks.skipped
         if fallback is None:
@@ -234,7 +234,7 @@ class Replication(ReplyHandler):
             if self.lost & bit or not self.acked & bit:
                 self.lost &= ~bit
                 self.failed &= ~bit
-                if not self._ask(owner):
+                if not self._send_to(owner):
                     self._ask_fallback(owner.member)
 
     def ask_again(self, member: int) -> None:
@@ -245,7 +245,7 @@ class Replication(ReplyHandler):
         if self.lost & owner.bit:
             self.lost &= ~owner.bit
             self.env.counters.resent_puts += 1
-            self._ask(owner)
+            self._send_to(owner)
         elif self.put_fallbacks is not None and self.put_fallbacks.skipped & owner.bit:
             self.put_fallbacks.skipped &= ~owner.bit
             self.failed &= ~owner.bit
@@ -253,7 +253,7 @@ class Replication(ReplyHandler):
                 if (self.lost | ~self.acked) & other.bit:
                     self._ask_fallback(other.member)
 
-    def follow(self, replicas: ReplicaSet) -> None:
+    def on_topology(self, replicas: ReplicaSet) -> None:
         """Go on with the preference list of another topology."""
         before = self.replicas
         self.replicas = replicas
@@ -263,7 +263,7 @@ class Replication(ReplyHandler):
         self.failed = replicas.translate(self.failed, before)
         self.lost = replicas.translate(self.lost, before)
         if self.put_fallbacks is not None:
-            self.put_fallbacks.follow(replicas, before)
+            self.put_fallbacks.on_topology(replicas, before)
         if self.answered:
             return  # Exchange brings the others up to date.
         for owner in replicas.others:
@@ -271,7 +271,7 @@ class Replication(ReplyHandler):
             is_new = not before.bits.get(owner.member, 0) & before.taker_mask
             if refused or (is_new and not self.acked & owner.bit):
                 self.lost &= ~owner.bit
-                if not self._ask(owner):
+                if not self._send_to(owner):
                     self._ask_fallback(owner.member)
         self.judge()
 
@@ -316,12 +316,12 @@ class Replication(ReplyHandler):
         if owner is None:
             return  # It has left the cluster.
         if status == STALE_GENERATION and self._read_again(payload):
-            self._ask(owner)
+            self._send_to(owner)
             return
         if status == OTHER_EPOCH:
-            # The node fetches the newer topology, and ``follow`` asks again.
+            # The node fetches the newer topology, and ``on_topology`` asks again.
             if int.from_bytes(payload, "little") <= self.replicas.epoch:
-                self._ask(owner)
+                self._send_to(owner)
             else:
                 self.lost |= owner.bit
             return
@@ -342,7 +342,7 @@ class Replication(ReplyHandler):
 
     def on_later(self, peer: int) -> None:
         owner = self.replicas.by_member.get(peer)
-        if owner is not None and not self._ask(owner):
+        if owner is not None and not self._send_to(owner):
             self._ask_fallback(peer)
 
     def on_silence(self, peer: int) -> None:

@@ -29,7 +29,7 @@ class Dropped(Task):
         if self.ids:
             self._core.background.wake(self)
 
-    def step(self, allowance: int) -> int:
+    def work_for(self, allowance: int) -> int:
         core, going = self._core, self._going
         if not self.ids or not core.store.writable:
             return 0

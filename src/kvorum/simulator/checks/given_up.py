@@ -31,7 +31,7 @@ class GivenUp:
         self._known_at = -1  # when all of them did
         self.may_have_tables = False  # that none of the others had heard of
 
-    def follow(self, before: Topology, topology: Topology) -> None:
+    def on_topology(self, before: Topology, topology: Topology) -> None:
         """Note whose region the newest topology has given up."""
         for region in topology.removals[len(before.removals) :]:
             for each in before.members:

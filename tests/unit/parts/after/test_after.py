@@ -277,7 +277,7 @@ def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_r
     one.env.on_call = members_on_call(one.topology, one.me, 39)
     for member in one.env.on_call:
         del one.env.links[member], one.env.large_links[member]
-    one.node.membership.detector.follow()
+    one.node.membership.detector.on_topology()
     holders = next(
         each for each in map(one.ring.all_holders, range(one.ring.partitions)) if 1 not in each
     )

@@ -227,7 +227,7 @@ def test_owners_tell_of_their_logs_when_a_partition_moves() -> None:
     one.put(table=SEATS.id, sloppy=DEFAULT)
     (number,) = one.node.part(AtomicTables).seats._seats
     one.env.sent.clear()
-    one.node.part(AtomicTables).seats.follow([number])
+    one.node.part(AtomicTables).seats.on_topology([number])
     told = {to: message for to, message in one.env.sent if isinstance(message, LogTerms)}
     assert {to: message.terms[0][0] for to, message in told.items()} == {2: number, 3: number}
 

@@ -184,13 +184,13 @@ def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
     one = filled(2 * ROWS_MAX, OneNode(durable=False).connect())
     one.env.sent.clear()
     one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", SPACE_RECORDS, SPACE_HINTS, 1000))
-    assert one.node.part(Listing).step(ROWS_MAX * RECORD_READ)
+    assert one.node.part(Listing).work_for(ROWS_MAX * RECORD_READ)
 
     def fail(*_: object) -> list[tuple[bytes, bytes]]:
         raise EngineFailed("a bad disk")
 
     one.store.scan_runs = fail
-    one.node.part(Listing).step(ROWS_MAX * RECORD_READ)
+    one.node.part(Listing).work_for(ROWS_MAX * RECORD_READ)
     assert one.env.sent == [(2, LocalKeysAnswer(9, [], SPACE_RECORDS, "a bad disk"))]
 
 

@@ -89,8 +89,8 @@ class Decider:
         """Put a newer topology in force."""
         if topology.epoch > self.ring.epoch:
             self.store.put(KEY_TOPOLOGY, encode_topology(topology))
-            self.ring.follow(topology)
-            self.decree.follow()
+            self.ring.put_in_force(topology)
+            self.decree.on_topology()
 
     def _take(self, topology: Topology, others: list[int]) -> None:
         self.world.note(encode_topology(topology))

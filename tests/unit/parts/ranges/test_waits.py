@@ -75,7 +75,7 @@ def test_a_node_that_stops_keeps_nobody_waiting() -> None:
     ask(one)
     mark = mark_of(one)
     ask(one, mark, 60_000)
-    CleanStop(AcceptedSessions(one.node, one.node.config), SECOND).step()
+    CleanStop(AcceptedSessions(one.node, one.node.config), SECOND).advance_stop()
     assert refusal(one) == QUORUM_NOT_MET
     ask(one, mark, 60_000)
     assert refusal(one) == QUORUM_NOT_MET

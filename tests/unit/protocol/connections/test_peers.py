@@ -117,7 +117,7 @@ def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> Non
         link = node.one.env.links[2]
         link.open(node.one.env.now)
         link.put(node.one.key(), COPY, 1, 0, RecordingHandler())
-        link.take(node.one.env.now)
+        link.take_frames(node.one.env.now)
         link.silent = True
         node.peers.wait(HANGS_AFTER)
         node.connector.want()
@@ -142,7 +142,7 @@ def test_an_old_connection_that_goes_on_while_it_is_replaced_is_closed_all_the_s
     link = node.one.env.links[2]
     link.open(node.one.env.now)
     link.put(node.one.key(), COPY, 1, 0, RecordingHandler())
-    link.take(node.one.env.now)
+    link.take_frames(node.one.env.now)
     link.silent = first.held_up = True
     node.peers.wait(HANGS_AFTER)
     node.connector.want()
@@ -192,7 +192,7 @@ def on_call() -> FakePeers:
     one = OneNode(count=3)
     del one.env.links[3], one.env.large_links[3]
     peers = FakePeers(one, Told)
-    one.env.follow(one.topology.members[1:], {3: None})
+    one.env.on_topology(one.topology.members[1:], {3: None})
     peers.keep(one.topology.members[1:])
     peers.dialled.clear()
     return peers
@@ -231,5 +231,5 @@ def test_requests_for_a_member_on_call_have_its_connection_opened() -> None:
     assert link is not None
     assert link.in_reach
     link.wait(RecordingHandler(), peers.env.now)
-    peers.write(link, link.take(peers.env.now))
+    peers.write(link, link.take_frames(peers.env.now))
     assert [each.connector.role for each in peers.dialled if isinstance(each, Way)] == [ROLE_DATA]

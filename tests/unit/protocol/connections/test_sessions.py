@@ -123,7 +123,7 @@ class Accepting:
         line.session = AcceptedSession(self.sessions, line)
         line.session.begin()
         if hello is not None:
-            line.session.take([encode(hello)[LENGTH_BYTES:]])
+            line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
         return line
 
     def client(self, follows: bool = False) -> Line:
@@ -151,22 +151,22 @@ def joined(role: str) -> tuple[Accepting, Line, Line]:
     one = OneNode(1, topology=TOPOLOGY)
     opened = opened_by(one, 2, role)
     accepted = there.line()
-    accepted.session.take(opened.take())
-    opened.session.take(accepted.take())
+    accepted.session.handle_frames(opened.take())
+    opened.session.handle_frames(accepted.take())
     assert "connect_refused" not in one.env.events
     return there, opened, accepted
 
 
 def test_members_exchange_control_messages_both_ways() -> None:
     _, opened, accepted = joined(ROLE_CONTROL)
-    accepted.session.take([encode(GenerationQuery(3))[LENGTH_BYTES:]])
-    opened.session.take([encode(GenerationQuery(4))[LENGTH_BYTES:]])
+    accepted.session.handle_frames([encode(GenerationQuery(3))[LENGTH_BYTES:]])
+    opened.session.handle_frames([encode(GenerationQuery(4))[LENGTH_BYTES:]])
     for end, partition in ((accepted, 3), (opened, 4)):
         answer = decode_control(end.take()[-1])
         assert isinstance(answer, GenerationState)
         assert answer.partition == partition
         assert end.confirms_writes
-        end.session.take([encode(answer)[LENGTH_BYTES:]])
+        end.session.handle_frames([encode(answer)[LENGTH_BYTES:]])
         assert end.take() == [], "an answer needs none"
     opened.end()
     accepted.session.on_invalid("malformed", b"")
@@ -181,17 +181,17 @@ def test_a_data_connection_carries_nothing_but_batches_and_their_answers(role: s
     link = env.links[2] if role == ROLE_DATA else env.large_links[2]
     handler = RecordingHandler(wants_disk=True)
     assert link.put(there.one.key(), COPY, 1, 0, handler)
-    (batch,) = link.take(env.now)
-    accepted.session.take([batch[LENGTH_BYTES:]])
-    opened.session.take(accepted.take())
+    (batch,) = link.take_frames(env.now)
+    accepted.session.handle_frames([batch[LENGTH_BYTES:]])
+    opened.session.handle_frames(accepted.take())
     assert handler.told == [("ok", 2)]
     there.one.sync()
     there.sessions.on_durable()
-    opened.session.take(accepted.take())
+    opened.session.handle_frames(accepted.take())
     assert handler.told == [("ok", 2), ("disk", 2)]
     for end in (opened, accepted):
         with pytest.raises(FrameInvalid, match="a data connection carried a frame of kind"):
-            end.session.take([bytes((GET,)) * 8])
+            end.session.handle_frames([bytes((GET,)) * 8])
     there.sessions.end_all()
     assert accepted.ended == "after what was sent"
     opened.abort()
@@ -204,15 +204,15 @@ def test_batches_wait_while_their_answers_have_no_room() -> None:
     batches = []
     for _ in range(3):
         assert link.put(there.one.key(), COPY, 1, 0, RecordingHandler())
-        batches += [each[LENGTH_BYTES:] for each in link.take(opened.session.node.env.now)]
+        batches += [each[LENGTH_BYTES:] for each in link.take_frames(opened.session.node.env.now)]
     bound, accepted.output_bytes_max = accepted.output_bytes_max, -1
-    accepted.session.take(batches)
+    accepted.session.handle_frames(batches)
     assert not accepted.reading
-    accepted.session.take([])
+    accepted.session.handle_frames([])
     assert [each[0] for each in accepted.take()].count(ANSWERS) == 1
     accepted.output_bytes_max = bound
     there.one.node.replica.saw_newer = True
-    accepted.session.take([])
+    accepted.session.handle_frames([])
     assert [each[0] for each in accepted.take()].count(ANSWERS) == 2
     assert there.one.env.sent[-1][0] == 1, "which has the newer topology"
 
@@ -220,7 +220,7 @@ def test_batches_wait_while_their_answers_have_no_room() -> None:
 def test_a_frame_that_is_no_answer_ends_a_forwarding_connection() -> None:
     _, opened, _ = joined(ROLE_FORWARD)
     with pytest.raises(FrameInvalid, match="cut short"):
-        opened.session.take([b"short"])
+        opened.session.handle_frames([b"short"])
 
 
 @pytest.mark.parametrize("role", [ROLE_CONTROL, ROLE_DATA])
@@ -233,8 +233,8 @@ def test_either_side_can_refuse_a_handshake(role: str) -> None:
     for reply, text in ((Reject("busy", "later"), "later"), (welcome, "is member 2, not member 3")):
         one = OneNode(1, topology=TOPOLOGY)
         line = opened_by(one, 3, role)
-        line.session.take([])
-        line.session.take([encode(reply)[LENGTH_BYTES:]])
+        line.session.handle_frames([])
+        line.session.handle_frames([encode(reply)[LENGTH_BYTES:]])
         assert text in one.env.reported[-1][1]["reason"]
         assert line.ended
 
@@ -243,9 +243,9 @@ def test_either_side_can_refuse_a_handshake(role: str) -> None:
 def test_a_member_that_leaves_while_it_greets_is_let_go(role: str) -> None:
     one = OneNode(1, topology=TOPOLOGY)
     opened, accepted = opened_by(one, 2, role), Accepting().line()
-    accepted.session.take(opened.take())
+    accepted.session.handle_frames(opened.take())
     del one.env.links[2]
-    opened.session.take(accepted.take())
+    opened.session.handle_frames(accepted.take())
     assert opened.closed
 
 
@@ -269,7 +269,7 @@ def test_a_client_may_ask_before_it_is_welcomed_and_is_told_what_was_malformed()
     there = Accepting()
     line = there.line()
     hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, 0, 0, None, 0, "a test")
-    line.session.take([encode(each)[LENGTH_BYTES:] for each in (hello, TopologyQuery(7))])
+    line.session.handle_frames([encode(each)[LENGTH_BYTES:] for each in (hello, TopologyQuery(7))])
     welcome, answer = line.take()
     assert isinstance(decode_reply(welcome), Welcome)
     assert isinstance(decode_control(answer), TopologyAnswer)
@@ -345,9 +345,9 @@ def test_members_hear_that_a_node_leaves_unless_it_fails(farewell: bool) -> None
     there = Accepting()
     there.one.env.sent.clear()
     stop = CleanStop(there.sessions, 1_000)
-    assert stop.step(farewell=farewell) == 0
+    assert stop.advance_stop(farewell=farewell) == 0
     assert bool(there.one.env.sent) is farewell
-    assert stop.step(farewell=farewell) == STOPPED
+    assert stop.advance_stop(farewell=farewell) == STOPPED
 
 
 def test_who_knows_a_newer_topology_tells_it_to_the_member_that_it_connects_to() -> None:
@@ -357,9 +357,9 @@ def test_who_knows_a_newer_topology_tells_it_to_the_member_that_it_connects_to()
     one.learn(newer)
     opened = opened_by(one, 2, ROLE_CONTROL)
     accepted = there.line()
-    accepted.session.take(opened.take())
-    opened.session.take(accepted.take())
-    accepted.session.take(opened.take())
+    accepted.session.handle_frames(opened.take())
+    opened.session.handle_frames(accepted.take())
+    accepted.session.handle_frames(opened.take())
     assert there.one.node.ring.epoch == newer.epoch
 
 
@@ -388,7 +388,7 @@ def test_a_secure_node_takes_requests_of_who_has_a_login(
     line.session = AcceptedSession(there.sessions, line)
     line.session.begin()
     hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
-    line.session.take([encode(hello)[LENGTH_BYTES:]])
+    line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
     answer = decode_reply(line.take()[0])
     if told:
         assert isinstance(answer, Reject)
@@ -396,7 +396,7 @@ def test_a_secure_node_takes_requests_of_who_has_a_login(
         assert line.closed
         return
     assert isinstance(answer, Welcome)
-    line.session.take([encode(StatusQuery(1))[LENGTH_BYTES:]])
+    line.session.handle_frames([encode(StatusQuery(1))[LENGTH_BYTES:]])
     (asked,) = line.take()
     refused = decode_control(asked)
     assert isinstance(refused, ControlRefused) is bool(user), "shop may nothing yet"
@@ -416,9 +416,11 @@ def test_what_a_user_is_sent_counts_for_its_limit() -> None:
         line.session.count_answers([bytes(9000)])
         key = key_of(b"secret", *login_of(user))
         hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
-        line.session.take([encode(hello)[LENGTH_BYTES:]])
+        line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
         line.session.count_answers([bytes(1500), bytes(1500)])
-        line.session.take([get_frame(1, 0, DEFAULT_TABLE_ID, b"k", b"", 9, 255)[LENGTH_BYTES:]])
+        line.session.handle_frames(
+            [get_frame(1, 0, DEFAULT_TABLE_ID, b"k", b"", 9, 255)[LENGTH_BYTES:]]
+        )
         code, _ = decode_failure(line.take()[1])  # r=9 is refused, too, but never for a limit.
         assert (code == THROTTLED) == is_limited
 
@@ -442,16 +444,18 @@ def test_a_node_that_has_just_started_asks_for_users_before_they_log_in() -> Non
             1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user,
             key=key_of(b"secret", *login_of(user)),
         )  # fmt: skip
-        line.session.take([encode(hello)[LENGTH_BYTES:], encode(StatusQuery(1))[LENGTH_BYTES:]])
+        line.session.handle_frames(
+            [encode(hello)[LENGTH_BYTES:], encode(StatusQuery(1))[LENGTH_BYTES:]]
+        )
     assert len(lines[OWNER].take()) == 2
     assert not lines["shop.1"].reading
-    lines["shop.1"].session.take([encode(StatusQuery(2))[LENGTH_BYTES:]])
+    lines["shop.1"].session.handle_frames([encode(StatusQuery(2))[LENGTH_BYTES:]])
     one.node.tables.learn([], [Register("shop", "", 1, 1, 1), Register("shop", "*", 1)])
     for member in (2, 2, 3):
         assert not put_off
         one.node.tables.on_told(member)
     assert put_off == [lines["shop.1"]]
-    lines["shop.1"].session.take([])
+    lines["shop.1"].session.handle_frames([])
     welcome, *refused = lines["shop.1"].take()
     assert isinstance(decode_reply(welcome), Welcome)
     assert [type(decode_control(each)) for each in refused] == [ControlRefused] * 2

@@ -89,7 +89,7 @@ def test_hints_are_set_aside_with_their_partition() -> None:
     key = one.key(name)
     partition_of_it = one.ring.partition_of_engine_key(key)
     held = pack_copy(NO_OWN, name, RECORD)
-    assert one.node.hints.take(key, one.owners_of(name)[0], 1, 0, held) == OK
+    assert one.node.hints.keep_hint(key, one.owners_of(name)[0], 1, 0, held) == OK
     one.node.on_control(2, GenerationState(partition_of_it, SIXTH, FIFTH))
     one.advance(20_000)
     assert generation_of(one.node, key) == SIXTH

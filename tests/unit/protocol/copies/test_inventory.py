@@ -71,7 +71,7 @@ def test_the_scrub_finds_records_whose_places_got_lost(small: tuple[OneNode, byt
     one.node.records.inventory.forget(table)
     for _ in range(LEAVES // SCRUB_LEAVES):
         one.node.scrub.on_timer()
-        while one.node.scrub.step(1000):
+        while one.node.scrub.work_for(1000):
             pass
     assert one.env.counters.leaves_mended
     one.question(KeysQuery(1, table, b"", b"", 1000))

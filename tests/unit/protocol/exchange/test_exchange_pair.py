@@ -180,13 +180,13 @@ def test_one_difference_among_very_many_sort_keys_takes_few_questions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     questions: list[Question] = []
-    ask = Answerer.ask
+    ask = Answerer.queue_query
 
     def noted(answerer: Answerer, member: int, question: Question) -> None:
         questions.append(question)
         ask(answerer, member, question)
 
-    monkeypatch.setattr(Answerer, "ask", noted)
+    monkeypatch.setattr(Answerer, "queue_query", noted)
     pair = LongPair(5_000, lacking=4_990).until_equal()
     assert pair.sent <= 2, "once by each of the two descents"
     assert len(questions) < 30, "without stretches it takes more than 150, with both descents"

@@ -230,7 +230,9 @@ class Moving:
         here = (name for name in names if self.one.partition_of(name) == self.partition)
         self.keys = [self.one.key(name) for name in islice(here, hints)]
         for key in self.keys:
-            assert self.one.node.hints.take(key, 2, 1, 0, pack_copy(NO_OWN, b"any", BOOK)) == OK
+            assert (
+                self.one.node.hints.keep_hint(key, 2, 1, 0, pack_copy(NO_OWN, b"any", BOOK)) == OK
+            )
 
     def follow(self, **changes: Any) -> None:
         topology = with_entry(self.one.node.ring.topology, self.partition, **changes)
@@ -255,7 +257,7 @@ def test_after_a_start_hints_for_former_owners_are_found_and_go_to_the_present_o
     story = Moving(3, (2, 3, 4), (1, 5, 6))
     story.follow(owners=(3, 4, 5), fallbacks=(1, 6), keepers=(2,))
     story.one.sync()
-    story.one.ring.follow(story.one.node.ring.topology)
+    story.one.ring.put_in_force(story.one.node.ring.topology)
     story.one.restart(clean=False)
     assert story.owners() == {(2,)}
     story.one.advance(10 * STEP)

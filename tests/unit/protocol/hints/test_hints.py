@@ -180,9 +180,9 @@ class Engineless(Keeper):
         )  # fmt: skip
         self.learn(topology)
         with self.engine_leaves(returns):
-            self.node.handoff.step(1000)
+            self.node.handoff.work_for(1000)
             assert self.hints.outdated
-        self.node.handoff.step(1000)
+        self.node.handoff.work_for(1000)
         assert not self.hints.outdated
 
 

@@ -239,7 +239,7 @@ def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
     assert one.store.get(one.key(b"damaged")) == b""
     one.restart()
     assert one.node.tables.dropped.ids == {}
-    assert one.node.tables.dropped.step(1_000) == 0
+    assert one.node.tables.dropped.work_for(1_000) == 0
     assert table in one.node.registry.dropped_ids
 
 
@@ -259,7 +259,7 @@ def test_the_hints_of_a_dropped_table_go_with_its_records() -> None:
             if one.me not in owners
         )
         copy = pack_copy(NO_OWN, b"a name", record)
-        assert one.node.hints.take(key, owners[0], 1, 0, copy) == OK
+        assert one.node.hints.keep_hint(key, owners[0], 1, 0, copy) == OK
     one.question(TableDrop(2, "carts"))
     one.advance(2 * SECOND)
     assert one.node.tables.dropped.ids == {}

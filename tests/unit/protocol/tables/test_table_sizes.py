@@ -50,7 +50,7 @@ def test_the_figures_are_right_after_any_writes_and_any_stop() -> None:
         one.restart(clean)
         if not clean:
             assert figures(one) != truth(one)
-            while one.node.scrub.step(STEP):
+            while one.node.scrub.work_for(STEP):
                 write(one, random, 1)  # on either side of what is counted
         assert figures(one) == truth(one)
 
@@ -63,7 +63,7 @@ def test_a_checkpoint_without_figures_has_them_counted_and_the_trees_stay_known(
     one.sync()
     one.restart()
     assert not one.node.records.trees.stale_count
-    while one.node.scrub.step(STEP):
+    while one.node.scrub.work_for(STEP):
         pass
     assert figures(one) == truth(one)
 
@@ -77,7 +77,7 @@ def test_partitions_that_go_take_their_share_along_until_the_rest_is_counted() -
     for (records, _), (had, _), (left, _) in zip(figures(one), before, truth(one), strict=True):
         assert abs(records - left) <= had // 4
     one.node.scrub.on_timer()
-    while one.node.scrub.step(STEP):
+    while one.node.scrub.work_for(STEP):
         pass
     assert figures(one) == truth(one)
     for partition in range(one.ring.partitions):

@@ -54,7 +54,7 @@ def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> Non
     tables = tables_on(store)
     tables.on_update(TablesUpdate(1, [*gone, carts]))
     while tables.dropped.ids:
-        tables.dropped.step(1_000)
+        tables.dropped.work_for(1_000)
     again = tables_on(store)
     assert again.live(carts.id) == carts
     assert again.dropped.ids == {}
