@@ -24,7 +24,6 @@ from benchmarks.placement import some_members
 from benchmarks.results import append, show
 from kvorum.model.placement.check import check_plan
 from kvorum.model.placement.rebalance import Placed, rebalance
-from kvorum.model.succession import Steps, objection, succeed
 from kvorum.model.topology import (
     ENTROPY_BYTES,
     Member,
@@ -33,6 +32,7 @@ from kvorum.model.topology import (
     encode_topology,
     make_topology,
 )
+from kvorum.parts.moves.succession import Steps, objection, succeed
 from kvorum.protocol.topology import following
 from kvorum.protocol.topology.changes import make_change
 from kvorum.protocol.topology.following import Following

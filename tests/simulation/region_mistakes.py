@@ -5,12 +5,11 @@ from typing import Any
 
 import pytest
 
-from kvorum.model import homes, succession
 from kvorum.model.regions import view_of
 from kvorum.model.ring import Ring
 from kvorum.model.topology import Member, Topology
 from kvorum.parts.deletes.reaping import Reaping
-from kvorum.parts.moves import decree, planner
+from kvorum.parts.moves import decree, homes, planner, succession
 from kvorum.parts.moves.planning import Planning
 from kvorum.protocol.clocks import PeerClocks
 from kvorum.protocol.copies.generations import Generations

@@ -14,11 +14,11 @@ import pytest
 
 from kvorum.client.requests import Get
 from kvorum.model.placement.rebalance import Placed
-from kvorum.model.succession import Steps
 from kvorum.model.topology import encode_topology
 from kvorum.parts.moves.moves import Moves
 from kvorum.parts.moves.planner import Planner
 from kvorum.parts.moves.reporter import Reporter
+from kvorum.parts.moves.succession import Steps
 from kvorum.protocol.copies.catch_up import LATEST, CatchUp
 from kvorum.protocol.copies.partition import Part, Partition, Partitions
 from kvorum.protocol.reconfiguration import Reconfiguration

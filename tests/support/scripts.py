@@ -44,8 +44,8 @@ from kvorum.config import NodeConfig
 from kvorum.model.copy import record_of
 from kvorum.model.hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.model.succession import succeed
 from kvorum.parts.moves.moves import Moves
+from kvorum.parts.moves.succession import succeed
 from kvorum.simulator.machine import PLENTY, Snapshot
 from kvorum.simulator.plan import Plan, TablePlan
 from kvorum.simulator.run import Run

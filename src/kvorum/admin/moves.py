@@ -14,8 +14,8 @@ from kvorum.model.placement.rebalance import Placed, rebalance
 from kvorum.model.placement.report import PlacementReport, joined_report, judge_placement
 from kvorum.model.placement.walk import written_down
 from kvorum.model.regions import views_of
-from kvorum.model.succession import gone_members
 from kvorum.model.topology import Topology
+from kvorum.parts.moves.succession import gone_members
 from kvorum.wire.messages import StatusAnswer
 
 USUAL_RATE: Final = 15_000  # records a second that come to a node: half of what its budget allows

@@ -9,11 +9,11 @@ import msgspec
 
 from kvorum.admin.documents import text_document
 from kvorum.admin.moves import judge_topology
+from kvorum.cli.member_text import member_from_text
 from kvorum.cli.output import out
 from kvorum.cli.settings import write_new
 from kvorum.errors import SettingsInvalid
 from kvorum.model.hosts import is_loopback, is_wildcard
-from kvorum.model.member_text import member_from_text
 from kvorum.model.placement.report import PlacementReport, uneven_zones
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.regions import region_name

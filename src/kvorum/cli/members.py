@@ -24,6 +24,7 @@ from kvorum.admin.moves import (
 )
 from kvorum.cli.giving_up import Incomplete, give_up
 from kvorum.cli.homes import home_text
+from kvorum.cli.member_text import member_from_text
 from kvorum.cli.options import CHANGE_TIMEOUT_SECONDS, DEFAULT_NODES, Nodes, Yes, connect_to
 from kvorum.cli.outcome import using
 from kvorum.cli.output import YELLOW, Styled, out, require_consent, size_text
@@ -31,8 +32,6 @@ from kvorum.client.blocking import Client
 from kvorum.client.details import Statuses
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
 from kvorum.model.chronicle import is_step
-from kvorum.model.homes import is_changing
-from kvorum.model.member_text import member_from_text
 from kvorum.model.placement.rebalance import rebalance
 from kvorum.model.placement.report import (
     PlacementReport,
@@ -41,8 +40,9 @@ from kvorum.model.placement.report import (
     uneven_zones,
 )
 from kvorum.model.regions import arranged, home_of, region_from_text, region_name, views_of
-from kvorum.model.succession import choose_voters, next_member_id
 from kvorum.model.topology import VOLATILE, Member, Topology, encode_topology
+from kvorum.parts.moves.homes import is_changing
+from kvorum.parts.moves.succession import choose_voters, next_member_id
 from kvorum.patience import insist
 
 LOOK_SECONDS: Final = 1.0

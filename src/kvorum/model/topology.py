@@ -22,7 +22,7 @@ format 3, and an entry for each partition in each region: first those of the reg
 first. A region moves its partitions by itself (``regions.py``).
 
 Not here: the fast lookups (ring.py), who should own what (placement/), and which document may
-follow which (succession.py).
+follow which (``parts/moves/succession.py``).
 """
 
 import re
@@ -113,7 +113,7 @@ class EpochNote(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class HomeChange(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The last step of a planned change of home (``homes.py``)."""
+    """The last step of a planned change of home (``parts/moves/homes.py``)."""
 
     epoch: int  # the topology epoch of this step
     next: str | None = None  # the region that becomes home; None: the change is done, or taken back

@@ -5,8 +5,8 @@ import pytest
 
 from kvorum.admin.moves import Moves, about_text, moves_of, moves_text, planned_copies
 from kvorum.errors import NoNodeReachable
-from kvorum.model.succession import succeed
 from kvorum.model.topology import Member
+from kvorum.parts.moves.succession import succeed
 from tests.support.members import some_topology
 from tests.support.recording import OneNode
 

@@ -5,8 +5,8 @@ import msgspec
 from kvorum.admin.moves import moves_of
 from kvorum.admin.status import CONNECTS_WITHIN, faults_of, problems_of, states_of
 from kvorum.errors import NoNodeReachable
-from kvorum.model.succession import succeed
 from kvorum.model.topology import Member
+from kvorum.parts.moves.succession import succeed
 from tests.support.members import some_topology
 from tests.support.recording import OneNode
 

@@ -5,8 +5,8 @@ import msgspec
 from kvorum.client.questions import ask_topology
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.model.removals import GIVEN_UP, line_of
-from kvorum.model.succession import recovered, succeed
 from kvorum.model.topology import Topology, encode_topology
+from kvorum.parts.moves.succession import recovered, succeed
 from kvorum.wire.messages import TopologyAnswer
 from tests.support.members import some_topology
 from tests.support.scripted import CLUSTER_ID, SECOND, ScriptedShell, only

@@ -3,10 +3,10 @@
 import msgspec
 
 from kvorum.model.chronicle import NOTES_MAX, is_step, with_note
-from kvorum.model.succession import recovered, succeed
 from kvorum.model.topology import EpochNote, Member, Topology, decode_topology, encode_topology
+from kvorum.parts.moves.succession import recovered, succeed
 from tests.support.members import some_topology
-from tests.unit.model.test_succession import FILL, SETTLED, TURN
+from tests.unit.parts.moves.test_succession import FILL, SETTLED, TURN
 
 change = msgspec.structs.replace
 

@@ -7,7 +7,6 @@ import pytest
 
 from kvorum.model.regions import entries_of, home_of, region_at, view_of
 from kvorum.model.ring import Ring
-from kvorum.model.succession import choose_voters, objection, succeed
 from kvorum.model.topology import (
     REGIONS_FORMAT,
     TOPOLOGY_FORMAT,
@@ -18,6 +17,7 @@ from kvorum.model.topology import (
     decode_topology,
     encode_topology,
 )
+from kvorum.parts.moves.succession import choose_voters, objection, succeed
 from kvorum.protocol.topology.changes import apply_change, make_change
 from tests.support.members import some_members, some_topology
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from kvorum.cli.member_text import member_from_text
 from kvorum.errors import SettingsInvalid
-from kvorum.model.member_text import member_from_text
 from kvorum.model.quorum import Durability
 from kvorum.model.topology import (
     Member,

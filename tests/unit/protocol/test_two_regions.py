@@ -4,10 +4,10 @@ from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
 from kvorum.model.regions import entries_of
-from kvorum.model.succession import RECOVERED, succeed
 from kvorum.model.topology import Word
 from kvorum.parts.deletes.deletes import Deletes
 from kvorum.parts.moves.moves import Moves
+from kvorum.parts.moves.succession import RECOVERED, succeed
 from kvorum.protocol.copies.generations import ADOPTION_PATIENCE
 from kvorum.protocol.copies.partition import ANYBODY
 from kvorum.protocol.node import SWEEP_INTERVAL

@@ -4,7 +4,7 @@ One writer changes a key after another only if all of them ask one leader. So at
 change streams and what is built on them live in one region, and nodes of other regions pass
 requests on to it. The records of decided rows come to the other regions like those of any table.
 
-While another region becomes home (``model/homes.py``), its owners are *learners*: they get all rows
+While another region becomes home (``moves/homes.py``), its owners are *learners*: they get all rows
 from the leaders at home. At first nobody waits for them; in the end rows and answers need a
 majority of them, too.
 """

@@ -18,7 +18,6 @@ import msgspec
 
 from kvorum.model.chronicle import with_note
 from kvorum.model.stored_keys import KEY_VOTE
-from kvorum.model.succession import choose_voters, objection
 from kvorum.model.topology import (
     VOLATILE,
     Topology,
@@ -27,6 +26,7 @@ from kvorum.model.topology import (
     encode_topology,
     topology_hash,
 )
+from kvorum.parts.moves.succession import choose_voters, objection
 from kvorum.protocol.copies.partition import is_decided
 from kvorum.protocol.core import Core
 from kvorum.protocol.topology.changes import apply_change, make_change

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from kvorum.model.stored_keys import KEY_FILE
-from kvorum.model.succession import succeed
 from kvorum.model.topology import Member, Topology, TopologyInvalid, check_topology
+from kvorum.parts.moves.succession import succeed
 from kvorum.protocol.copies.partition import is_decided
 from kvorum.protocol.core import Core
 from kvorum.storage.store import Store

@@ -11,12 +11,12 @@ from typing import Generic, TypeVar
 import msgspec
 
 from kvorum.errors import BadRequest, Refused
-from kvorum.model.homes import wanted_home, with_next_home
 from kvorum.model.hosts import refusal
 from kvorum.model.regions import home_of, region_from_text, region_name
 from kvorum.model.removals import regions_text
-from kvorum.model.succession import next_member_id, recovered, succeed
 from kvorum.model.topology import Member, Topology, TopologyInvalid, check_topology, encode_topology
+from kvorum.parts.moves.homes import wanted_home, with_next_home
+from kvorum.parts.moves.succession import next_member_id, recovered, succeed
 from kvorum.protocol.environment import ClientPort, refused
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.members import (

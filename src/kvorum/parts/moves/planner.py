@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.model.homes import is_changing, next_step
 from kvorum.model.members import State
 from kvorum.model.placement.check import check_plan
 from kvorum.model.placement.rebalance import Placed, rebalance
 from kvorum.model.placement.walk import written_down
 from kvorum.model.regions import view_of
-from kvorum.model.succession import Steps, gone_members, succeed
 from kvorum.model.topology import Member, PartitionEntry, Topology
+from kvorum.parts.moves.homes import is_changing, next_step
+from kvorum.parts.moves.succession import Steps, gone_members, succeed
 from kvorum.protocol.core import Core
 
 if TYPE_CHECKING:

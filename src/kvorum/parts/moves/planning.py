@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.model.chronicle import with_note
-from kvorum.model.homes import is_changing
 from kvorum.model.regions import region_from_text
 from kvorum.model.stored_keys import KEY_TOPOLOGY, SPACE_ASIDE, SPACE_RECORDS
 from kvorum.model.topology import TOPOLOGY_FORMAT, Member, Topology, Word, encode_topology
@@ -30,6 +29,7 @@ from kvorum.parts.moves.edits import (
     check_copies,
     check_removal,
 )
+from kvorum.parts.moves.homes import is_changing
 from kvorum.parts.moves.planner import Planner
 from kvorum.parts.moves.reporter import Reporter
 from kvorum.protocol.copies.partition import Part, is_decided

@@ -3,16 +3,16 @@
 import msgspec
 import pytest
 
-from kvorum.model.homes import with_next_home
 from kvorum.model.record import NO_PUT_ID
 from kvorum.model.ring import Ring
-from kvorum.model.succession import recovered
 from kvorum.model.topology import HomeChange, Topology
 from kvorum.parts.atomic.log_row import FIRST_ROW, pack_row
 from kvorum.parts.atomic.log_rows import BASE, LEVEL, OLD, pack_rows, unpack_rows
 from kvorum.parts.atomic.seat import Seat
 from kvorum.parts.atomic.seats import Seats
 from kvorum.parts.atomic.tables import AtomicTables
+from kvorum.parts.moves.homes import with_next_home
+from kvorum.parts.moves.succession import recovered
 from kvorum.protocol.copies.generations import make_generation
 from kvorum.wire.link import OK, OP_LOG
 from kvorum.wire.messages.logs import LogVote

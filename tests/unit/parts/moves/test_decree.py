@@ -14,11 +14,11 @@ import pytest
 
 from kvorum.model.ring import Ring
 from kvorum.model.stored_keys import KEY_TOPOLOGY
-from kvorum.model.succession import succeed
 from kvorum.model.topology import Topology, Word, decode_topology, encode_topology
 from kvorum.parts.moves import decree
 from kvorum.parts.moves.decree import Decree
 from kvorum.parts.moves.planning import Planning
+from kvorum.parts.moves.succession import succeed
 from kvorum.protocol.timers import Timers
 from kvorum.wire.messages.decree import Accept, Ballot, Deciding, Prepare, Promise
 from tests.support.members import some_topology, with_entry

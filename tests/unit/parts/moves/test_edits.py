@@ -3,9 +3,9 @@
 import pytest
 
 from kvorum.errors import BadRequest
-from kvorum.model.succession import RECOVERED, objection
 from kvorum.model.topology import Topology, decode_topology
 from kvorum.parts.moves.edits import Change, Edit, Join, Recovery
+from kvorum.parts.moves.succession import RECOVERED, objection
 from kvorum.wire.messages.members import (
     JoinAnswer,
     JoinQuery,

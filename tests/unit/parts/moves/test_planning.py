@@ -8,11 +8,11 @@ import pytest
 from kvorum.client.store import Stored
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import FIRST_RESOLUTIONS, Resolution
-from kvorum.model.succession import RECOVERED
 from kvorum.model.tables import TableSettings
 from kvorum.model.topology import Topology, Word, decode_topology
 from kvorum.parts.moves import planner, reporter
 from kvorum.parts.moves.moves import Moves
+from kvorum.parts.moves.succession import RECOVERED
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ROLE_CONTROL, ControlRefused, Reject
 from kvorum.wire.messages.members import (

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 from kvorum.errors import BadRequest
 from kvorum.model.chronicle import with_note
 from kvorum.model.removals import begins_with, is_newer, line_of, removal_text
-from kvorum.model.succession import RECOVERED, objection, succeed
 from kvorum.model.topology import Member, Topology, decode_topology, encode_topology
 from kvorum.parts.moves.edits import Recovery, check_removal
+from kvorum.parts.moves.succession import RECOVERED, objection, succeed
 from kvorum.wire.messages.members import RecoverQuery
 from tests.support.members import some_topology
 from tests.support.recording import WALL, RecordingPort

@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from kvorum.model.chronicle import with_note
-from kvorum.model.succession import recovered, succeed
 from kvorum.model.topology import (
     FOUNDING_FORMAT,
     TOPOLOGY_FORMAT,
@@ -15,6 +14,7 @@ from kvorum.model.topology import (
     TopologyInvalid,
     encode_topology,
 )
+from kvorum.parts.moves.succession import recovered, succeed
 from kvorum.protocol.topology.changes import apply_change, make_change
 from kvorum.protocol.topology.following import CHANGES_SINCE
 from kvorum.wire.messages.gossip import (

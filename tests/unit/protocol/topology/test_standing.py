@@ -5,9 +5,9 @@ import pytest
 
 from kvorum.errors import QUORUM_NOT_MET, SettingsInvalid
 from kvorum.model.stored_keys import KEY_GIVEN_UP
-from kvorum.model.succession import recovered, succeed
 from kvorum.model.topology import PartitionEntry, decode_topology
 from kvorum.parts.moves.decree import INQUIRY
+from kvorum.parts.moves.succession import recovered, succeed
 from kvorum.protocol.topology.following import newest_topology
 from kvorum.wire.messages import ControlRefused, Reject, TableCreate, TopologyAnswer, TopologyQuery
 from kvorum.wire.messages.members import MemberChanged, RecoverQuery

@@ -17,8 +17,8 @@ from collections.abc import Collection, Mapping, Sequence
 import msgspec
 
 from kvorum.model.regions import entries_of, home_of
-from kvorum.model.succession import choose_voters, succeed
 from kvorum.model.topology import HomeChange, Topology, Word
+from kvorum.parts.moves.succession import choose_voters, succeed
 
 
 def with_next_home(topology: Topology, planner: int, region: str | None) -> Topology:

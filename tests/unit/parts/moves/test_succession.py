@@ -9,7 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.model.placement.rebalance import Placed, rebalance
-from kvorum.model.succession import (
+from kvorum.model.topology import Member, PartitionEntry, Topology, Word
+from kvorum.parts.moves.succession import (
     RECOVERED,
     Steps,
     choose_voters,
@@ -20,7 +21,6 @@ from kvorum.model.succession import (
     succeed,
     written_down,
 )
-from kvorum.model.topology import Member, PartitionEntry, Topology, Word
 from tests.support.members import some_members, some_topology
 
 change = msgspec.structs.replace

@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from kvorum.model.homes import is_changing, next_step, wanted_home, with_next_home
 from kvorum.model.regions import home_of
-from kvorum.model.succession import objection, recovered, succeed
 from kvorum.model.topology import Topology, Word, decode_topology, encode_topology
+from kvorum.parts.moves.homes import is_changing, next_step, wanted_home, with_next_home
+from kvorum.parts.moves.succession import objection, recovered, succeed
 from tests.support.members import some_topology
 
 EU, US = (1, 3, 5), (2, 4, 6)

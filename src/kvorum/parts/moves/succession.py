@@ -1,7 +1,7 @@
 """Which topology may follow which, and the steps by which partitions get to other owners.
 
-A partition never changes hands at once (``topology.py`` names the phases). From one epoch to the
-next its entry takes at most one of these steps:
+A partition never changes hands at once (``model/topology.py`` names the phases). From one epoch to
+the next its entry takes at most one of these steps:
 
 - *settled* to *fill*, at any time;
 - *fill* to another *fill*, or back to *settled*, at any time: a newcomer has gone, say;
