@@ -39,6 +39,10 @@ written: 1000
 read:    1000
 left:    0
 """,
+    "plain_sockets.py": """\
+put: written
+get: book
+""",
 }
 CART = """\
 the cart after two shoppers wrote at the same time: 2 siblings
@@ -214,7 +218,6 @@ class Shell:
         ("docs/operate/regions.md", 9),
         ("docs/reference/python.md", 3),
         ("docs/reference/http.md", 16),
-        ("docs/reference/wire.md", 2),
     ],
 )
 def test_what_the_document_shows_is_what_happens(
