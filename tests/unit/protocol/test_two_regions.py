@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
 from kvorum.model.regions import entries_of
+from kvorum.model.ring import Ring
 from kvorum.model.topology import Word
 from kvorum.parts.deletes.deletes import Deletes
 from kvorum.parts.moves.moves import Moves
@@ -162,6 +163,15 @@ def test_a_node_that_is_left_alone_begins_with_new_copies() -> None:
     one.sync()
     assert not one.node.partitions.not_ready
     assert not one.node.catch_up.count
+
+
+def test_a_node_that_starts_alone_after_a_crash_begins_with_new_copies() -> None:
+    one = OneNode(topology=some_topology(2, 1, regions=("eu", "us")), adopts=False)
+    lost = [replace(each, state="lost" * (each.id == 2)) for each in one.topology.members]
+    one.sync()
+    one.ring = Ring(succeed(one.topology, 1, lost))  # It was on the disk, and not in force yet.
+    one.restart(clean=False).advance(1)
+    assert not one.node.partitions.not_ready
 
 
 def test_a_region_of_which_nobody_answers_is_cut_off_and_not_dead() -> None:
