@@ -147,6 +147,8 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
     machine = world.pick(fault.node)
     machine.kill()
     machine.wipe()
+    if world.has_lost_removals:  # Only the person knows who gave the region up, and has the file.
+        machine.topology = world.ring.topology
     world.until_healed(fault.duration, machine.start)
     return machine.name
 

@@ -284,6 +284,14 @@ class World:
             for each in self.running
         )
 
+    @property
+    def has_lost_removals(self) -> bool:
+        """Whether regions were given up, and no member has the newest topology any more."""
+        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
+        return bool(self.ring.topology.removals) and all(
+            each.has_forgotten(at) for each, at in holders.items()
+        )
+
     def depart(self, machine: Machine) -> None:
         """Note that a member has left the cluster, and stopped."""
         self.machines.pop(machine.member, None)
