@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
+from unittest.mock import patch
 
 from rich.console import Console
 
@@ -30,6 +31,7 @@ from kvorum.simulator.plan import FIRST_CLIENT, SECOND, Distance, TablePlan
 from kvorum.simulator.shell import SimulatedShell
 from kvorum.simulator.trace import Trace
 from kvorum.simulator.world import World
+from scripts import compiled
 from tests.support.copies import Wanted
 from tests.support.network_cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
 from tests.support.traffic import Request
@@ -62,6 +64,7 @@ class Plan(NamedTuple):
     round_trip_ms: int = 80
     rounds: int = 5  # of the CPU time
     engine: str = "lmdb"
+    is_compiled: bool = False
 
 
 def load(cluster: NetworkCluster, plan: Plan, seconds: float) -> tuple[Updates, Updates]:
@@ -245,7 +248,9 @@ def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Measure all of it, print it, keep it."""
-    rows = [measure_sea(plan), *measure_coordinator(plan), *measure_networks(plan)]
+    build = {"PYTHONPATH": str(compiled.folder())} if plan.is_compiled else {}
+    with patch.dict(os.environ, build):  # for all nodes and clients
+        rows = [measure_sea(plan), *measure_coordinator(plan), *measure_networks(plan)]
     for figure in dict.fromkeys(row["figure"] for row in rows):
         show(figure, [row for row in rows if row["figure"] == figure], console)
     append("regions", rows, results)

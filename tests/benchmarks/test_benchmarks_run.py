@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 
 from benchmarks import (
     atomic,
+    backups,
     beside,
     clients,
     compare,
@@ -141,6 +142,14 @@ def test_idle_nodes_are_measured_too(tmp_path: Path):
 
 
 @pytest.mark.usefixtures("_unsettled")
+def test_backups_are_made_and_removed_on_a_shifted_clock(tmp_path: Path):
+    plan = backups.Plan(hours=6, kept_hours=3, keys=100)
+    (row,) = backups.run(plan, Console(quiet=True), tmp_path)
+
+    assert row["kept"] < row["made"] < row["read_whole"]
+    assert 0 < row["times_data_and_changes"] < 2
+
+
 def test_a_small_table_is_measured_alone_and_beside_others(tmp_path: Path):
     beside.run(beside.Plan(records=50, others=KEYS, rounds=1), Console(quiet=True), tmp_path)
 

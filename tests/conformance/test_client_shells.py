@@ -262,7 +262,7 @@ def test_no_plain_put_is_lost_with_a_node_that_was_killed_before(
 ) -> None:
     with connected(kind, node.address) as client:
         table = client.table("default")
-        for number in range(50):
+        for number in range(1000):
             table.put("alice", b"1")
             node.nonce = b"%d" % number  # What is in doubt stays so.
             if reset:
