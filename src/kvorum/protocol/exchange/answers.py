@@ -191,6 +191,7 @@ class Answerer:
         )
         left = min(max(question.most, KEYS_MAX), FILL_MAX)  # records still to be compared
         wanted: list[bytes] = []  # keys of records that this node lacks
+        hashes: list[int] = []  # of what it holds in their place
         shipment = Shipment(reading.core, member, in_runs=question.most > 0)
         end = question.start  # the key up to which both sides have been compared
         cost = 0
@@ -200,11 +201,12 @@ class Answerer:
                 spans, end, question.end, self._allowance // READ_SHARE, left
             )
             for key, copy in rows:
-                hash_there = theirs.pop(key, None)
-                if hash_there == entry_hash(key, copy):
+                hash_here, hash_there = entry_hash(key, copy), theirs.pop(key, None)
+                if hash_there == hash_here:
                     continue
                 if hash_there is not None:
                     wanted.append(key)
+                    hashes.append(hash_here)
                 cost += reading.ship(shipment, key, copy)
             left -= len(rows)
             if end >= question.end or left <= 0 or reading.env.now - began > REPLY_TIME:
@@ -214,7 +216,8 @@ class Answerer:
         reading.charge_received(len(wanted))
         if not reading.tells(spans):
             shipment.failed += 1  # What is set aside is not compared.
-        shipment.seal(partial(self._finish, member, question, end, wanted, shipment))
+        answer = EntriesAnswer(question.number, end, wanted, 0, 0, packed(hashes))
+        shipment.seal(partial(self._finish, member, question, answer, shipment))
         yield cost or 1
 
     def _lacks(self, key: bytes, leaves: set[int]) -> bool:
@@ -222,12 +225,11 @@ class Answerer:
         return is_record_key(key) and leaf_of(key) in leaves and not self.reading.hides(key)
 
     def _finish(
-        self, member: int, question: EntriesQuery, end: bytes, wanted: list[bytes],
-        shipment: Shipment,
-    ) -> None:  # fmt: skip
+        self, member: int, question: EntriesQuery, answer: EntriesAnswer, shipment: Shipment
+    ) -> None:
         """Answer a query about keys, after the last record has been delivered."""
         if self._open.get(member) is question:
             del self._open[member]
             self._asked_at[member] = self.reading.env.now
-            answer = EntriesAnswer(question.number, end, wanted, shipment.sent, shipment.failed)
+            answer.sent, answer.failed = shipment.sent, shipment.failed
             self.reading.env.send(member, answer)

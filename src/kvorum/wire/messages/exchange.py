@@ -101,6 +101,7 @@ class EntriesAnswer(ExchangeMessage, tag=56):
     wanted: list[bytes]  # keys of records that the answering node lacks or holds differently
     sent: int  # records that the answering node has delivered
     failed: int  # records that it could not deliver
+    hashes: bytes = b""  # of its own records, for the first keys of ``wanted``: those that it holds
 
 
 class StretchesQuery(ExchangeMessage, tag=57):

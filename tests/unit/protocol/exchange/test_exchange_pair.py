@@ -7,6 +7,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.copy import NO_OWN, pack_copy
 from kvorum.model.hashing import engine_key
+from kvorum.model.siblings import merge
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.copies.generations import make_generation
 from kvorum.protocol.copies.partition import FIRST
@@ -14,7 +15,7 @@ from kvorum.protocol.exchange.answers import Answerer, Question
 from kvorum.protocol.exchange.exchange import Session
 from kvorum.wire.messages.reaping import GenerationState
 from tests.support.recording import OneNode
-from tests.support.records import BOOK
+from tests.support.records import BOOK, PEN
 from tests.support.wired import Cluster
 
 SECOND = 1_000_000
@@ -68,6 +69,18 @@ class Pair:
     @property
     def sessions(self) -> list[Session]:
         return [self.cluster[member].node.exchange.sessions[3 - member] for member in (1, 2)]
+
+
+def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:
+    """Only the node that answers sends without knowing who has the newer one."""
+    sent = []
+    for newer in (1, 2):
+        pair = Pair(same=50)
+        for number in range(50):
+            pair.cluster[newer].hold(b"k%d" % number, merge(BOOK, PEN))
+        pair.until_equal().cluster.advance(SECOND)
+        sent.append(pair.sent)
+    assert sorted(sent) == [50, 100]
 
 
 def test_once_they_are_equal_they_know_it_soon() -> None:
