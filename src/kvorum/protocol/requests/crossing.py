@@ -21,18 +21,20 @@ TRIED_MAX: Final = 3  # owners that one write is sent to
 class Crossing(Delivery):
     """One record on its way to the owners of another region, of which one is enough."""
 
-    __slots__ = ("_generation", "_left")
+    __slots__ = ("_generation", "_owners", "_tried")
 
     def __init__(self, core: Core, key: bytes, owners: list[Owner]) -> None:
         super().__init__(core, 0, key, core.ring.epoch)
         self._generation = 0
-        self._left = owners[:TRIED_MAX]  # those that were not asked yet
+        self._owners = owners
+        self._tried = 0  # so many of them
 
     def begin(self, copy: bytes, generation: int) -> None:
         """Send ``copy``, read under ``generation``, to the next owner that answers, if any does."""
         self.copy, self._generation = copy, generation
-        while self._left:
-            owner = self._left.pop(0)
+        while self._tried < len(self._owners) and self._tried < TRIED_MAX:
+            owner = self._owners[self._tried]
+            self._tried += 1
             self.peer = owner.member
             if owner.answers and self.send(copy, generation):
                 return
