@@ -62,7 +62,7 @@ class Plan(NamedTuple):
     seconds: float = 60.0  # of each measurement
     cut_seconds: float = 600.0
     round_trip_ms: int = 80
-    rounds: int = 5  # of the CPU time
+    rounds: int = 15  # of the CPU time
     engine: str = "lmdb"
     is_compiled: bool = False
 
@@ -116,14 +116,15 @@ def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[
         time.sleep(third)
     cluster.hosts.join(EU, US)
     healed = time.time()
-    left = joined(wanted, near.left, far.left)
-    alike = cluster.wait_until_alike(left, PATIENCE_SECONDS)
+    cluster.ask("equal", str(PATIENCE_SECONDS))
+    equal = time.time()
+    cluster.wait_until_alike(joined(wanted, near.left, far.left), 0.0)  # One look must do.
     requests = near.requests + far.requests
     return {
         "figure": CUT, "cut_seconds": plan.cut_seconds,
         "writes": sum(each.kind != "get" and not each.error for each in requests),
         "failed": sum(bool(each.error) for each in requests),
-        "equal_after_s": round(alike - healed, 1),
+        "equal_after_s": round(equal - healed, 1),
     }  # fmt: skip
 
 

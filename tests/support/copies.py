@@ -5,7 +5,7 @@ asks another one; so one that holds nothing answers like all others.
 """
 
 import time
-from itertools import islice
+from itertools import islice, permutations
 
 from kvorum.client.blocking import Client
 from kvorum.errors import KvorumError
@@ -23,6 +23,13 @@ BATCH = 1_000  # as many as one local read may ask for
 PAUSE_SECONDS = 0.1
 
 
+def _rings_of(client: Client) -> list[Ring]:
+    """A ring for each region: it has the owners there."""
+    topology = client.topology
+    first_of = {member.region: member.id for member in reversed(topology.members)}
+    return [Ring(topology, first) for first in first_of.values()]
+
+
 def _owners_of(rings: list[Ring], key: str) -> list[int]:
     """The owners of a key in all regions."""
     place = engine_key(rings[0].hash_key, DEFAULT_TABLE_ID, key.encode(), b"")
@@ -31,10 +38,7 @@ def _owners_of(rings: list[Ring], key: str) -> list[int]:
 
 def unlike(client: Client, wanted: Wanted) -> list[str]:
     """The keys that not every owner holds as wanted. Raises ``KvorumError``: one did not say."""
-    topology = client.topology
-    # A ring has the owners of one region.
-    first_of = {member.region: member.id for member in reversed(topology.members)}
-    rings = [Ring(topology, first) for first in first_of.values()]
+    rings = _rings_of(client)
     keys = iter(wanted)
     found: list[str] = []
     while batch := list(islice(keys, BATCH)):
@@ -58,10 +62,27 @@ def unlike(client: Client, wanted: Wanted) -> list[str]:
 
 
 def equal_for(client: Client) -> float:
-    """For how many seconds all nodes have known themselves equal to all others."""
-    told = client.statuses().values()
-    known = [peer.equal_for for one in told if isinstance(one, StatusAnswer) for peer in one.peers]
-    return max(min(known, default=0), 0) / 1e6
+    """For how many seconds all nodes have known themselves equal to those that they compare with.
+
+    These are the other owners of their region, and those with the same place in another one.
+    """
+    rings = _rings_of(client)
+    pairs: set[tuple[int, int]] = set()
+    for partition in range(rings[0].partitions):
+        owners = [ring.owners(partition) for ring in rings]
+        for group in (*owners, *zip(*owners, strict=False)):
+            pairs.update(permutations(group, 2))
+    told = [one for one in client.statuses().values() if isinstance(one, StatusAnswer)]
+    known = {(one.member, peer.member): peer.equal_for for one in told for peer in one.peers}
+    return max(min((known.get(pair, 0) for pair in pairs), default=0), 0) / 1e6
+
+
+def wait_until_equal(addresses: list[str], patience_seconds: float) -> None:
+    """Wait until the nodes say that they are equal: a look at all keys would slow them down."""
+    watch = Stopwatch()
+    with Client(addresses, timeout_seconds=3.0) as client:
+        while not equal_for(client) and not watch.is_past(patience_seconds):
+            time.sleep(1.0)
 
 
 def wait_until_alike(

@@ -23,7 +23,7 @@ from statistics import median
 from kvorum.client.blocking import Client
 from kvorum.errors import KvorumError
 from kvorum.wire.messages import StatusAnswer
-from tests.support.copies import wait_until_alike
+from tests.support.copies import wait_until_alike, wait_until_equal
 from tests.support.waiting import PATIENCE_SECONDS, Stopwatch
 
 BATCH = 2_000
@@ -126,6 +126,8 @@ def main() -> None:
                 json.dump(client.learn_topology().epoch, sys.stdout)
         case "hints":
             json.dump(hints(rest), sys.stdout)
+        case "equal":
+            wait_until_equal(rest[1:], float(rest[0]))
         case "alike":
             seconds, *addresses = rest
             json.dump(wait_until_alike(addresses, json.load(sys.stdin), float(seconds)), sys.stdout)
