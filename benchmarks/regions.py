@@ -2,17 +2,21 @@
 
 Latencies are those of real nodes on hosts of their own, with a client's host in each region, which
 needs root, network namespaces and a packet filter, as the drills do. In both clusters as many
-writes are made in all, each after a get of the same key. The CPU time of a put is that of the one
-node to which all puts go, with nothing between the nodes but the machine. Bytes are counted on
-virtual time, without the headers of packets.
+writes are made in all, each after a get of the same key, in turns. They are fewer than in the cut:
+two regions write twice the copies, and all nodes would wait for the cores of one machine. The CPU
+time of a put is that of the one node to which all puts go, with nothing between the nodes but the
+machine. Bytes are counted on virtual time, without the headers of packets.
 """
 
 import os
 import tempfile
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import product
 from pathlib import Path
 from random import Random
+from statistics import median
 from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
@@ -35,7 +39,7 @@ from scripts import compiled
 from tests.support.copies import Wanted
 from tests.support.network_cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
 from tests.support.traffic import Request
-from tests.support.updates import Updates, joined
+from tests.support.updates import THREADS, Updates, joined
 
 EU: Final = ["a", "c", "e", CLIENT]
 US: Final = ["b", "d", "f", OTHER_CLIENT]
@@ -46,7 +50,8 @@ SETTLING: Final = SECOND // 2  # in which the last write has crossed
 PATIENCE: Final = 10 * SECOND
 KILLED: Final = ("c", "d")  # one on each side
 PATIENCE_SECONDS: Final = 600.0
-FIRST: Final = 10  # requests, after which clients are under way
+FIRST: Final = 2 * THREADS  # requests, after which clients have connected
+KINDS: Final = {"get": ("get",), "put": ("put", "delete")}
 NOTICED: Final = "gets and puts"
 COORDINATOR: Final = "CPU time of a put at its coordinator"
 CUT: Final = "after a cut"
@@ -59,42 +64,32 @@ class Plan(NamedTuple):
     keys: int = 100_000
     value_bytes: int = 1024
     writes: float = 200.0  # a second, in each region
-    seconds: float = 60.0  # of each measurement
+    timed_writes: float = 25.0  # the same while latencies are measured
+    seconds: float = 15.0  # of each round of that
     cut_seconds: float = 600.0
     round_trip_ms: int = 80
-    rounds: int = 15  # of the CPU time
+    rounds: int = 15  # of latencies, and of the CPU time
     engine: str = "lmdb"
     is_compiled: bool = False
 
 
-def load(cluster: NetworkCluster, plan: Plan, seconds: float) -> tuple[Updates, Updates]:
-    """Let the clients of both hosts work for so long."""
+def load(cluster: NetworkCluster, plan: Plan) -> list[Request]:
+    """Let the clients of both hosts work for a round; return their requests but the first ones."""
     with (
-        Updates(cluster, CLIENT, plan.keys, plan.writes, plan.value_bytes) as near,
-        Updates(cluster, OTHER_CLIENT, plan.keys, plan.writes, plan.value_bytes) as far,
+        Updates(cluster, CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as near,
+        Updates(cluster, OTHER_CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as far,
     ):
         for each in (near, far):
             each.wait_for(FIRST)
-        time.sleep(seconds)
-    return near, far
+        began = time.time()
+        time.sleep(plan.seconds)
+    return [each for each in near.requests + far.requests if each.began >= began]
 
 
 def latency(requests: list[Request], kinds: tuple[str, ...], percent: int) -> float:
     """A percentile of the requests of some kinds, in milliseconds."""
     taken = sorted(each.seconds for each in requests if each.kind in kinds)
     return round(taken[len(taken) * percent // 100] * 1000, 2)
-
-
-def noticed(where: str, requests: list[Request]) -> dict[str, Any]:
-    """Return the row of what some clients have met."""
-    return {
-        "figure": NOTICED, "nodes": where, "requests": len(requests),
-        "failed": sum(bool(each.error) for each in requests),
-        "get_p50_ms": latency(requests, ("get",), 50),
-        "get_p99_ms": latency(requests, ("get",), 99),
-        "put_p50_ms": latency(requests, ("put", "delete"), 50),
-        "put_p99_ms": latency(requests, ("put", "delete"), 99),
-    }  # fmt: skip
 
 
 def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[str, Any]:
@@ -196,20 +191,40 @@ def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def measure_networks(plan: Plan) -> list[dict[str, Any]]:
-    """One region with all clients, then two with the sea between them."""
-    with network_cluster(NODES) as cluster:
-        cluster.fill(plan.keys)
-        near, far = load(cluster, plan, plan.seconds)
-        one = noticed("one region", near.requests + far.requests)
+@contextmanager
+def two_regions(plan: Plan) -> Iterator[tuple[NetworkCluster, Wanted]]:
+    """Two regions with the sea between them, and the keys that both hold."""
     with network_cluster(2 * NODES, regions=REGIONS) as cluster:
         cluster.hosts.set_apart(plan.round_trip_ms / 2000, EU, US)
         wanted = cluster.fill(plan.keys)
         cluster.wait_until_alike(wanted, PATIENCE_SECONDS)
-        cut = write_in_a_cut(cluster, plan, wanted)
-        near, far = load(cluster, plan, plan.seconds)
-        two = noticed("two regions", near.requests + far.requests)
-    return [one, two, cut]
+        yield cluster, wanted
+
+
+def measure_cut(plan: Plan) -> dict[str, Any]:
+    """How soon two regions are equal after a cut in which both have written."""
+    with two_regions(plan) as (cluster, wanted):
+        return write_in_a_cut(cluster, plan, wanted)
+
+
+def measure_latency(plan: Plan) -> list[dict[str, Any]]:
+    """One region with all clients, and two regions, in turns; the medians of the rounds."""
+    with network_cluster(NODES) as one, two_regions(plan) as (two, _):
+        one.fill(plan.keys)
+        # The first round is left out: engines take in what was filled.
+        rounds = [(load(one, plan), load(two, plan)) for _ in range(plan.rounds + 1)][1:]
+    rows = []
+    for (what, kinds), percent in product(KINDS.items(), (50, 99)):
+        pairs = [[latency(requests, kinds, percent) for requests in both] for both in rounds]
+        ratios = [after / before for before, after in pairs]
+        rows.append({
+            "figure": NOTICED, "latency": f"{what}, p{percent}",
+            "one_region_ms": median(each[0] for each in pairs),
+            "two_regions_ms": median(each[1] for each in pairs),
+            "ratio": median(ratios), "from": min(ratios), "to": max(ratios),
+            "failed": sum(bool(e.error) for _, two in rounds for e in two if e.kind in kinds),
+        })  # fmt: skip
+    return rows
 
 
 def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
@@ -251,7 +266,8 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Measure all of it, print it, keep it."""
     build = {"PYTHONPATH": str(compiled.folder())} if plan.is_compiled else {}
     with patch.dict(os.environ, build):  # for all nodes and clients
-        rows = [measure_sea(plan), *measure_coordinator(plan), *measure_networks(plan)]
+        rows = [measure_sea(plan), *measure_coordinator(plan), *measure_latency(plan)]
+        rows.append(measure_cut(plan))
     for figure in dict.fromkeys(row["figure"] for row in rows):
         show(figure, [row for row in rows if row["figure"] == figure], console)
     append("regions", rows, results)

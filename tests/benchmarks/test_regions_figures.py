@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.regions import Plan, measure_coordinator, measure_networks, measure_sea
+from benchmarks.regions import Plan, measure_coordinator, measure_cut, measure_latency, measure_sea
 from tests.support.requirements import requires
 
 
@@ -15,9 +15,8 @@ def test_a_write_crosses_the_sea_once() -> None:
 @pytest.mark.long
 @requires("root", "namespaces", "packet-filter")
 def test_real_nodes_of_both_clusters_give_figures() -> None:
-    plan = Plan(keys=2000, writes=20.0, seconds=2.0, cut_seconds=3.0, rounds=1)
+    plan = Plan(keys=2000, writes=20.0, seconds=1.0, cut_seconds=3.0, rounds=1)
     one, two = measure_coordinator(plan)
     assert one["cpu_us"] > 0 < two["cpu_us"]
-    one, two, cut = measure_networks(plan)
-    assert one["requests"] > 0 < two["requests"]
-    assert cut["writes"] > 0
+    assert [row["ratio"] > 0 for row in measure_latency(plan)] == [True] * 4
+    assert measure_cut(plan)["writes"] > 0

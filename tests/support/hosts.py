@@ -17,18 +17,20 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterable, Sequence
-from itertools import permutations
+from itertools import count, permutations
 from typing import Self
 
 ADDRESS = "10.77.0.{}"
 FIRST = 11
+
+_networks = count()  # of this process
 
 
 class Hosts:
     """One network and its hosts, by name."""
 
     def __init__(self, names: list[str]) -> None:
-        self._prefix = f"kvorum-{os.getpid()}-"
+        self._prefix = f"kvorum-{os.getpid()}-{next(_networks)}-"
         self._names = list(names)
         self._delays: dict[str, subprocess.Popen[bytes]] = {}
         self.address = {name: ADDRESS.format(FIRST + i) for i, name in enumerate(names)}

@@ -66,7 +66,7 @@ class Updates(Program):
 def work(addresses: str, name: str, place: int, keys: int, pause: float, size: int) -> None:
     """Update the keys of one thread until standard input ends."""
     random = Random(f"{name} {place}")
-    due = time.monotonic()
+    due = time.monotonic() + pause * random.random()  # Else all threads would ask at once.
     number = 0
     with kvorum.connect(addresses, timeout_seconds=5.0) as client:
         table = client.table("default")
