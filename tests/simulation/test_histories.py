@@ -13,9 +13,9 @@ import pytest
 from kvorum.model.copy import record_of
 from kvorum.model.record import Value, split_values
 from kvorum.parts.deletes.reaping import KEYS_MAX, Reaping, Round
+from kvorum.protocol.copies import merging
 from kvorum.protocol.copies.generations import Generations
 from kvorum.protocol.copies.minting import Minter
-from kvorum.protocol.requests import replica
 from kvorum.protocol.requests.replica import Replica
 from kvorum.storage.buffer import Buffer
 from kvorum.wire.messages.reaping import GenerationQuery, ReapRaise, ReapStatement
@@ -168,7 +168,7 @@ def acknowledges_what_it_has_not_written(patch: Patch) -> None:
 
 def keeps_one_of_two(patch: Patch) -> None:
     """Of two concurrent records the greater wins, as if they had an order."""
-    patch.setattr(replica, "merge", max)
+    patch.setattr(merging, "merge", max)
 
 
 def never_fills_up(patch: Patch) -> None:
