@@ -5,12 +5,15 @@ kept every promise, or let one go that has not.
 """
 
 import pytest
+from msgspec import structs
 
 from kvorum.model.copy import record_of
 from kvorum.model.hashing import SPACE_HINTS
 from kvorum.model.hint import Hint
+from kvorum.model.placement.walk import written_down
 from kvorum.model.reaping import without_actors
 from kvorum.model.siblings import alive, seen_of
+from kvorum.model.topology import PartitionEntry
 from kvorum.protocol.copies.partition import NOT_READY
 from kvorum.simulator.checks.writability import Writability
 from kvorum.simulator.process import Process
@@ -93,6 +96,21 @@ def test_a_hint_of_a_dropped_table_is_owed_to_nobody() -> None:
     stage.world.checks.drop_begun["default"] = None
     stage.world.history._judge_shed(fallback, key, hint)
     assert stage.world.failures == []
+
+
+@pytest.mark.parametrize("now", ["last_owners", "keepers", "fallbacks"])
+def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
+    """The partition may move on between an owner's answer and the end of the hint."""
+    stage, key, _, deleted = deleted_everywhere()
+    ring = stage.world.ring = stage.world.ring.copy(0)
+    number = ring.partition_of_engine_key(key)
+    owners, newcomer = ring.owners(number), ring.fallbacks(number)[0]
+    entries = list(written_down(ring.topology))
+    entries[number] = PartitionEntry((newcomer,), epoch=2, **{now: owners})
+    ring.put_in_force(structs.replace(ring.topology, format=2, epoch=2, partitions=tuple(entries)))
+    hint = Hint(2, 0, 0, owners[:1], deleted)
+    stage.world.history._judge_shed(stage.world.process(newcomer), key, hint)
+    assert stage.convicted == (["hint shed"] if now == "fallbacks" else [])
 
 
 @pytest.mark.parametrize("since", [True, False])

@@ -224,13 +224,18 @@ class History(Witness):
             self._end_copies(process.machine, key)
 
     def _judge_shed(self, process: "Process", key: bytes, hint: Hint) -> None:
-        """Check an evicted hint: as many owners must have it as its put was promised."""
+        """Check an evicted hint: as many owners must have it as its put was promised.
+
+        The partition may have moved on while they were asked. Those that have answered are takers
+        or keepers then, and hand over what they have.
+        """
         record = record_of(hint.copy)
         write = self.keys[key].mints[0].write
         asked_at = process.moment_of(process.node.eviction.asked_at)
         held = on_disk = 0
         ring = self._world.ring_near(process.machine.member)
-        for owner in ring.owners_of_engine_key(key):
+        number = ring.partition_of_engine_key(key)
+        for owner in (*ring.takers(number), *ring.keepers(number)):
             machine = self._world.everybody[owner]
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
