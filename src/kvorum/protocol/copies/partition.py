@@ -13,7 +13,7 @@ A new copy is INITIALISING until it knows the partition's reap generation (``gen
 copy that was there before this start is VERIFYING until another holder has confirmed that it missed
 no reap round. A copy that may lack acknowledged writes is FILLING until it has exchanged with all
 who may have them (``catch_up.py``). A SERVING copy answers reads. A copy that did miss a round is
-STALE: it is taken out of use (``stale_copies.py``) and then filled again.
+STALE: it is taken out of use (``../stale_copies.py``) and then filled again.
 
 ``Partitions`` alone changes these objects. The request path reads flat lists instead, which
 ``Partitions`` keeps up to date: ``current``, ``taken``, ``owned``, ``copied``, ``epochs`` and
