@@ -2,7 +2,10 @@
 
 The kernels that tests meet often lack the queueing discipline for delays, so this asks netfilter
 for each packet and lets it pass later. It speaks netlink itself: a message has a header, a queue
-number, and attributes of which three matter here. (linux/netfilter/nfnetlink_queue.h)
+number, and attributes. (linux/netfilter/nfnetlink_queue.h)
+
+It shares the cores with the nodes, so it asks for little work: what a sender has handed over in one
+piece is not cut into packets of 1,500 bytes, and one verdict lets pass all that are due.
 """
 
 import os
@@ -15,13 +18,14 @@ from struct import Struct
 
 QUEUE = 7
 NETLINK_NETFILTER = 12
-PACKET, VERDICT, CONFIG = 0x0300, 0x0301, 0x0302
+PACKET, CONFIG, VERDICT_UP_TO = 0x0300, 0x0302, 0x0303
 REQUEST = 1
 BIND = 1
 COPY_META = 1
 ACCEPT = 1
 PACKET_HEADER, VERDICT_HEADER = 1, 2  # attributes of a packet, of a verdict
-COMMAND, PARAMETERS, LENGTH_MAX = 1, 2, 3  # attributes of a configuration
+COMMAND, PARAMETERS, LENGTH_MAX, MASK, FLAGS = 1, 2, 3, 4, 5  # attributes of a configuration
+UNCUT = (4).to_bytes(4, "big")  # a flag
 WAITING_MAX = 100_000
 
 _header = Struct("=IHHII")
@@ -30,14 +34,12 @@ _attribute = Struct("=HH")
 _packet_id = Struct("!I")
 
 
-def message(kind: int, attribute: int, body: bytes) -> bytes:
-    """One netlink message about the queue with one attribute."""
-    padded = body + bytes(-len(body) % 4)
-    content = (
-        _queue.pack(socket.AF_UNSPEC, 0, QUEUE)
-        + _attribute.pack(_attribute.size + len(body), attribute)
-        + padded
-    )
+def message(kind: int, attributes: dict[int, bytes]) -> bytes:
+    """One netlink message about the queue."""
+    content = _queue.pack(socket.AF_UNSPEC, 0, QUEUE)
+    for attribute, body in attributes.items():
+        content += _attribute.pack(_attribute.size + len(body), attribute)
+        content += body + bytes(-len(body) % 4)
     return _header.pack(_header.size + len(content), kind, REQUEST, 0, 0) + content
 
 
@@ -65,9 +67,10 @@ def main(seconds: float) -> None:
     netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     netlink.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 << 20)
     netlink.bind((0, 0))
-    netlink.send(message(CONFIG, COMMAND, bytes((BIND, 0, 0, socket.AF_INET))))
-    netlink.send(message(CONFIG, PARAMETERS, b"\0\0\0\0" + bytes((COPY_META,))))
-    netlink.send(message(CONFIG, LENGTH_MAX, WAITING_MAX.to_bytes(4, "big")))
+    netlink.send(message(CONFIG, {COMMAND: bytes((BIND, 0, 0, socket.AF_INET))}))
+    netlink.send(message(CONFIG, {PARAMETERS: b"\0\0\0\0" + bytes((COPY_META,))}))
+    netlink.send(message(CONFIG, {LENGTH_MAX: WAITING_MAX.to_bytes(4, "big")}))
+    netlink.send(message(CONFIG, {MASK: UNCUT, FLAGS: UNCUT}))
     sys.stdout.write("ready\n")
     sys.stdout.flush()
     waiting: deque[tuple[float, bytes]] = deque()
@@ -77,9 +80,11 @@ def main(seconds: float) -> None:
         if readable:
             due = time.monotonic() + seconds
             waiting.extend((due, each) for each in packet_ids(netlink.recv(1 << 20)))
+        last = b""
         while waiting and waiting[0][0] <= time.monotonic():
-            _, packet = waiting.popleft()
-            netlink.send(message(VERDICT, VERDICT_HEADER, ACCEPT.to_bytes(4, "big") + packet))
+            _, last = waiting.popleft()
+        if last:
+            netlink.send(message(VERDICT_UP_TO, {VERDICT_HEADER: ACCEPT.to_bytes(4, "big") + last}))
 
 
 if __name__ == "__main__":
