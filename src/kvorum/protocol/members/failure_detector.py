@@ -114,9 +114,9 @@ class FailureDetector:
             each.member for each in self._members.beliefs() if each.member not in on_call
         ]
         self._next = len(self._order)
-        for forgotten in (self._urgent, self._suspicions):
-            for member in [each for each in forgotten if self._members.of(each) is None]:
-                del forgotten[member]
+        self._urgent = {each: None for each in self._urgent if each in self._order}
+        for member in [each for each in self._suspicions if self._members.of(each) is None]:
+            del self._suspicions[member]
         if self._round is not None and self._round.target not in self._order:
             self._round = None
 

@@ -171,3 +171,13 @@ def test_a_member_that_has_left_its_cluster_probes_nobody() -> None:
     one.detector.on_topology()
     one.advance(5 * SECOND)
     assert one.env.counters.probes == 1
+
+
+def test_who_is_no_neighbour_any_more_is_not_brought_forward() -> None:
+    """When a region leaves, its nodes lose connections and all neighbours at the same time."""
+    one = OneMember(members=30)
+    one.detector.probe_soon(17)
+    one.env.on_call = dict.fromkeys(range(2, 31))
+    one.detector.on_topology()
+    one.advance(5 * SECOND)
+    assert one.env.counters.probes == 0
