@@ -96,6 +96,7 @@ class Cluster:
             one.unanswered.pop((there, large), None)
         one.node.on_data_closed(there)
         one.node.forwarder.on_closed(there)
+        one.node.forwarder.on_not_opened(there)
 
     def stop(self, member: int) -> None:
         """Everybody loses the member, and it everybody."""

@@ -174,7 +174,10 @@ class ForwardSession(OpenedSession):
             forwarder.on_answer(payload)
 
     def on_lost(self) -> None:
-        self.node.forwarder.on_closed(self.target)
+        if self.is_welcomed:
+            self.node.forwarder.on_closed(self.target)
+        else:
+            self.node.forwarder.on_not_opened(self.target)
 
 
 def open_session(connection: SessionConnection, connector: "Connector") -> OpenedSession:

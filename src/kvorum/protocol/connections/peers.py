@@ -11,7 +11,8 @@ A cut leaves connections that stand and lead nowhere: what it has held up is rep
 after ever longer pauses, so they are of no use for as long again as the cut took. So requests for a
 member that owes answers have a second connection opened beside the first one, if the kernel repeats
 what was sent there: a member that is merely busy has confirmed it. If the member greets on the new
-one before the old one goes on, it takes the place of the old one.
+one before the old one goes on, it takes the place of the old one. Each connection has pauses of its
+own, so the one for forwarded requests is judged by the answers that are owed on it.
 
 The server and the simulator connect, each in its way (``Peers.dial``).
 """
@@ -169,13 +170,21 @@ class Connector:
     @property
     def _hangs(self) -> bool:
         """Whether the connection may be one that a cut has left."""
-        link, connection = self._link, self.connection
-        return (
-            link is not None
-            and connection is not None
-            and link.hangs(self.peers.env.now)
-            and connection.is_held_up
-        )
+        if self.connection is None:
+            return False
+        if self.role == ROLE_FORWARD:
+            is_late = self.peers.node.forwarder.hangs(self.member.id)
+        else:
+            link = self._link
+            is_late = link is not None and link.hangs(self.peers.env.now)
+        return is_late and self.connection.is_held_up
+
+    def sound_connection(self) -> SessionConnection | None:
+        """Return the connection, unless a cut may have left it: then another one is opened."""
+        if self._hangs:
+            self.want()
+            return None
+        return self.connection
 
     # What becomes of an attempt.
 
@@ -344,14 +353,15 @@ class Peers(ABC):
         return True
 
     def forward(self, target: int) -> ClientPort | None:
-        """Return the connection for forwarded requests; None if there is none yet."""
+        """Return the connection for forwarded requests; None while none leads to the member."""
         connector = self._connectors.get((target, ROLE_FORWARD))
         if connector is None and target in self._members:
             connector = Connector(self, self._members[target], ROLE_FORWARD)
             self._connectors[target, ROLE_FORWARD] = connector
-        if connector is not None:
-            connector.used_at = self.env.now
-        return None if connector is None else connector.connection
+        if connector is None:
+            return None
+        connector.used_at = self.env.now
+        return connector.sound_connection()
 
     @property
     def pause(self) -> int:

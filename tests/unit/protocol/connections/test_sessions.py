@@ -44,10 +44,10 @@ from kvorum.wire.messages import (
     Welcome,
 )
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState
-from kvorum.wire.requests import get_frame
+from kvorum.wire.requests import get_frame, get_ok_frame, unpack_request_number
 from tests.support.dialling import FakePeers
 from tests.support.members import next_epoch, some_topology
-from tests.support.recording import OneNode, RecordingHandler
+from tests.support.recording import OneNode, RecordingHandler, RecordingPort
 from tests.support.records import dot, record_of_dots
 
 BOUND = 10_000
@@ -58,7 +58,7 @@ COPY = pack_copy(NO_OWN, b"alice", record_of_dots([dot(1, 1)], [dot(1, 1)]))
 class Line(SessionConnection):
     """One end of a connection that keeps what its session sends."""
 
-    __slots__ = ("ended", "frames", "reading", "session")
+    __slots__ = ("ended", "frames", "held_up", "reading", "session")
 
     session: Session
 
@@ -67,6 +67,11 @@ class Line(SessionConnection):
         self.frames: list[bytes] = []
         self.ended = ""
         self.reading = True
+        self.held_up = False
+
+    @property
+    def is_held_up(self) -> bool:
+        return self.held_up
 
     @property
     def unsent(self) -> int:
@@ -171,6 +176,91 @@ def test_members_exchange_control_messages_both_ways() -> None:
     opened.end()
     accepted.session.on_invalid("malformed", b"")
     assert accepted.take() == [], "the cause stands in the node's own log"
+
+
+class Forwarding:
+    """Member 1 forwards to member 2, which has answered the first of two late gets."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.there = Accepting()
+        self.one = OneNode(1, topology=TOPOLOGY)
+        self.peers = FakePeers(self.one, self._dial)
+        self.peers.keep(TOPOLOGY.members[1:2])
+        self.lines: list[Line] = []
+        patch.setattr(self.one.env, "forward", self.peers.forward)
+        self.get()
+        self.get()
+        self.old = self.greet()
+        first, self.owed = self.old.take()
+        self.one.node.look_after_requests()
+        self.one.advance(300_000)
+        self.answer(first)
+
+    def _dial(self, connector: Connector) -> Line:
+        line = Line()
+        line.session = open_session(line, connector)
+        if connector.role == ROLE_FORWARD:
+            self.lines.append(line)
+        return line
+
+    def greet(self) -> Line:
+        """Have member 2 greet on the connection that was opened last."""
+        line, accepted = self.lines[-1], self.there.line()
+        line.session.begin()
+        accepted.session.handle_frames(line.take())
+        line.session.handle_frames(accepted.take())
+        return line
+
+    def get(self) -> RecordingPort:
+        client = RecordingPort()
+        client.in_flight = 1
+        payload = get_frame(7, 0, DEFAULT_TABLE_ID, b"alice", b"", 0, 0)[LENGTH_BYTES:]
+        self.one.node.forwarder.forward(client, 7, payload, [2])
+        self.peers.wait(0)
+        return client
+
+    def answer(self, request: bytes) -> None:
+        found = get_ok_frame(unpack_request_number(request, 4)[0], 0, 2, b"", b"", 0, b"")
+        self.old.session.handle_frames([found[LENGTH_BYTES:]])
+
+
+def test_nothing_is_forwarded_into_a_connection_that_a_cut_has_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The kernel may have repeated what the other connections to the member had lost."""
+    forwarding = Forwarding(monkeypatch)
+    forwarding.old.held_up = True
+    client = forwarding.get()
+    new = forwarding.greet()
+    assert new is not forwarding.old
+    assert (forwarding.old.take(), forwarding.old.closed) == ([], True)
+    assert len(new.take()) == 1
+    assert client.take() == []
+
+
+def test_a_forwarding_connection_that_goes_on_is_kept_with_what_is_owed_on_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    forwarding = Forwarding(monkeypatch)
+    forwarding.old.held_up = True
+    client = forwarding.get()
+    forwarding.old.held_up = False
+    assert forwarding.greet().closed
+    (request,) = forwarding.old.take()
+    forwarding.answer(request)
+    client.found()
+    assert forwarding.one.node.forwarder.hangs(2)
+    forwarding.answer(forwarding.owed)
+    assert not forwarding.one.node.forwarder.hangs(2)
+
+
+def test_an_owner_that_is_merely_busy_keeps_its_forwarding_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    forwarding = Forwarding(monkeypatch)
+    forwarding.get()
+    assert forwarding.lines == [forwarding.old]
+    assert len(forwarding.old.take()) == 1
 
 
 @pytest.mark.parametrize("role", [ROLE_DATA, ROLE_LARGE])

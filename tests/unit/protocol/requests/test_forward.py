@@ -65,8 +65,11 @@ class Outsider:
             self.open(member, clock_offset)
 
     def close(self, member: int) -> None:
-        self.one.env.forward_ports.pop(member, None)
-        self.forwarder.on_closed(member)
+        """End the connection to a member, or the attempt to open one."""
+        if self.one.env.forward_ports.pop(member, None) is None:
+            self.forwarder.on_not_opened(member)
+        else:
+            self.forwarder.on_closed(member)
 
     def answer(self, frame: bytes) -> bool:
         return self.forwarder.on_answer(frame[LENGTH_BYTES:])
@@ -275,7 +278,7 @@ def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
     partition = unserved(one, State.VERIFYING)
     one.put(durability=0, w=1)
     for _ in (2, 3):
-        one.node.forwarder.on_closed(one.env.forward_wanted[-1])
+        one.node.forwarder.on_not_opened(one.env.forward_wanted[-1])
     one.advance(100_000)
     assert not one.client.take()
     one.node.partitions.open(partition)
