@@ -162,7 +162,7 @@ class _Listener(ReplyHandler):
 
 
 def _link() -> Link:
-    link = Link(2, [], 1 << 20, 64 << 20)
+    link = Link(2, [], {}, 1 << 20, 64 << 20)
     link.open(0)
     return link
 

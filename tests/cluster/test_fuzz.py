@@ -229,7 +229,7 @@ def _real_batches(topology: Topology) -> list[bytes]:
     """Batches whose keys every node owns, with records of every kind under the same few keys."""
     batches = []
     for table in (b"default\0", b"table id"):
-        link = Link(2, [], 1 << 20, 1 << 20)
+        link = Link(2, [], {}, 1 << 20, 1 << 20)
         link.open(0)
         for number in range(3):
             name = b"fuzzed %d" % number

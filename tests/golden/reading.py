@@ -149,7 +149,7 @@ def read_link(framed: bytes) -> Any:
         server.on_batch(payload)
         return {"asked": asked.asked, "wants a mark": server.mark(0) != b""}
     told: list[Any] = []
-    link = Link(2, [], 1 << 20, 1 << 20)
+    link = Link(2, [], {}, 1 << 20, 1 << 20)
     link.open(0)
     link.put(KEY, b"holding", 4, 5, _Answered(told))
     if payload[2] != 1:

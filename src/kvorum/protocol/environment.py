@@ -92,7 +92,9 @@ class Environment(ABC):
         self.large_links: dict[int, Link] = {}
         # Members to which connections are opened when they are needed (``model/neighbours.py``).
         self.on_call: dict[int, None] = {}
+        self.kept_links: list[Link] = []  # those of ``links`` to members that are not on call
         self.dirty: list[Link] = []  # those that the driver has to empty
+        self.in_use: dict[int, None] = {}  # members to which a link may have requests
         self.peers: Peers | None = None  # once connections are made
         self._config = config
 
@@ -131,6 +133,7 @@ class Environment(ABC):
                     links[member] = self.new_link(member)
             for member, link in links.items():
                 link.on_call = member in self.on_call
+        self.kept_links = [link for link in self.links.values() if not link.on_call]
         if self.peers is not None:
             self.peers.on_topology(others)
 
@@ -144,7 +147,20 @@ class Environment(ABC):
 
     def new_link(self, member: int) -> Link:
         config = self._config
-        return Link(member, self.dirty, config.batch_bytes_max, config.peer_queue_bytes_max)
+        limits = config.batch_bytes_max, config.peer_queue_bytes_max
+        return Link(member, self.dirty, self.in_use, *limits)
+
+    def used_of(self, links: dict[int, Link]) -> list[Link]:
+        """Return those of ``links`` or ``large_links`` that are in use, ordered by member."""
+        return [links[member] for member in sorted(self.in_use) if member in links]
+
+    def forget_resting_links(self) -> None:
+        """Take the members out of ``in_use`` to which no link has anything to look after."""
+        used = [*self.used_of(self.links), *self.used_of(self.large_links)]
+        self.in_use.clear()
+        for link in used:
+            if not link.rests:
+                self.in_use[link.peer] = None
 
     def reaches(self, member: int) -> bool:
         """Return whether a member can be expected to answer, as far as this node knows."""

@@ -84,6 +84,18 @@ def test_whoever_hears_of_a_slow_member_may_turn_to_one_on_call() -> None:
     assert 3 in one.env.links
 
 
+def test_only_links_with_requests_are_looked_after() -> None:
+    one = OneNode().connect()
+    env = one.env
+    env.large_links[3].get(one.key(), 1, 0, RecordingHandler())
+    one.node.look_after_requests()
+    one.end_turn().advance(SWEEP_INTERVAL)
+    assert env.used_of(env.large_links) == [env.large_links[3]]
+    env.large_links[3].close()
+    one.advance(SWEEP_INTERVAL)
+    assert not env.in_use
+
+
 def test_a_clock_that_nobody_contradicts_any_more_is_trusted_again_within_an_interval() -> None:
     one = OneNode()
     clocks = one.node.clocks

@@ -45,7 +45,8 @@ class Asking:
 
     def __init__(self, batch_bytes_max: int = 1 << 20, queue_bytes_max: int = 1 << 20) -> None:
         self.dirty: list[Link] = []
-        self.link = Link(PEER, self.dirty, batch_bytes_max, queue_bytes_max)
+        self.in_use: dict[int, None] = {}
+        self.link = Link(PEER, self.dirty, self.in_use, batch_bytes_max, queue_bytes_max)
         self.link.open(0)
 
     def put(self, handler: RecordingHandler, copy: bytes = b"copy") -> bool:
@@ -179,24 +180,22 @@ def test_who_waits_for_a_peer_is_told_once_when_it_is_back_or_the_time_is_up() -
 def test_a_link_rests_when_nobody_waits_for_anything() -> None:
     asking = Asking(queue_bytes_max=2 * ENTRY_BYTES + 2 * len(KEY))
     link = asking.link
-
-    def rests() -> bool:
-        link.rest()
-        return not link.in_use
-
     asking.get(RecordingHandler())
-    assert not rests(), "it is yet to be sent"
+    assert asking.in_use == {PEER: None}
+    assert not link.rests, "it is yet to be sent"
     asking.take()
-    assert not rests(), "it has no answer"
+    assert not link.rests, "it has no answer"
     assert not asking.put(RecordingHandler(), b"too long")
     link.on_answers(answers_payload(1, [LATER]), 10)
-    assert not rests(), "it is to be asked again"
+    assert not link.rests, "it is to be asked again"
     link.sweep(10)
-    assert not rests(), "the put may be sent now"
+    assert not link.rests, "the put may be sent now"
     assert link.has_room_again()
-    assert rests()
+    assert link.rests
+    asking.in_use.clear()
     link.wait(RecordingHandler(), 10)
-    assert not rests()
+    assert asking.in_use == {PEER: None}
+    assert not link.rests
 
 
 INVALID = {
