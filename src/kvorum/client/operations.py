@@ -27,7 +27,7 @@ from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown
 from kvorum.wire.requests import READ_FIRST
 
 WINDOW: Final = 256  # requests in flight at once
-PARTS: Final = 16  # of a window
+PARTS: Final = 16  # a window is so many times the smallest part
 WINDOW_BYTES: Final = 8 << 20  # and the keys and values in them, and in their answers
 ANSWER_BYTES: Final = 512 << 10  # what is expected of the first gets, until one is answered
 
@@ -140,7 +140,8 @@ class Pipeline(Generic[T]):
     def refill(self) -> Iterator[list[Request[T]]]:
         """Yield the next requests to submit, until the window is full.
 
-        They come in parts, so that nodes work on one while the next is made.
+        They come in parts, so that nodes work on one while the next is made. Each part costs system
+        calls, so it is as large as what the nodes have to work on meanwhile.
         """
         size = self._take_results()
         made: list[Request[T]] = []
@@ -170,7 +171,7 @@ class Pipeline(Generic[T]):
             self._results.append(None)
             made.append(request)
             size += request.size
-            if len(made) == self._part:
+            if len(made) >= self._part and 2 * len(made) >= len(self._open):
                 yield made
                 made = []
         if made:
@@ -209,10 +210,12 @@ class Pipeline(Generic[T]):
 
 def all_succeeded(results: list[T | KvorumError]) -> list[T]:
     """Return the results, or raise the first error among them."""
+    succeeded: list[T] = []
     for result in results:
         if isinstance(result, KvorumError):
             raise result
-    return [result for result in results if not isinstance(result, KvorumError)]
+        succeeded.append(result)
+    return succeeded
 
 
 def gets_of(

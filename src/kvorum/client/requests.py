@@ -41,6 +41,7 @@ from kvorum.wire.requests import (
     ACK_BYTES,
     ANY_VALUE,
     CHANGE,
+    DEFAULT,
     FAILURE_HEAD_BYTES,
     GET_OK_HEAD_BYTES,
     PUT_OK_HEAD_BYTES,
@@ -321,9 +322,9 @@ def make_get(
     table: str, key: Given, sort_key: Given, r: Given, sloppy: Given,
     codec: Codec[Any] = BYTES,
 ) -> Get[Any]:  # fmt: skip
-    return Get(
-        table, _key_of(key), _sort_key_of(sort_key), quorum("r", r), sloppy_code(sloppy), codec
-    )
+    wanted = 0 if r is None else quorum("r", r)  # The checks are not compiled.
+    code = DEFAULT if sloppy is None else sloppy_code(sloppy)
+    return Get(table, _key_of(key), _sort_key_of(sort_key), wanted, code, codec)
 
 
 def make_put(

@@ -24,7 +24,7 @@ from kvorum.encodings import to_base64url
 from kvorum.errors import SiblingsError, UndecodableValue
 from kvorum.model.quorum import DurabilityName as DurabilityName
 from kvorum.model.quorum import Resolution
-from kvorum.model.record import Value
+from kvorum.model.record import Value, data_of
 from kvorum.wire.requests import FALLBACK_READ, FOUND, MAY_MISS, RESOLUTION_SHIFT
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -121,7 +121,7 @@ class Found(Generic[V]):
         self._versions = versions
         self._codec = codec
         self._key = key
-        self.data = tuple([version.data for version in versions if not version.tombstone])
+        self.data = data_of(versions)
         # Decoded when they are asked for, so that one that cannot be is in no other's way.
         self._values: Any = self.data if codec is BYTES else None
         self.context = context

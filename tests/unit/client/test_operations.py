@@ -182,6 +182,12 @@ def test_the_parts_of_a_pipeline_are_made_while_nodes_are_at_work() -> None:
     assert len(list(source)) > len(keys) - WINDOW // 2, "the others are yet to be made"
 
 
+def test_a_part_is_as_large_as_what_the_nodes_have_to_work_on() -> None:
+    pipeline = gets()
+    finish(fill(pipeline))
+    assert [len(part) for part in pipeline.refill()] == [16, 16, 32, 64, 128]
+
+
 @pytest.mark.parametrize(("answer_bytes", "expected"), [(2 << 20, 4), (100_000, 84), (9 << 20, 1)])
 def test_a_pipeline_asks_for_as_much_as_the_last_answers_let_it_expect(
     answer_bytes: int, expected: int
