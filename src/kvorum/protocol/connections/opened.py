@@ -53,6 +53,7 @@ class OpenedSession(Session):
             self._greet(payloads.pop(0))
             if self.connection.closed:
                 return
+        self._connector.was_held_up = False
         self.on_frames(payloads)
 
     def _greet(self, payload: bytes) -> None:

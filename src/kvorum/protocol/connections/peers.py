@@ -11,8 +11,8 @@ A cut leaves connections that stand and lead nowhere: what it has held up is rep
 after ever longer pauses, so they are of no use for as long again as the cut took. So requests for a
 member that owes answers have a second connection opened beside the first one, if the kernel repeats
 what was sent there: a member that is merely busy has confirmed it. If the member greets on the new
-one before the old one goes on, it takes the place of the old one. Each connection has pauses of its
-own, so the one for forwarded requests is judged by the answers that are owed on it.
+one before it answers on the old, it takes the place of the old one. Each connection has pauses of
+its own, so the one for forwarded requests is judged by the answers that are owed on it.
 
 The server and the simulator connect, each in its way (``Peers.dial``).
 """
@@ -58,7 +58,7 @@ class Connector:
     __slots__ = (
         "_began", "_count", "_held", "_is_called", "_is_over", "_is_wanted", "_is_watched",
         "_missing_since", "_pause", "_told", "attempt", "connection", "member", "peers", "role",
-        "used_at",
+        "used_at", "was_held_up",
     )  # fmt: skip
 
     def __init__(self, peers: "Peers", member: Member, role: str) -> None:
@@ -77,6 +77,7 @@ class Connector:
         self._missing_since = -1  # -1: nobody has complained since the last connection
         self._held: list[bytes] = []  # messages to a member on call, until it greets
         self._is_watched = False  # it ends when it is not used any more
+        self.was_held_up = False  # by a cut, and nothing has arrived on the connection since
         self.used_at = peers.env.now
         self.rest_when_idle()
         self._dial()
@@ -169,7 +170,11 @@ class Connector:
 
     @property
     def _hangs(self) -> bool:
-        """Whether the connection may be one that a cut has left."""
+        """Whether the connection may be one that a cut has left.
+
+        That the member has confirmed everything by now is no proof of the opposite: the cut may
+        have held up its answers, too, which only its own kernel knows.
+        """
         if self.connection is None:
             return False
         if self.role == ROLE_FORWARD:
@@ -177,7 +182,9 @@ class Connector:
         else:
             link = self._link
             is_late = link is not None and link.hangs(self.peers.env.now)
-        return is_late and self.connection.is_held_up
+        if is_late and self.connection.is_held_up:
+            self.was_held_up = True
+        return is_late and self.was_held_up
 
     def sound_connection(self) -> SessionConnection | None:
         """Return the connection, unless a cut may have left it: then another one is opened."""
@@ -221,6 +228,7 @@ class Connector:
             self.drop()  # Whatever the kernel says by now: one connection can stand.
             self.peers.drop_held_up(self.member.id)
         self.connection, self.attempt = connection, None
+        self.was_held_up = False
         if self._held:
             connection.send_all(self._held)
             self._held = []

@@ -5,11 +5,11 @@ from itertools import pairwise
 from kvorum.protocol.connections.peers import COMPLAIN_AFTER, HELD_UP, REST_AFTER, Connector
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.wire.codec import encode
-from kvorum.wire.link import HANGS_AFTER
+from kvorum.wire.link import HANGS_AFTER, OK
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_DATA
 from kvorum.wire.messages.members import WordQuery
 from tests.support.dialling import FakePeers
-from tests.support.recording import OneNode, RecordingHandler
+from tests.support.recording import OneNode, RecordingHandler, answers_payload
 
 SECOND = 1_000_000
 COPY = b"copy"
@@ -110,7 +110,8 @@ def test_an_attempt_that_a_cut_holds_up_is_given_up_and_so_is_a_late_one() -> No
 
 
 def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> None:
-    for held_up in (True, False):
+    """That what was sent has arrived by now is not enough: the answers may be held up, too."""
+    for held_up, answered in ((True, False), (False, False), (False, True)):
         node = Dialling()
         first = node.last
         node.connector.on_welcomed(first)
@@ -129,9 +130,11 @@ def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> Non
         second = node.last
         assert second is not first
         first.held_up = held_up
+        if answered:
+            link.on_answers(answers_payload(1, [OK]), node.one.env.now)
         node.connector.on_welcomed(second)
-        assert node.connector.connection is (second if held_up else first)
-        assert (first.closed, second.closed) == (held_up, not held_up)
+        assert node.connector.connection is (first if answered else second)
+        assert (first.closed, second.closed) == (not answered, answered)
 
 
 def test_an_old_connection_that_goes_on_while_it_is_replaced_is_closed_all_the_same() -> None:

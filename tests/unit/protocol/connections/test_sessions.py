@@ -179,7 +179,7 @@ def test_members_exchange_control_messages_both_ways() -> None:
 
 
 class Forwarding:
-    """Member 1 forwards to member 2, which has answered the first of two late gets."""
+    """Member 1 forwards to member 2, which has answered the first of three late gets."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.there = Accepting()
@@ -188,10 +188,10 @@ class Forwarding:
         self.peers.keep(TOPOLOGY.members[1:2])
         self.lines: list[Line] = []
         patch.setattr(self.one.env, "forward", self.peers.forward)
-        self.get()
-        self.get()
+        for _ in range(3):
+            self.get()
         self.old = self.greet()
-        first, self.owed = self.old.take()
+        first, *self.owed = self.old.take()
         self.one.node.look_after_requests()
         self.one.advance(300_000)
         self.answer(first)
@@ -238,19 +238,20 @@ def test_nothing_is_forwarded_into_a_connection_that_a_cut_has_left(
     assert client.take() == []
 
 
-def test_a_forwarding_connection_that_goes_on_is_kept_with_what_is_owed_on_it(
+def test_a_forwarding_connection_that_answers_again_is_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     forwarding = Forwarding(monkeypatch)
     forwarding.old.held_up = True
     client = forwarding.get()
     forwarding.old.held_up = False
+    forwarding.answer(forwarding.owed[0])
     assert forwarding.greet().closed
     (request,) = forwarding.old.take()
     forwarding.answer(request)
     client.found()
-    assert forwarding.one.node.forwarder.hangs(2)
-    forwarding.answer(forwarding.owed)
+    assert forwarding.one.node.forwarder.hangs(2), "what is owed on it is still awaited"
+    forwarding.answer(forwarding.owed[1])
     assert not forwarding.one.node.forwarder.hangs(2)
 
 
