@@ -16,6 +16,9 @@ had not just heard from that node: what was sent before a failure may arrive sec
 Where one direction of a path was cut, what it has held up arrives only after as long again, and the
 other side cannot tell that from a busy node. So such a path counts as back only then.
 
+A node that starts and does not reach all others may wait ``CONFIRM_PATIENCE`` for its copies to be
+confirmed. It entitles no client until then, and a put that it has stays with it.
+
 Only plans that are ``prompt`` are checked: their disks, paths and processes are fast.
 """
 
@@ -24,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.requests import Get, Put
 from kvorum.client.routing import IDLE_AFTER
 from kvorum.errors import QuorumNotMet
+from kvorum.protocol.copies.generations import CONFIRM_PATIENCE
 from kvorum.simulator.plan import SECOND
 from kvorum.wire.requests import READ_FIRST
 
@@ -48,6 +52,8 @@ class Promptness:
         self._entitled: dict[tuple[int, int], int] = {}
         self._failed_at = 0  # when a node was last unreachable
         self._half_cut: dict[tuple[int, int], int] = {}  # since when only one direction was cut
+        self._down_at: dict[int, int] = {}  # member -> when it last had no process
+        self._waited_at: dict[int, int] = {}  # member -> when it last had a right to serve nothing
         self._convicted: dict[Operation, None] = {}
         self._look()
 
@@ -77,6 +83,15 @@ class Promptness:
                         self._failed_at = now
                 elif since == NEVER:
                     self._since[host, member] = now + now - half_cut
+        for member, machine in members.items():
+            if machine.process is None:
+                self._down_at[member] = now
+            elif (
+                machine.process.node.partitions.verifying
+                and now - self._down_at.get(member, 0) <= CONFIRM_PATIENCE
+                and any(self._since[member, other] == NEVER for other in members)
+            ):
+                self._waited_at[member] = now
         world.schedule.after(LOOK, self._look)
 
     def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
@@ -95,7 +110,8 @@ class Promptness:
                 if other != member
             )
             others = reached[needed - 2] if needed > 1 else 0
-            best = min(best, max(self._since.get((host, member), NEVER), others))
+            serves = self._waited_at.get(member, 0)
+            best = min(best, max(self._since.get((host, member), NEVER), others, serves))
         return best
 
     def on_end(self, operation: "Operation") -> None:
@@ -137,6 +153,8 @@ class Promptness:
         ):
             return
         began = max(operation.started_at, since, self._failed_at)
+        if isinstance(request, Put) and request.contact is not None:
+            began = max(began, self._waited_at.get(request.contact.member, 0))
         took = self._world.schedule.now - began
         if took > LIMIT * max(needed - 1, 1) and operation not in self._convicted:
             self._convicted[operation] = None
