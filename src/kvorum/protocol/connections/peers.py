@@ -172,8 +172,8 @@ class Connector:
     def _hangs(self) -> bool:
         """Whether the connection may be one that a cut has left.
 
-        That the member has confirmed everything by now is no proof of the opposite: the cut may
-        have held up its answers, too, which only its own kernel knows.
+        It stays in doubt though the member has confirmed everything by now: the cut may have held
+        up the member's answers, too, which only the member's kernel knows.
         """
         if self.connection is None:
             return False
