@@ -264,7 +264,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
 )
 def test_an_engine_answers_as_a_dict_would(name: str, examples: int) -> None:
     steps = 30 if examples > 20 else 20
-    run_state_machine_as_test(  # type: ignore[no-untyped-call]
+    run_state_machine_as_test(
         lambda: EngineAgainstDict(name),
         settings=settings(max_examples=examples, stateful_step_count=steps),
     )

@@ -82,7 +82,7 @@ def looks_at_its_files_often() -> None:
     """It takes over a new certificate sooner than others do."""
     from kvorum.server import security  # Here, as nodes without TLS load none of it.
 
-    security.LOOK_SECONDS = 0.2  # type: ignore[misc]
+    security.LOOK_SECONDS = 0.2
 
 
 BREAKS: dict[str, Callable[[], None]] = {

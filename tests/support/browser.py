@@ -139,7 +139,7 @@ class Browser:
 
     def _entries(self, kind: str) -> list[dict[str, Any]]:
         # Selenium says nothing of this method's types.
-        entries: list[dict[str, Any]] = self.driver.get_log(kind)  # type: ignore[no-untyped-call]
+        entries: list[dict[str, Any]] = self.driver.get_log(kind)
         return entries
 
     def _messages(self) -> list[dict[str, Any]]:

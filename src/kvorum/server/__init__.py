@@ -9,6 +9,6 @@ if "rich" not in sys.modules:
     modules = cast(dict[str, Any], sys.modules)
     modules["rich"] = None
     try:
-        import structlog  # noqa: F401
+        import structlog  # noqa: F401 (loaded now, while rich is hidden)
     finally:
         del modules["rich"]

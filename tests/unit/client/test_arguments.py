@@ -148,7 +148,7 @@ def test_keys_and_names() -> None:
     with pytest.raises(BadRequest, match="cannot be written as UTF-8"):
         table_name("\ud800")
     with pytest.raises(BadRequest, match="siblings, lww, set, map, counter or atomic"):
-        ask_create("t", {"resolution": "newest"})  # type: ignore[typeddict-item]
+        ask_create("t", {"resolution": "newest"})
 
 
 @pytest.mark.parametrize(

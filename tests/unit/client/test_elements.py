@@ -177,8 +177,8 @@ WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.maps("carts")["alice"].change({"x" * 70_000: 1}), "65535 at most"),
     (lambda client: client.sets("tags")["alice"].add(*range(1001)), "100[0-9] elements, its table"),
     (lambda client: client.table("views").set("home", b"5"), "to which one adds"),
-    (lambda client: client.counters("views")["home"].add("5"), "'5': a text"),  # type: ignore[arg-type]
-    (lambda client: client.counters("views")["home"].add(0.5), "0.5: must be a whole number"),  # type: ignore[arg-type]
+    (lambda client: client.counters("views")["home"].add("5"), "'5': a text"),
+    (lambda client: client.counters("views")["home"].add(0.5), "0.5: must be a whole number"),
     (
         lambda client: client.counters("views")["home"].add(1 << 64),
         "whole number from -92233",

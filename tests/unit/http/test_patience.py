@@ -86,7 +86,7 @@ def test_who_reads_while_more_is_written_is_not_cut_off(client: Client) -> None:
     def write(data: bytes) -> None:
         client.transport.unread += 5_000
 
-    client.transport.write = write  # type: ignore[method-assign]
+    client.transport.write = write
     client.transport.unread = 900
     client.send(request("GET", "/"))
     client.transport.unread -= 1
