@@ -61,9 +61,9 @@ def test_many_seeds_are_added_up(capsys: pytest.CaptureFixture[str]) -> None:
 def test_workers_are_forked_before_the_caller_starts_threads() -> None:
     """A progress bar is a thread; forked beside it, a worker may wait for its lock for ever."""
     before = multiprocessing.active_children()
-    results = simulated.run_seeds(range(1, 2), 2)
+    results = simulated.run_seeds(range(1, 3), 2)
     assert len(multiprocessing.active_children()) == len(before) + 2
-    assert [result.seed for result in results] == [1]
+    assert sorted(result.seed for result in results) == [1, 2]
 
 
 def _seconds_of(processes: list[psutil.Process]) -> float:

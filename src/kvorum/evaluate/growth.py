@@ -8,12 +8,12 @@ Each size has a process of its own, the largest first, and two of them run at a 
 """
 
 import gc
-import multiprocessing
 import os
-import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvorum.evaluate.crowd import SEA, Crowd, Tally, Visitor
@@ -23,6 +23,7 @@ from kvorum.evaluate.strategies import efficiency
 from kvorum.evaluate.upkeep import Idle, News, measure_idle, measure_news, memory
 from kvorum.evaluate.versions import ROBOT_PAUSES, ROBOTS
 from kvorum.simulator.shell import SimulatedShell
+from kvorum.simulator.workers import share_out
 
 COUNTS: Final = (3, 10, 30, 100, 300, 1000)
 USUAL_MOST: Final = 100
@@ -113,21 +114,15 @@ def _count_visits(crowd: Crowd, tally: Tally, warm: float, seconds: float) -> fl
     return (time.process_time() - began) / max(1, tally.gets.total() + tally.puts.total())
 
 
-def _measure(task: tuple[int, int, float, int]) -> Size:
-    return measure_size(*task)
-
-
 def measure_sizes(
     most: int, regions: int, seed: int, effort: float, tell: Callable[[str], None]
 ) -> Iterable[Size]:
     """Yield the figures of all sizes as they come, the largest first."""
-    tasks = [(nodes * regions, seed, effort, regions) for nodes in reversed(sizes_up_to(most))]
+    counts = [nodes * regions for nodes in reversed(sizes_up_to(most))]
+    measure = partial(measure_size, seed=seed, effort=effort, regions=regions)
     processes = min(AT_ONCE, len(os.sched_getaffinity(0)))
-    # An interrupt is for this process: each worker would print a traceback.
-    quiet = (signal.SIGINT, signal.SIG_IGN)
-    context = multiprocessing.get_context("fork")
-    with context.Pool(processes, signal.signal, quiet, maxtasksperchild=1) as pool:
-        for size in pool.imap_unordered(_measure, tasks):
+    with closing(share_out(measure, counts, processes, "{} nodes", fresh=True)) as sizes:
+        for size in sizes:
             tell(f"{size.nodes} nodes are done")
             yield size
 

@@ -1,0 +1,120 @@
+"""Forked processes that work through tasks, so that simulations use more than one core.
+
+``multiprocessing.Pool`` may wait for ever: for the result of a worker that the kernel has killed
+for want of memory, and for the end of one that SIGTERM has met in the moment of its fork. These
+workers share no lock, so they can be killed at any time, and the death of one is an error.
+"""
+
+import multiprocessing
+import signal
+import traceback
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from multiprocessing.connection import Connection, wait
+from typing import Generic, TypeVar
+
+from kvorum.errors import CommandFailed
+
+Outcome = TypeVar("Outcome")
+
+
+def share_out(
+    work: Callable[[int], Outcome], tasks: Iterable[int], processes: int, what: str,
+    fresh: bool = False,
+) -> Generator[Outcome, None, None]:  # fmt: skip
+    """Yield ``work(task)`` of each task as it ends; closing the generator ends the processes.
+
+    ``what`` names a task for people, as ``"seed {}"``. The processes are forked before this
+    returns: a caller may start threads afterwards, and a fork beside threads may copy a lock that
+    nobody releases. With ``fresh`` each task has a process of its own, and the caller no threads.
+    """
+    left = iter(tasks)
+    busy = [_Worker(work, task, what) for task in islice(left, processes)]
+    return _outcomes(busy, left, fresh)
+
+
+class _Worker(Generic[Outcome]):
+    """A process, and the task that it works on."""
+
+    def __init__(self, work: Callable[[int], Outcome], task: int, what: str) -> None:
+        self._work = work
+        self._what = what
+        self._start()
+        self.begin(task)
+
+    def _start(self) -> None:
+        self.pipe, far_end = multiprocessing.Pipe()
+        context = multiprocessing.get_context("fork")
+        self._process = context.Process(target=self._serve, args=(far_end,), daemon=True)
+        # An interrupt is for this process: each worker would print a traceback.
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        try:
+            self._process.start()
+        finally:
+            far_end.close()
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+    def _serve(self, pipe: Connection) -> None:
+        self.pipe.close()
+        with suppress(EOFError, ConnectionError):  # Whoever gave the tasks has ended.
+            while True:
+                pipe.send(self._try(pipe.recv()))
+
+    def _try(self, task: int) -> Outcome | Exception:
+        try:
+            return self._work(task)
+        except Exception as error:  # It is raised again by ``outcome``.
+            error.add_note(f"{self._what.format(task)}: {traceback.format_exc()}")
+            return error
+
+    def begin(self, task: int, fresh: bool = False) -> None:
+        if fresh:
+            self.end()
+            self._start()
+        self._task = task
+        with suppress(ConnectionError):  # It has died, as ``outcome`` will say.
+            self.pipe.send(task)
+
+    def outcome(self) -> Outcome:
+        try:
+            found: Outcome | Exception = self.pipe.recv()
+        except (EOFError, OSError):
+            raise self._death() from None
+        if isinstance(found, Exception):
+            raise found
+        return found
+
+    def _death(self) -> CommandFailed:
+        self._process.join()
+        code = self._process.exitcode or 0
+        how = f"was ended by signal {-code}" if code < 0 else f"has ended with code {code}"
+        error = CommandFailed(f"the process for {self._what.format(self._task)} {how}")
+        if code == -signal.SIGKILL:
+            error.add_note("The kernel does that when memory runs out: free some, or ask for less.")
+        return error
+
+    def end(self) -> None:
+        self._process.kill()
+        self._process.join()
+        self.pipe.close()
+
+
+def _outcomes(
+    busy: list[_Worker[Outcome]], left: Iterator[int], fresh: bool
+) -> Generator[Outcome, None, None]:
+    try:
+        while busy:
+            ready = wait([worker.pipe for worker in busy])
+            for worker in [each for each in busy if each.pipe in ready]:
+                outcome = worker.outcome()
+                task = next(left, None)
+                if task is None:
+                    worker.end()
+                    busy.remove(worker)
+                else:
+                    worker.begin(task, fresh)
+                yield outcome
+    finally:
+        for worker in busy:
+            worker.end()
