@@ -103,13 +103,18 @@ class Phase(NamedTuple):
     name: str
     start: float
     healed: float  # when it began to be taken away
-    alike: float  # when all owners held the same
+    alike: float  # when all owners held the same; at once, if the fault has kept nothing from any
+
+    @property
+    def end(self) -> float:
+        """Until when clients are judged: for a while after the fault, even if all were alike."""
+        return max(self.alike, self.healed + CALM_SECONDS)
 
     def line(self, probes: Probes) -> str:
         """What it did to the clients; for people."""
         parts = []
         for part, start, end in (
-            ("fault", self.start, self.healed), ("healing", self.healed, self.alike)
+            ("fault", self.start, self.healed), ("healing", self.healed, self.end)
         ):  # fmt: skip
             some = probes.during(start, end)
             gap = probes.longest_gap(start, end)
@@ -142,11 +147,13 @@ def endure(
         fresh |= {key: held for key, held in each.wanted().items() if key not in wanted}
     healed = time.time()
     mend(cluster)
-    alike = cluster.wait_until_alike(fresh, PATIENCE_SECONDS)
+    alike = max(cluster.wait_until_alike(fresh, PATIENCE_SECONDS), healed)
     wanted |= fresh
     cluster.wait_until_alike(wanted, HEAL_SECONDS)
     cluster.wait_until_whole()
-    return Phase(f"{fault.__name__} {victim}".strip(), start, healed, alike)
+    phase = Phase(f"{fault.__name__} {victim}".strip(), start, healed, alike)
+    time.sleep(max(phase.end - time.time(), 0.0))
+    return phase
 
 
 def judge(phases: list[Phase], probes: Probes) -> None:
@@ -155,9 +162,9 @@ def judge(phases: list[Phase], probes: Probes) -> None:
     sys.stdout.write("\n".join([*lines, ""]))  # Shown by pytest -s, and when something fails.
     for phase, line in zip(phases, lines, strict=True):
         assert probes.clock.at(phase.alike) - probes.clock.at(phase.healed) <= HEAL_SECONDS, line
-        for start, end in ((phase.start, phase.healed), (phase.healed, phase.alike)):
+        for start, end in ((phase.start, phase.healed), (phase.healed, phase.end)):
             assert share_within(probes.during(start, end), 1.0) >= 0.99, line
-    assert probes.longest_gap(phases[0].start, phases[-1].alike) < 1.0, lines
+    assert probes.longest_gap(phases[0].start, phases[-1].end) < 1.0, lines
 
 
 @pytest.mark.timeout(600)
