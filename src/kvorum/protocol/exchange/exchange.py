@@ -247,6 +247,16 @@ class Exchange(Task):
             session.failures = 0
             session.sooner(self.env.now + self._spread(SOON))
 
+    def on_new_path(self, member: int) -> None:
+        """Begin anew with a member: a control connection to it, or from it, is new.
+
+        Queries go on the one and answers on the other, so the open one may have been lost.
+        """
+        session = self.sessions.get(member)
+        if session is not None and session.descent is not None:
+            session.descent = None
+            session.due(self.env.now + self._spread(SOON))
+
     def on_lost(self, member: int) -> None:
         """Give up what was under way with a member whose connection has ended."""
         session = self.sessions.get(member)

@@ -43,6 +43,7 @@ from kvorum.wire.messages import (
     TopologyQuery,
     Welcome,
 )
+from kvorum.wire.messages.exchange import ExchangeDigest
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState
 from kvorum.wire.requests import get_frame, get_ok_frame, unpack_request_number
 from tests.support.dialling import FakePeers
@@ -176,6 +177,20 @@ def test_members_exchange_control_messages_both_ways() -> None:
     opened.end()
     accepted.session.on_invalid("malformed", b"")
     assert accepted.take() == [], "the cause stands in the node's own log"
+
+
+@pytest.mark.parametrize(("role", "waits"), [(ROLE_CONTROL, False), (ROLE_DATA, True)])
+def test_nobody_waits_for_an_answer_that_had_no_connection_to_come_on(
+    role: str, waits: bool
+) -> None:
+    """A node that was paused wakes to an old digest, and asks before the other has dialled it."""
+    there = Accepting()
+    there.one.connect(1).node.on_control(1, ExchangeDigest(TOPOLOGY.epoch, 7))
+    there.one.advance(20_000)
+    session = there.one.node.exchange.sessions[1]
+    assert session.descent is not None
+    there.line(OneNode(1, topology=TOPOLOGY).node.handshakes.hello(2, role))
+    assert (session.descent is not None) is waits
 
 
 class Forwarding:

@@ -184,6 +184,18 @@ def test_a_peer_that_has_not_answered_in_time_gets_twice_as_long_the_next_time()
     assert story.open_descents == 0
 
 
+def test_a_query_that_went_into_an_earlier_connection_is_not_waited_for() -> None:
+    story = Story().begin()
+    (first,) = story.other()
+    story.one.node.on_control_open(2)
+    assert story.quiet_for() <= 2 * SOON
+    (second,) = story.other()
+    assert isinstance(first, BlocksQuery)
+    assert isinstance(second, BlocksQuery)
+    assert story.says(BlocksAnswer(first.number, [0], [])) == [], "a late answer is not taken"
+    assert story.says(BlocksAnswer(second.number, [0], []))
+
+
 def test_a_peer_that_cannot_be_asked_is_tried_less_and_less_often() -> None:
     story = Story().begin()
     waits = []
