@@ -160,11 +160,11 @@ class Sea:
                 self.bytes += len(data)
             honest(end, data)
 
-        End.send = send  # type: ignore[method-assign]
+        End.send = send
         try:
             self.world.schedule.run_until(self.world.schedule.now + microseconds)
         finally:
-            End.send = honest  # type: ignore[method-assign]
+            End.send = honest
         return self.bytes - before
 
 

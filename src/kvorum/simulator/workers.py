@@ -25,9 +25,9 @@ def share_out(
 ) -> Generator[Outcome, None, None]:  # fmt: skip
     """Yield ``work(task)`` of each task as it ends; closing the generator ends the processes.
 
-    ``what`` names a task for people, as ``"seed {}"``. The processes are forked before this
-    returns: a caller may start threads afterwards, and a fork beside threads may copy a lock that
-    nobody releases. With ``fresh`` each task has a process of its own, and the caller no threads.
+    ``what`` names a task for people, as ``"seed {}"``. A fork beside threads may copy a lock that
+    nobody releases, so the processes are forked before this returns. With ``fresh`` each further
+    task gets a new process, too; then the caller must not start threads.
     """
     left = iter(tasks)
     busy = [_Worker(work, task, what) for task in islice(left, processes)]

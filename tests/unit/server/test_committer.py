@@ -183,7 +183,7 @@ def test_a_range_is_dropped_though_the_engine_was_away(begin: Begin) -> None:
         return scan(lo, hi, limit)
 
     loop = begin(engine, freeze_bytes=1)
-    engine.scan = scan_later  # type: ignore[assignment, method-assign]
+    engine.scan = scan_later
     loop.buffer.drop_range(b"a", b"c")
     loop.turn()
     loop.run_until(lambda: loop.buffer.complaint == "away")
@@ -199,7 +199,7 @@ def test_what_keeps_an_engine_from_its_care_passes_or_is_told(begin: Begin) -> N
     def trim() -> None:
         raise failures.pop()
 
-    engine.trim = trim  # type: ignore[method-assign]
+    engine.trim = trim
     loop = begin(engine)
     loop.run_until(lambda: loop.buffer.failed != "")
     assert loop.buffer.refusal == "the engine has failed: broken"

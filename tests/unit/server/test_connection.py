@@ -196,7 +196,7 @@ def test_whoever_reads_slowly_is_not_cut_off_for_what_it_is_sent_meanwhile(calle
         write(data)
         caller.transport.unread += len(data)
 
-    caller.transport.write = write_unread  # type: ignore[method-assign]
+    caller.transport.write = write_unread
     caller.send(caller.gets(1))
     caller.transport.unread -= 1
     caller.turns.loop.ring(caller.one.config.unread_timeout_ms / 1000)

@@ -246,7 +246,7 @@ def test_a_renewed_session_has_another_token(shop: flask.Flask, times: int) -> N
 
     def log_in() -> None:
         for _ in range(times):
-            flask.session.renew()  # type: ignore[attr-defined]
+            flask.session.renew()
         flask.session["name"] = "alice"
 
     browser.ask(log_in)
@@ -295,7 +295,7 @@ def test_a_session_that_is_permanent_no_more_ends_earlier(shop: flask.Flask, clo
 def test_a_lifetime_that_is_none_is_refused(cluster: Cluster) -> None:
     for ttl_seconds in (0, -1, "60"):
         with pytest.raises(kvorum.BadRequest, match="ttl_seconds"):
-            Sessions(ttl_seconds=ttl_seconds)  # type: ignore[arg-type]
+            Sessions(ttl_seconds=ttl_seconds)
 
 
 def test_a_session_may_have_thousands_of_fields(shop: flask.Flask) -> None:

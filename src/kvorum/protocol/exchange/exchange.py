@@ -248,9 +248,10 @@ class Exchange(Task):
             session.sooner(self.env.now + self._spread(SOON))
 
     def on_new_path(self, member: int) -> None:
-        """Begin anew with a member: a control connection to it, or from it, is new.
+        """Give up a descent, and begin a round soon: a control connection with a member is new.
 
-        Queries go on the one and answers on the other, so the open one may have been lost.
+        Queries go on the connection to the member, and answers come on the one from it. So the last
+        query, or its answer, may have been lost.
         """
         session = self.sessions.get(member)
         if session is not None and session.descent is not None:

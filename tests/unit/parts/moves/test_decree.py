@@ -77,7 +77,7 @@ class Decider:
         self.others: list[int] = []
         kept = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(kept) if kept else world.founding)
-        self.decree = Decree(self)  # type: ignore[arg-type]
+        self.decree = Decree(self)
 
     def _send(self, member: int, message: Deciding) -> None:
         self.world.messages.append((self.me, member, message))
