@@ -20,7 +20,7 @@ from kvorum.protocol.requests.forward import Forwarder
 from kvorum.storage.engine import EngineFull
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
 from kvorum.wire.link import LATER, MALFORMED, OK, OP_LOG, RECORD
-from kvorum.wire.messages.logs import LogTerms, LogVote
+from kvorum.wire.messages.logs import LogClaim, LogTerms, LogVote
 from kvorum.wire.requests import DEFAULT, TOMBSTONE, WHOLE_RECORD
 from tests.support.members import some_topology, with_entry
 from tests.support.recording import WALL, OneNode, RecordingPort, a_record
@@ -91,6 +91,18 @@ def test_a_seat_that_has_forgotten_counts_only_once_it_has_all_that_its_leader_h
     assert seat.counts
 
 
+def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> None:
+    one, seat = follower()
+    claim = LogClaim(NUMBER, one.ring.partition_epoch(NUMBER), make_generation(1, 2), 0, 0)
+    one.node.catch_up.forget(NUMBER)
+    one.node.on_control(2, claim)
+    assert (seat.term, seat.counts) == (0, False)
+    for member in (2, 3):
+        one.node.catch_up.settle(member, [NUMBER])
+    one.node.on_control(2, claim)
+    assert (seat.term, seat.counts) == (claim.term, True)
+
+
 def test_a_lead_that_has_ended_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lead, "SENT_BYTES", 1)
     one, seat = follower()
@@ -134,6 +146,7 @@ def test_a_node_writes_on_whose_last_row_is_damaged() -> None:
     assert put(one, b"ben")[0] == PUT_OK
     one.get(table=SEATS.id, sloppy=DEFAULT)
     assert one.client.found().data == (b"ben",)
+    assert ("changes_forgotten", {"partition": led.seat.number}) in one.env.reported
 
 
 def test_a_delete_is_not_reaped_while_its_row_can_be_sent_again() -> None:
