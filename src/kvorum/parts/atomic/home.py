@@ -109,6 +109,28 @@ class Home:
             return self._core.partitions.epochs[number]
         return self.epoch_of(number)
 
+    def first_in_reach(self, number: int) -> int:
+        """Return the first owner in this region that answers, which should lead where nobody does.
+
+        Clients send most requests to it.
+        """
+        core = self._core
+        for owner in core.ring.owners(number):
+            link = core.env.links.get(owner)
+            if link is None or (link.alive and not link.silent):
+                return owner
+        return core.me
+
+    def missing(self, number: int) -> str:
+        """Return which owners are out of reach, if the others are not a majority; else nothing."""
+        core = self._core
+        owners, links = core.ring.owners(number), core.env.links
+        missing = [each for each in owners if each != core.me and not links[each].alive]
+        if 2 * len(missing) < len(owners):
+            return ""
+        members = [core.ring.member(each) for each in missing]
+        return ", ".join([each.name for each in members if each is not None])
+
     def route(self, number: int) -> list[int]:
         """Return the owners of a log that answer this node in another region, the best last.
 
