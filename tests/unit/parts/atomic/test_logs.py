@@ -20,6 +20,7 @@ from kvorum.protocol.requests.forward import Forwarder
 from kvorum.storage.engine import EngineFull
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
 from kvorum.wire.link import LATER, MALFORMED, OK, OP_LOG, RECORD
+from kvorum.wire.messages.changes import NOW, OLDEST
 from kvorum.wire.messages.logs import LogClaim, LogTerms, LogVote
 from kvorum.wire.requests import DEFAULT, TOMBSTONE, WHOLE_RECORD
 from tests.support.members import some_topology, with_entry
@@ -347,6 +348,21 @@ def test_a_log_that_was_never_decided_gives_way_to_one_by_another_clock(shift: i
     assert take_first_rows(one, 3, WALL + shift, decided=WALL + shift + 1) == OK
     assert (seat.counts, seat.last, seat.applied) == (True, WALL + shift + 1, WALL + shift + 1)
     assert seat.last_term == make_generation(3, 3)
+
+
+@pytest.mark.parametrize("begun", [NOW, OLDEST, 0])
+@pytest.mark.parametrize("shift", [-HOUR, -1, 1, HOUR])
+def test_a_program_follows_the_log_that_is_decided_in_place_of_another(
+    begun: int, shift: int
+) -> None:
+    one, seat = follower()
+    feeds = one.node.part(AtomicTables).feeds
+    take_first_rows(one, 2, WALL)
+    place = feeds.read(1, SEATS.id, [begun]).position
+    assert place == [0]
+    take_first_rows(one, 3, WALL + shift, decided=WALL + shift + 1)
+    answer = feeds.read(2, SEATS.id, place)
+    assert (answer.position, answer.ahead) == ([seat.last], [])
 
 
 def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> None:
