@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum.client.routing import IDLE_AFTER
+from kvorum.client.contact import IDLE_AFTER
 from kvorum.model.quorum import Durability
 from kvorum.protocol.background import Task
 from kvorum.simulator.connections import messages_in

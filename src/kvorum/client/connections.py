@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.client.addresses import Address
+from kvorum.client.contact import Contact
 from kvorum.client.requests import Request
-from kvorum.client.routing import Contact, Routes
+from kvorum.client.routing import Routes
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
 from kvorum.model.removals import is_active
 from kvorum.model.tables import DEFAULT_TABLE

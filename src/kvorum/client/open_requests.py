@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from kvorum.client.addresses import Address
 from kvorum.client.connections import NEVER, Connections, Shell
+from kvorum.client.contact import Contact
 from kvorum.client.requests import MUTE_AGAIN_TIMEOUT, Put, Request
-from kvorum.client.routing import Contact
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 
 # The latency of nodes that answer faster need not be known: the shortest wait is longer anyway.

@@ -71,8 +71,8 @@ from kvorum.wire.messages.tracing import TraceAnswer, TraceQuery
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
 if TYPE_CHECKING:
+    from kvorum.client.contact import Contact
     from kvorum.client.details import AsideCopy
-    from kvorum.client.routing import Contact
 
 # Questions may be work for the node. So they stay longer with one that is heard meanwhile.
 QUESTION_PATIENCE: Final = 200_000

@@ -58,7 +58,7 @@ from kvorum.wire.requests import (
 )
 
 if TYPE_CHECKING:
-    from kvorum.client.routing import Contact
+    from kvorum.client.contact import Contact
 
 VALUE_BYTES_MAX: Final = 1 << 30
 # After these a request that may be repeated goes to the next node, too; a late answer still counts.

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from kvorum.client.addresses import Address
 from kvorum.client.connections import LATE_AFTER, NEVER, Shell
+from kvorum.client.contact import DOUBT_AFTER, IDLE_AFTER, SHORT_FOR, STANDS_STILL, Contact
 from kvorum.client.open_requests import FAST, OpenRequests
 from kvorum.client.own_questions import TableNames, TopologyUpdates
 from kvorum.client.requests import (
@@ -31,7 +32,6 @@ from kvorum.client.requests import (
     decode_conflict,
     decode_failure,
 )
-from kvorum.client.routing import DOUBT_AFTER, IDLE_AFTER, SHORT_FOR, STANDS_STILL, Contact
 from kvorum.errors import (
     CONFLICT,
     NOT_OWNER,

@@ -4,9 +4,9 @@ import msgspec
 import pytest
 
 from kvorum.client.connections import NEXT_ADDRESS_AFTER
+from kvorum.client.contact import IDLE_AFTER, PROBE_PATIENCE, UPLOAD_PATIENCE
 from kvorum.client.questions import ask_status
 from kvorum.client.requests import MUTE_TIMEOUT, Put
-from kvorum.client.routing import IDLE_AFTER, PROBE_PATIENCE, UPLOAD_PATIENCE
 from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import TableAnswer, TableQuery
 from tests.support.scripted import ScriptedShell, error_of, everywhere

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from kvorum.client.contact import DOUBT_AFTER
 from kvorum.client.questions import QUESTION_PATIENCE, ask_change, ask_explain
 from kvorum.client.requests import MUTE_AGAIN_TIMEOUT, MUTE_TIMEOUT
-from kvorum.client.routing import DOUBT_AFTER
 from kvorum.client.session import Session
 from kvorum.errors import (
     QUORUM_NOT_MET,

@@ -24,8 +24,8 @@ Only plans that are ``prompt`` are checked: their disks, paths and processes are
 
 from typing import TYPE_CHECKING, Final
 
+from kvorum.client.contact import IDLE_AFTER
 from kvorum.client.requests import Get, Put
-from kvorum.client.routing import IDLE_AFTER
 from kvorum.errors import QuorumNotMet
 from kvorum.protocol.copies.generations import CONFIRM_PATIENCE
 from kvorum.simulator.plan import SECOND
