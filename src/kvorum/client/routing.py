@@ -347,11 +347,15 @@ class Routes:
         )
 
     def is_hopeless(self, request: Request[Any]) -> bool:
-        """Return whether every candidate could not be reached since the request was made."""
+        """Return whether every candidate could not be reached since the request was made.
+
+        A member may yet greet at a given address that the topology does not have.
+        """
         for contact in self.candidates(request):
             if contact.channel or contact.failed_at < request.submitted_at:
                 return False
-        return True
+        opening = [each for each in self.given if each.channel and not each.failures]
+        return all(each.ready or each in self._by_member.values() for each in opening)
 
     def causes(self, request: Request[Any]) -> str:
         """Return why no node takes the request: each candidate's address and what is wrong with it.

@@ -8,7 +8,7 @@ from kvorum.client.contact import IDLE_AFTER, PROBE_PATIENCE, UPLOAD_PATIENCE
 from kvorum.client.questions import ask_status
 from kvorum.client.requests import MUTE_TIMEOUT, Put
 from kvorum.errors import NoNodeReachable
-from kvorum.wire.messages import TableAnswer, TableQuery
+from kvorum.wire.messages import StatusQuery, TableAnswer, TableQuery
 from tests.support.scripted import ScriptedShell, error_of, everywhere
 
 GIVEN_UP = PROBE_PATIENCE + 100 * UPLOAD_PATIENCE  # after a probe, with little on its way
@@ -123,3 +123,26 @@ def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
     world.tell_topology(1)
     world.submitted(ask_status(3))
     assert world.is_open(9)
+
+
+@pytest.mark.parametrize("is_there", [True, False])
+def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
+    is_there: bool,
+) -> None:
+    """It has just moved, or its port is mapped to another one; and another node greets first."""
+    world = ScriptedShell()
+    *stayed, moved = world.topology.members
+    members = (*stayed, msgspec.structs.replace(moved, port=7409))
+    world.topology = msgspec.structs.replace(world.topology, members=members)
+    world.session.start()
+    world.welcome(1)
+    world.tell_topology(1)
+    ask = world.submitted(ask_status(3))
+    world.refuse(9)
+    assert not ask.done
+    if is_there:
+        world.welcome(3)
+        assert [type(each) for each in world.questions(3)] == [StatusQuery]
+    else:
+        world.refuse(3)
+        assert isinstance(error_of(ask), NoNodeReachable)
