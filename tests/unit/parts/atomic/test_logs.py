@@ -9,6 +9,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.record import NO_PUT_ID, Value, lww_record, pack_value, split_values
 from kvorum.model.tables import TableSettings
 from kvorum.parts.atomic import lead
+from kvorum.parts.atomic.applying import Applying
 from kvorum.parts.atomic.log_row import FIRST_ROW, log_key, pack_row
 from kvorum.parts.atomic.log_rows import BASE, LACKS, LEVEL, pack_log_answer, pack_rows, unpack_rows
 from kvorum.parts.atomic.seat import Seat, key_of_seat
@@ -31,9 +32,9 @@ NUMBER = 0  # of the partition
 HOUR = 3_600_000_000
 
 
-def follower() -> tuple[OneNode, Seat]:
-    one = OneNode(count=3, n=3).connect()
-    one.node.abilities.volatile |= {2: False, 3: False}
+def follower(owners: int = 3) -> tuple[OneNode, Seat]:
+    one = OneNode(count=owners, n=owners).connect()
+    one.node.abilities.volatile |= dict.fromkeys(one.others, False)
     return one, one.node.part(AtomicTables).seats.open(NUMBER)
 
 
@@ -102,6 +103,41 @@ def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> No
         one.node.catch_up.settle(member, [NUMBER])
     one.node.on_control(2, claim)
     assert (seat.term, seat.counts) == (claim.term, True)
+
+
+def win_with_all(one: OneNode, seat: Seat) -> None:
+    """Let all other owners vote for the node; their disks have forgotten something."""
+    one.node.part(AtomicTables).seats.claim(seat)
+    one.sync()
+    epoch = one.ring.partition_epoch(NUMBER)
+    for member in one.others:
+        one.node.on_control(member, LogVote(NUMBER, epoch, seat.term, True, seat.term, 0, False))
+
+
+@pytest.mark.parametrize(("owners", "has_gap"), [(2, False), (3, True)])
+def test_a_log_has_a_gap_only_if_a_majority_has_forgotten(owners: int, has_gap: bool) -> None:
+    """One of two owners has every row that was decided."""
+    one, seat = follower(owners)
+    take_first_rows(one, 2, WALL, rows=2, decided=WALL + 1)
+    win_with_all(one, seat)
+    assert NUMBER in one.node.part(AtomicTables).seats.leads
+    assert seat.is_whole is not has_gap
+
+
+def test_a_log_goes_on_behind_a_gap_only_when_its_rows_are_applied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    one, seat = follower()
+    seats = one.node.part(AtomicTables).seats
+    take_first_rows(one, 2, WALL, rows=2)
+    with monkeypatch.context() as engine_is_away:
+        engine_is_away.setattr(Applying, "apply", lambda *_: None)
+        win_with_all(one, seat)
+    assert (seats.leads, seat.last) == ({}, WALL + 2)
+    one.advance(1_000_000)
+    win_with_all(one, seat)
+    assert list(seats.leads) == [NUMBER]
+    assert len(seat.tail) == seat.last - seat.applied == 1
 
 
 def test_a_lead_that_has_ended_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
