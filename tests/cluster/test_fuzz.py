@@ -170,13 +170,23 @@ def no_node_grows(cluster: RunningCluster) -> Iterator[None]:
         assert "Traceback" not in new, f"node {name} met what it did not expect: {new[-3000:]}"
 
 
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[RunningCluster]:
+def cluster_with_an_absent_member() -> Iterator[RunningCluster]:
     with running_cluster(4, "lmdb", CONFIG, http=True, admin=True) as cluster:
         cluster.processes[ABSENT].stop()
         with cluster.connect() as client:
             client.table("default").put_many(WARM.items())
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RunningCluster]:
+    yield from cluster_with_an_absent_member()
+
+
+@pytest.fixture(scope="module")
+def deceived() -> Iterator[RunningCluster]:
+    """One of its own for garbage in a member's name: some of it is believed, and goes around."""
+    yield from cluster_with_an_absent_member()
 
 
 class FrameGarbler:
@@ -245,7 +255,7 @@ def _real_batches(topology: Topology) -> list[bytes]:
 
 
 @contextmanager
-def nothing_worse(cluster: RunningCluster) -> Iterator[None]:
+def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
     """Afterwards all nodes run, have served good clients at once, and have not grown."""
     # Only those: in the absent member's place there may be one that lies to clients too.
     addresses = [node.address for name, node in cluster.processes.items() if name != ABSENT]
@@ -256,7 +266,7 @@ def nothing_worse(cluster: RunningCluster) -> Iterator[None]:
         closing(connection),
         Client(addresses, only_given=True) as client,
         good_client(partial(put_and_get, client)),
-        good_client(partial(put_and_get_over_http, connection)),
+        good_client(partial(put_and_get_over_http, connection, 2 if is_deceived else 0)),
     ):
         yield
     for each in addresses:
@@ -274,14 +284,18 @@ def put_and_get(client: kvorum.Client) -> None:
     assert table.get(f"good-{number}").value == b"%d" % number, f"put {number} is not there"
 
 
-def put_and_get_over_http(connection: http.client.HTTPConnection) -> None:
+def put_and_get_over_http(connection: http.client.HTTPConnection, unknown_max: int) -> None:
+    """The outcome of so many puts in a row may be unknown, as a member that lies has taken them."""
     path = f"/tables/default/keys/good-{next(_numbers)}"
     for method, body in (("PUT", path.encode()), ("GET", None)):
         connection.request(method, path, body)
         with connection.getresponse() as response:
             got = response.read()
-            assert response.status in (200, 204), (method, path, response.status, got[:200])
-            assert body is not None or got == path.encode(), (path, got[:200])
+        if body and response.status == 504 and unknown_max:
+            put_and_get_over_http(connection, unknown_max - 1)
+            return
+        assert response.status in (200, 204), f"{method} {path}: {got[:1000]!r}"
+        assert body is not None or got == path.encode(), (path, got[:200])
 
 
 def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Address:
@@ -302,13 +316,15 @@ def shake_hands(cluster: RunningCluster, stranger: Stranger, role: str, target: 
 @pytest.mark.parametrize(
     "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
 )
-def test_garbage_harms_nobody(cluster: RunningCluster, role: str) -> None:
+def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster, role: str) -> None:
     """With a role: after a valid handshake. Some connections stay open until the end."""
+    if role not in ("", ROLE_CLIENT):
+        cluster = deceived
     random = Random(f"{SEED} {role}")
     garbler = FrameGarbler(random, cluster.topology)
     targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
     kept: list[Stranger] = []
-    with nothing_worse(cluster):
+    with nothing_worse(cluster, cluster is deceived):
         for _ in range(ROUNDS):
             target = random.choice(targets)
             stranger = Stranger(target.address)
@@ -352,9 +368,9 @@ class LyingMember(FakeNode):
             self.answered += 1
 
 
-def test_a_member_that_answers_garbage_harms_nobody(cluster: RunningCluster) -> None:
-    garbler = FrameGarbler(Random(f"{SEED} answers"), cluster.topology)
-    with nothing_worse(cluster), LyingMember(cluster, garbler) as member:
+def test_a_member_that_answers_garbage_harms_nobody(deceived: RunningCluster) -> None:
+    garbler = FrameGarbler(Random(f"{SEED} answers"), deceived.topology)
+    with nothing_worse(deceived, True), LyingMember(deceived, garbler) as member:
         watch = Stopwatch()
         while member.connections < ROUNDS // 6 and not watch.is_past(8.0):
             time.sleep(0.05)
