@@ -285,12 +285,15 @@ class World:
         )
 
     @property
+    def has_lost_topology(self) -> bool:
+        """Whether no disk has the newest topology any more."""
+        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
+        return all(each.has_forgotten(at) for each, at in holders.items())
+
+    @property
     def has_lost_removals(self) -> bool:
         """Whether regions were given up, and no member has the newest topology any more."""
-        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
-        return bool(self.ring.topology.removals) and all(
-            each.has_forgotten(at) for each, at in holders.items()
-        )
+        return bool(self.ring.topology.removals) and self.has_lost_topology
 
     def depart(self, machine: Machine) -> None:
         """Note that a member has left the cluster, and stopped."""

@@ -28,11 +28,14 @@ def differences(world: "World", history: History) -> list[str]:
         found.append("partitions still move")
     if not all(wish.done for wish in world.wishes):
         found.append("a change of the members is not decided")
+    epoch = world.ring.epoch
+    if world.has_lost_topology:
+        epoch = max((each.node.ring.epoch for each in world.running), default=epoch)
     for machine in world.machines.values():
         process = machine.process
         if process is None:
             found.append(f"{machine.name} does not run")
-        elif process.node.ring.epoch != world.ring.epoch:
+        elif process.node.ring.epoch != epoch:
             found.append(f"{machine.name} has an older topology")
         else:
             found += _unsettled(world, machine, process)
