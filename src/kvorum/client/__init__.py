@@ -11,5 +11,5 @@ A put by the blocking client passes these modules, each of which calls the next:
 - ``sockets.py``: what the system is asked for.
 
 ``connections.py`` has what comes before it, greetings and TLS, and finds connections that lead
-nowhere.
+nowhere. ``contact.py`` has what is known of each one.
 """

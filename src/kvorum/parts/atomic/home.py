@@ -17,7 +17,7 @@ from kvorum.protocol.core import Core
 
 
 class Home:
-    """The owners of all logs, under the topology in force."""
+    """The owners of all logs under the topology in force, and which of them are in reach."""
 
     __slots__ = (
         "_changed_in", "_core", "_entries", "_next_entries", "_nowhere", "_removals", "comes",
