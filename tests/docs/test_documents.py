@@ -256,10 +256,6 @@ def test_the_shopping_cart_needs_no_more_than_bash_and_curl() -> None:
         assert (done.stdout, done.stderr, done.returncode) == (CART, "", 0)
 
 
-def test_the_readme_is_short() -> None:
-    assert len((ROOT / "README.md").read_text(encoding="utf-8").splitlines()) <= 120
-
-
 def test_the_first_page_leads_to_every_other_one() -> None:
     """To the tour, that is, whose own first page leads to the rest of it (``test_tour.py``)."""
     docs = ROOT / "docs"

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
-MODULE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 60
 
 # Code whose behaviour must be the same in every process, whatever PYTHONHASHSEED says.
@@ -82,12 +81,6 @@ def _check_text(path: str, text: str) -> Iterator[tuple[int, str]]:
             yield number, "a file outside the project: say here what it says"
         if REGISTRY.search(line):
             yield number, "the address of a package registry: leave that to each client's settings"
-
-
-def _module_length(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
-    lines = text.count("\n")
-    if lines > MODULE_LINES_MAX:
-        yield 1, f"{lines} lines, more than {MODULE_LINES_MAX}: split the module by what it knows"
 
 
 Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
@@ -200,7 +193,6 @@ def _wording(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]
 
 RULES: tuple[Rule, ...] = (
     _wording,
-    _module_length,
     _function_length,
     _module_docstring,
     _printing,

@@ -76,7 +76,6 @@ def test_constraints_pin_every_requirement_without_addresses() -> None:
 
 
 SEEDED = [
-    ("src/kvorum/model/seeded.py", '"""Seeded."""\n' + "x = 1\n" * 600, "601 lines"),
     ("src/kvorum/model/seeded.py", '"""Seeded."""\ndef f():\n' + "    x = 1\n" * 60, "f has 61"),
     ("src/kvorum/model/seeded.py", "x = 1\n", "no module docstring"),
     ("src/kvorum/model/seeded.py", '"""X."""\ndef f():\n    """What is there."""\n', "begin with"),
