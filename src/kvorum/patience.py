@@ -3,17 +3,15 @@
 A limit on the whole time fails on a busy machine although all goes well, only slowly.
 """
 
-import contextlib
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, TypeVar
 
 from kvorum.errors import PASSING, KvorumError
+from kvorum.operating_system import busy_seconds
 
 AGAIN_SECONDS: Final = 0.2  # between two attempts
 T = TypeVar("T")
-PROC: Final = Path("/proc")
 WORK_SECONDS: Final = 0.5  # on a processor, or waiting for one; an idle node takes longer
 
 
@@ -60,9 +58,4 @@ def work_done(pid: int) -> int:
     On a busy machine a process that goes on well may wait nearly all the time. Returns 0 where the
     system does not tell, and for a process that is gone.
     """
-    nanoseconds = 0
-    for thread in (PROC / str(pid) / "task").glob("*/schedstat"):
-        with contextlib.suppress(OSError):  # It has ended.
-            computed, waited, _ = thread.read_text().split()
-            nanoseconds += int(computed) + int(waited)
-    return int(nanoseconds / 1_000_000_000 / WORK_SECONDS)
+    return int(busy_seconds(pid) / WORK_SECONDS)

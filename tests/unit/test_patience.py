@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import patience
+from kvorum import operating_system
 from kvorum.patience import Patience, work_done
 
 
@@ -27,7 +27,7 @@ def test_the_work_of_a_process_is_progress() -> None:
 
 
 def test_so_is_its_waiting_for_a_processor(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(patience, "PROC", tmp_path)
+    monkeypatch.setattr(operating_system, "PROC", str(tmp_path))
     for thread, told in (("7", "100000000 600000000 3\n"), ("8", "0 400000000 1\n")):
         folder = tmp_path / "7" / "task" / thread
         folder.mkdir(parents=True)

@@ -2,7 +2,6 @@
 
 import multiprocessing
 import os
-import signal
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from kvorum.cli.load import Histogram, Load, Measured, generate, together
 from kvorum.cli.options import DEFAULT_NODES, Durability, Nodes, TableName, connect_to, table_named
 from kvorum.cli.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid, UnknownTable
+from kvorum.operating_system import IS_POSIX, interrupts_deferred
 
 TABLE: Final = "bench"
 SAFE_PATH: Final = "PYTHONSAFEPATH"
@@ -106,12 +106,12 @@ def _quiet_start() -> Iterator[None]:
     """
     safe_path = os.environ.get(SAFE_PATH, "")
     os.environ[SAFE_PATH] = "1"
-    resource_tracker.ensure_running()  # Else the first start does it, and lets go of the signal.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    if IS_POSIX:
+        resource_tracker.ensure_running()  # Started later, it would unblock the signal.
     try:
-        yield
+        with interrupts_deferred():
+            yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
         os.environ[SAFE_PATH] = safe_path  # Empty, it is as if unset.
 
 

@@ -4,6 +4,8 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Final, NamedTuple
 
+from kvorum.operating_system import require_posix
+
 SUMMARY: Final = "An always-writable, replicated key-value store."
 EXIT_CODES: Final = (
     "Exit codes: 0 ok, 1 refused, 2 usage or settings, 3 not found, 4 outcome unknown, "
@@ -20,10 +22,13 @@ class Command(NamedTuple):
 
     place: str  # module:function
     summary: str = ""  # the first paragraph of its own help; only where that of its group stands
+    needs_posix: bool = False  # It runs nodes, opens their data or forks, so not on Windows.
 
     def load(self) -> Callable[..., int | None]:
-        """Import and return the function."""
+        """Import and return the function. Raises ``SettingsInvalid`` if it cannot run here."""
         module, _, name = self.place.partition(":")
+        if self.needs_posix:
+            require_posix(f"kvorum {name.replace('_', '-')}")
         function: Callable[..., int | None] = getattr(import_module(module), name)
         return function
 
@@ -46,14 +51,18 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         "up": Command(
             "kvorum.cli.up:up",
             "Run a cluster on this machine until Ctrl-C, which stops all nodes cleanly.",
+            needs_posix=True,
         ),
         "demo": Command(
             "kvorum.cli.demo:demo",
             "Show a cluster of three processes that takes writes while one of them is killed.",
+            needs_posix=True,
         ),
         "init": Command("kvorum.cli.initialise:init", "Write the topology of a new cluster."),
         "serve": Command(
-            "kvorum.cli.serve:serve", "Run one node until SIGTERM or Ctrl-C stops it cleanly."
+            "kvorum.cli.serve:serve",
+            "Run one node until SIGTERM or Ctrl-C stops it cleanly.",
+            needs_posix=True,
         ),
         "leave": Command(
             "kvorum.cli.members:leave",
@@ -74,14 +83,17 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         "bench-engine": Command(
             "kvorum.cli.bench_engine:bench_engine",
             "Measure storage engines on this machine's disk.",
+            needs_posix=True,
         ),
         "migrate-engine": Command(
             "kvorum.cli.stopped:migrate_engine",
             "Move the data of a stopped node into another storage engine.",
+            needs_posix=True,
         ),
         "inspect": Command(
             "kvorum.cli.stopped:inspect",
             "Show what the data directory of a stopped node has, without changing it.",
+            needs_posix=True,
         ),
         "settings": Command(
             "kvorum.cli.settings:settings",
@@ -90,11 +102,13 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         "simulate": Command(
             "kvorum.cli.simulate:simulate",
             "Run simulated clusters with faults, and check that every promise is kept.",
+            needs_posix=True,
         ),
         "evaluate": Command(
             "kvorum.cli.evaluate:evaluate",
             "Repeat the experiments of the Dynamo paper, and draw a page of them beside its "
             "figures.",
+            needs_posix=True,
         ),
         "secure": Group(
             {

@@ -1,6 +1,5 @@
 """``kvorum evaluate``: the experiments of the Dynamo paper, beside its own figures."""
 
-import os
 import platform
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -9,6 +8,7 @@ from kvorum import __version__
 from kvorum.cli.outcome import using
 from kvorum.cli.output import BOLD, Styled, out
 from kvorum.errors import CommandFailed
+from kvorum.operating_system import usable_cores
 
 if TYPE_CHECKING:
     from kvorum.evaluate.page import Section
@@ -73,6 +73,6 @@ def _document(section: "Section") -> dict[str, object]:
 def _about(seed: int) -> str:
     return (
         f"kvorum {__version__} with {platform.python_implementation()} {platform.python_version()} "
-        f"on {len(os.sched_getaffinity(0))} cores ({platform.machine()}), seed {seed}. What a seed "
+        f"on {usable_cores()} cores ({platform.machine()}), seed {seed}. What a seed "
         "decides is equal on every machine; what was measured here describes this one."
     )

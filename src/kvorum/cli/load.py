@@ -11,7 +11,6 @@ it was given last; so the load makes no siblings.
 import asyncio
 import os
 import random
-import signal
 import time
 from bisect import bisect
 from collections import Counter
@@ -22,12 +21,11 @@ from math import ceil
 from multiprocessing.connection import Connection
 from typing import Any, Final, Literal, NamedTuple
 
-import uvloop
-
 from kvorum.cli.options import secure_file, zone_of_client
 from kvorum.client.asynchronous import AsyncClient, AsyncTable
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import DurabilityName
+from kvorum.operating_system import accept_interrupts, new_event_loop
 
 REPORT_SECONDS: Final = 0.25
 FILL_AT_ONCE: Final = 2_000  # keys
@@ -264,9 +262,9 @@ def generate(load: Load, number: int, pipe: Connection) -> None:
     # Where the pipe has ended, whoever started us is gone, or has no more use for us.
     with suppress(EOFError, KeyboardInterrupt, ConnectionError), pipe:
         # Whoever started us has held it back until now.
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+        accept_interrupts()
         try:
-            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
                 result = runner.run(Generator(load, number, pipe).run())
         except KvorumError as error:
             result = f"{type(error).__name__}: {error}"

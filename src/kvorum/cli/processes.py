@@ -31,6 +31,7 @@ from kvorum.client.blocking import Client
 from kvorum.errors import KvorumError
 from kvorum.model.regions import region_from_text
 from kvorum.model.topology import Member, Topology, encode_topology
+from kvorum.operating_system import require_posix
 from kvorum.patience import Patience, work_done
 from kvorum.server.datadir import has_data, holder_of
 from kvorum.server.signals import Terminal
@@ -247,6 +248,7 @@ class LocalCluster:
         ``engine`` may be empty: it is then the one that has the data. ``ports`` are those of the
         nodes in their order. ``secure`` is the file by which they speak TLS; empty: they do not.
         """
+        require_posix("Starting nodes")
         self.secure = secure
         self.topology = topology
         self.folder = folder

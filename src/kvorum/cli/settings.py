@@ -7,7 +7,7 @@ and the reason.
 
 import os
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -21,7 +21,8 @@ from kvorum.config import MEANINGS, NodeConfig, check_config
 from kvorum.encodings import as_utf8, bare
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.topology import Topology, TopologyInvalid, decode_topology
-from kvorum.server.filesystem import DiskFolder
+from kvorum.operating_system import sync_directory, sync_file
+from kvorum.server.filesystem import make_folder
 
 SettingsFile = Annotated[
     Path | None, "--config FILE", "Settings as TOML; kvorum settings lists them."
@@ -121,9 +122,16 @@ def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
 
 
 def write_whole(file: Path, data: bytes) -> None:
-    """Replace a file, which is whole and on the disk when this returns."""
-    with closing(DiskFolder(str(file.parent))) as folder:
-        folder.replace(file.name, data)
+    """Replace a file atomically and durably. Only its owner can read the new file."""
+    make_folder(str(file.parent))
+    draft = file.with_name(f"{file.name}.new")
+    draft.unlink(missing_ok=True)
+    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+        stream.write(data)
+        stream.flush()
+        sync_file(stream.fileno())
+    draft.replace(file)
+    sync_directory(file.parent)
 
 
 def write_new(
@@ -140,7 +148,7 @@ def write_new(
                 stream.write(data)
                 stream.flush()
                 if os.path.isfile(file):
-                    os.fsync(stream.fileno())
+                    sync_file(stream.fileno())
         except FileExistsError:
             raise SettingsInvalid(exists) from None
 

@@ -1,6 +1,5 @@
 """``kvorum simulate``: run whole clusters on virtual time, under faults, and judge promises."""
 
-import os
 import time
 from contextlib import closing
 from pathlib import Path
@@ -10,6 +9,7 @@ from kvorum.cli.outcome import using
 from kvorum.cli.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.faults import POINTS
+from kvorum.operating_system import usable_cores
 from kvorum.simulator.draw import draw_plan
 from kvorum.simulator.draw_regions import draw_regions
 from kvorum.simulator.plan import Plan
@@ -180,7 +180,7 @@ def _add_up(
 ) -> None:
     end = time.monotonic() + minutes * 60 if minutes is not None else None
     run = run_regions if regions else run_seed
-    results = run_seeds(seeds, processes or len(os.sched_getaffinity(0)), run)
+    results = run_seeds(seeds, processes or usable_cores(), run)
     with closing(results):
         for result in results:
             totals.add(result)

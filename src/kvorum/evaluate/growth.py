@@ -8,7 +8,6 @@ Each size has a process of its own, the largest first, and two of them run at a 
 """
 
 import gc
-import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -20,8 +19,9 @@ from kvorum.evaluate.crowd import SEA, Crowd, Tally, Visitor
 from kvorum.evaluate.page import MACHINE, SEED, Section, milliseconds, percent
 from kvorum.evaluate.plot import Axis, Panel, draw, low_axis
 from kvorum.evaluate.strategies import efficiency
-from kvorum.evaluate.upkeep import Idle, News, measure_idle, measure_news, memory
+from kvorum.evaluate.upkeep import Idle, News, measure_idle, measure_news
 from kvorum.evaluate.versions import ROBOT_PAUSES, ROBOTS
+from kvorum.operating_system import resident_memory_bytes, usable_cores
 from kvorum.simulator.shell import SimulatedShell
 from kvorum.simulator.workers import share_out
 
@@ -72,9 +72,9 @@ def expense(most: int) -> str:
 def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size:
     """Run a cluster, first idle, then with visitors, and then while its members change."""
     gc.disable()  # It would walk through all nodes again and again.
-    used = memory()
+    used = resident_memory_bytes()
     crowd = Crowd(nodes, seed, MESSAGE_COST, regions)
-    used = memory() - used
+    used = resident_memory_bytes() - used
     ring = crowd.world.ring
     loads = Counter(owner for each in range(ring.partitions) for owner in ring.owners(each))
     idle = measure_idle(crowd)
@@ -120,7 +120,7 @@ def measure_sizes(
     """Yield the figures of all sizes as they come, the largest first."""
     counts = [nodes * regions for nodes in reversed(sizes_up_to(most))]
     measure = partial(measure_size, seed=seed, effort=effort, regions=regions)
-    processes = min(AT_ONCE, len(os.sched_getaffinity(0)))
+    processes = min(AT_ONCE, usable_cores())
     with closing(share_out(measure, counts, processes, "{} nodes", fresh=True)) as sizes:
         for size in sizes:
             tell(f"{size.nodes} nodes are done")

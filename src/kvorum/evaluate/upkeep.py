@@ -5,7 +5,6 @@ For the latter one node loses power, and another one joins and leaves, with near
 
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvorum.evaluate.crowd import Crowd
@@ -34,13 +33,6 @@ class News(NamedTuple):
     death: float
     join: float
     leave: float
-
-
-def memory() -> int:
-    """Return the bytes of memory that this process uses; 0 where that is unknown."""
-    with suppress(OSError), open("/proc/self/statm", encoding="ascii") as file:
-        return int(file.read().split()[1]) * 4096
-    return 0
 
 
 def measure_idle(crowd: Crowd) -> Idle:

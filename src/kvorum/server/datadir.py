@@ -15,13 +15,13 @@ from typing import Final
 from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.model.topology import Member, Topology, encode_topology
+from kvorum.operating_system import has_file_open, sync_directory
 from kvorum.server.crashes import CrashNote
 from kvorum.server.engines import VOLATILE, find_engine, open_engine
 from kvorum.server.filesystem import (
     LOCK_FILE,
     DiskFolder,
     make_folder,
-    sync_folder,
 )
 from kvorum.storage.engine import Engine, StorageError
 from kvorum.storage.engines.failures import passes_at_start
@@ -103,21 +103,18 @@ def check_unlocked(data: Path) -> None:
 
 
 def holder_of(data: Path) -> int:
-    """Return the id of the process that runs on a data directory; 0 if none does.
+    """Return the id of the process that uses a data directory, or 0 if there is none.
 
-    After a crash the file still has a number, which another process may have by now: the one that
-    counts has the file open. A lock taken to find out would keep out a node that starts just then.
+    After a crash the lock file still contains a process id, which may have been reused, so the
+    process counts only if it has the file open. Testing the lock itself could lock out a node that
+    is just starting.
     """
     file = data / STORE_FOLDER / LOCK_FILE
     try:
-        pid, lock = int(file.read_text()), file.stat()
-        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):  # closed meanwhile, or not a file
-                if os.path.samestat(descriptor.stat(), lock):
-                    return pid
+        pid = int(file.read_text())
     except (OSError, ValueError):
-        pass  # There is no such process, or it is somebody else's.
-    return 0
+        return 0
+    return pid if has_file_open(pid, file) else 0
 
 
 def check_place(data: Path | None, engine: str) -> None:
@@ -233,7 +230,7 @@ def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
         )
     make_folder(str(place))
     engine = open_engine(name, str(place), url)
-    sync_folder(str(place))
+    sync_directory(str(place))
     return engine
 
 

@@ -22,6 +22,7 @@ from typing import Final
 
 from kvorum.build import started_by
 from kvorum.config import NodeConfig
+from kvorum.operating_system import drop_cached_pages, sync_data
 from kvorum.server.committer import Committer, Job
 from kvorum.server.engines import open_engine
 from kvorum.server.filesystem import DiskFolder
@@ -153,7 +154,7 @@ def _measure_puts(
             turns.end()
             middle = perf_counter()
             os.write(file, b"".join([part for row in rows for part in row]))
-            os.fdatasync(file)
+            sync_data(file)
             raw.append(perf_counter() - middle)
             ours.append(middle - start)
     finally:
@@ -187,7 +188,7 @@ def _forget_pages(folder: Path) -> None:
         if path.is_file():
             file = os.open(path, os.O_RDONLY)
             os.fsync(file)
-            os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+            drop_cached_pages(file)
             os.close(file)
 
 

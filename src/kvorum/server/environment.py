@@ -16,6 +16,7 @@ import structlog
 from kvorum.config import NodeConfig
 from kvorum.model.neighbours import members_on_call
 from kvorum.model.ring import Ring
+from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit import AUDITED, CHANGE, AuditFile
 
@@ -76,14 +77,11 @@ class ServerEnvironment(Environment):
         return drawn
 
     def resources(self) -> tuple[int, int]:
-        memory = free = 0
-        with contextlib.suppress(OSError):  # It is only told to people.
-            with open("/proc/self/statm", "rb") as file:
-                memory = int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-            if self._data_path:
-                found = os.statvfs(self._data_path)
-                free = found.f_bavail * found.f_frsize
-        return memory, free
+        free = 0  # Status reports show 0 as unknown.
+        if self._data_path:
+            with contextlib.suppress(OSError):
+                free = free_disk_bytes(self._data_path)
+        return resident_memory_bytes(), free
 
     def work_out(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run the job in a thread of its own; the interpreter switches to the turns in between."""

@@ -1,10 +1,16 @@
 """Real files for the log and the identity: one folder, locked against a second process."""
 
-import fcntl
 import os
 from typing import Final
 
 from kvorum.errors import InUse
+from kvorum.operating_system import (
+    flush_drive_cache,
+    lock_file,
+    sync_data,
+    sync_directory,
+    sync_file,
+)
 from kvorum.storage.filesystem import FileSystem, LogFile
 
 LOCK_FILE: Final = "lock"
@@ -24,20 +30,7 @@ def make_folder(path: str) -> None:
         at = os.path.dirname(at)
     os.makedirs(path, mode=0o700, exist_ok=True)
     for made in missing:
-        sync_folder(os.path.dirname(made))
-
-
-def sync_folder(path: str) -> None:
-    """Return when the names in a folder are on disk."""
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    except PermissionError:  # One may be allowed to make names in a folder and not to read it.
-        os.sync()
-        return
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_directory(os.path.dirname(made))
 
 
 def file_number(found: os.stat_result) -> int:
@@ -90,7 +83,7 @@ class DiskFile(LogFile):
         return self._size
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        sync_data(self._descriptor)
         self._is_synced = True
 
     def close(self) -> None:
@@ -113,7 +106,7 @@ class DiskFolder(FileSystem):
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(LOCK_FILE, flags, 0o600, dir_fd=self._folder)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(descriptor)
         except BlockingIOError:
             owner = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
             os.close(descriptor)
@@ -156,10 +149,13 @@ class DiskFolder(FileSystem):
         os.replace(name, target, src_dir_fd=self._folder, dst_dir_fd=self._folder)
 
     def remove(self, name: str) -> None:
+        # A log segment is removed once the storage engine has synced its records, and engines may
+        # use a plain fsync.
+        flush_drive_cache(self._folder)
         os.unlink(name, dir_fd=self._folder)
 
     def sync_folder(self) -> None:
-        os.fsync(self._folder)
+        sync_file(self._folder)
 
     def inode(self, name: str) -> int:
         if not name:

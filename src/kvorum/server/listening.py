@@ -17,13 +17,14 @@ from kvorum.client.addresses import Address
 from kvorum.errors import InUse, NotNow, SettingsInvalid
 from kvorum.model.hosts import is_loopback, is_wildcard
 from kvorum.model.topology import Member
+from kvorum.operating_system import keepalive_idle_option
 from kvorum.server.open_files import OpenFiles
 
 BACKLOG: Final = 1024
 # Of what is accepted: a minute of silence, then four questions of the kernel's, and it is over.
 KEEPALIVE: Final = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60),
+    (socket.IPPROTO_TCP, keepalive_idle_option(), 60),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 15),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 4),
 )

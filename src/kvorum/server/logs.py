@@ -17,6 +17,8 @@ from typing import Final, TextIO, cast
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
+from kvorum.operating_system import path_of_descriptor
+
 STANDARD_OUTPUT: Final = 1  # their numbers
 STANDARD_ERROR: Final = 2
 
@@ -111,7 +113,7 @@ class LogFile:
         found = os.fstat(STANDARD_ERROR)
         if stat.S_ISREG(found.st_mode):
             with contextlib.suppress(OSError):  # It may have lost its name.
-                path = os.readlink(f"/proc/self/fd/{STANDARD_ERROR}")
+                path = path_of_descriptor(STANDARD_ERROR)
                 if os.path.samestat(os.stat(path), found):
                     self.path = path
 

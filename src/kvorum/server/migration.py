@@ -19,9 +19,10 @@ from typing import Final, NamedTuple
 from kvorum.config import NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.model.stored_keys import KEY_ENGINE
+from kvorum.operating_system import sync_directory
 from kvorum.server.datadir import STORE_FOLDER, cannot_use, engine_folder, has_data, used_folder
 from kvorum.server.engines import OWN, VOLATILE, find_engine, open_engine
-from kvorum.server.filesystem import DiskFolder, make_folder, sync_folder
+from kvorum.server.filesystem import DiskFolder, make_folder
 from kvorum.storage.engine import Engine, StorageError
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.identity import (
@@ -84,7 +85,7 @@ def _copy_all(
         closing(open_engine(source_name, str(source_folder), config.engine_url)) as source,
         closing(open_engine(target_name, str(target_folder), config.engine_url)) as target,
     ):
-        sync_folder(str(target_folder))
+        sync_directory(target_folder)
         target.check_record(config.frame_bytes_max)
         copied, resumed = _copy(source, target, on_progress)
     return Moved(source_name, copied, resumed)

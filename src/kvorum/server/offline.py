@@ -6,7 +6,6 @@ opened, so their files are copied to a temporary folder first; those that are ne
 are linked.
 """
 
-import fcntl
 import os
 import shutil
 from collections import Counter
@@ -32,6 +31,7 @@ from kvorum.model.stored_keys import (
 )
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableSettings
 from kvorum.model.topology import decode_topology
+from kvorum.operating_system import lock_file
 from kvorum.server.datadir import STORE_FOLDER, cannot_use, has_data, used_folder
 from kvorum.server.engines import open_engine
 from kvorum.server.filesystem import LOCK_FILE, DiskFolder
@@ -96,7 +96,7 @@ def _locked(data: Path) -> Iterator[None]:
         return
     with path.open("rb") as file:
         try:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            lock_file(file.fileno(), shared=True)
         except BlockingIOError:
             raise InUse(
                 f"the data directory {data} is in use by another process "

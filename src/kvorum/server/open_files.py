@@ -6,13 +6,12 @@ kept for these, and connections of clients share the rest: when it is used up, t
 most of them ends the one that has been idle longest.
 """
 
-import contextlib
-import resource
 from typing import Final, Protocol
 
 import structlog
 
 from kvorum.errors import SettingsInvalid
+from kvorum.operating_system import raise_open_files_limit
 
 OWN_FILES: Final = 64  # log, engine, loop, listening sockets, and a few for a copy or a module
 MEMBER_FILES: Final = 10  # connections with one other member, in both directions
@@ -74,11 +73,7 @@ def open_files(members: int, clients_max: int, on_call: int = 0) -> OpenFiles:
     The usual soft limit of 1024 is for programs that use ``select``; systemd's manual asks all
     others to raise it themselves.
     """
-    limit, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # The kernel refuses where its own bound, fs.nr_open, was set below the hard limit meanwhile.
-    with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        limit = hard
+    limit = raise_open_files_limit()
     files = OpenFiles(limit, members, on_call)
     if files.connections_max < clients_max:
         structlog.get_logger("kvorum").warning(

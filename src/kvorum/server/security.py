@@ -15,6 +15,7 @@ import structlog
 
 from kvorum.client.tls import TlsStream
 from kvorum.errors import SettingsInvalid
+from kvorum.operating_system import private_file
 from kvorum.protocol.connections.access import Access
 from kvorum.server import certificates
 from kvorum.server.audit import AuditFile
@@ -173,12 +174,8 @@ def _context(
     context.load_verify_locations(cadata=ca)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # Making them takes longer than they would ever save.
-    # OpenSSL reads files only, and the key is to be in none.
-    memory = os.memfd_create("certificate")
-    try:
-        with os.fdopen(memory, "wb", closefd=False) as written:
-            written.write(issued.certificate + issued.key)
-        context.load_cert_chain(f"/proc/self/fd/{memory}")
-    finally:
-        os.close(memory)
+    # The ssl module loads keys only from files, and the key must never be on a disk in plain text.
+    password = os.urandom(32).hex().encode()
+    with private_file(issued.certificate + certificates.encrypt_key(issued.key, password)) as path:
+        context.load_cert_chain(path, password=password)
     return context

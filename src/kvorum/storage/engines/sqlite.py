@@ -91,6 +91,7 @@ class SqliteEngine(Engine):
         try:
             for setting in (
                 "synchronous = FULL",
+                "fullfsync = ON",  # Flush the drive's cache on macOS. No effect elsewhere.
                 f"cache_size = -{CACHE_KIB}",
                 f"journal_size_limit = {LOG_BYTES_KEPT}",
             ):

@@ -1,0 +1,332 @@
+"""The differences between Linux, macOS and Windows.
+
+Nodes run on Linux and macOS. Clients, the client commands and the simulated test cluster also run
+on Windows. Code that needs a call which one of these systems lacks uses a function of this module.
+
+The module imports only the standard library, because the build backend uses it too. Modules that
+are slow to import, or that do not exist everywhere, are imported by the functions that need them.
+"""
+
+import errno
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from kvorum.errors import SettingsInvalid
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+IS_POSIX: Final = hasattr(os, "fork")
+PROC: Final = "/proc"  # Only Linux has it.
+
+# macOS reports no hard limit on open files, but may refuse a soft limit above this one (OPEN_MAX).
+MACOS_OPEN_FILES_MAX: Final = 10_240
+MACOS_PATH_BYTES_MAX: Final = 1024
+TOOL_TIMEOUT_SECONDS: Final = 10.0
+
+
+def require_posix(action: str) -> None:
+    """Raise ``SettingsInvalid`` on Windows. ``action`` names the command or class that was used."""
+    if not IS_POSIX:
+        raise SettingsInvalid(
+            f"{action} needs Linux or macOS. On Windows, run it in WSL or in a container. "
+            "The clients and commands such as kvorum get work on Windows, and can connect to "
+            "nodes that run there."
+        )
+
+
+# Files
+
+
+def sync_file(descriptor: int) -> None:
+    """Write a file's data and metadata to stable storage, so that they survive a power loss."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        # On macOS, fsync leaves the data in the drive's volatile cache.
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # Some network file systems offer only fsync. Any other error may mean lost data, and
+            # a second attempt could hide it.
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+    os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Like ``sync_file``, but skip metadata such as timestamps where the system can."""
+    if sys.platform == "linux" and IS_POSIX:
+        os.fdatasync(descriptor)
+    else:
+        sync_file(descriptor)
+
+
+def sync_directory(path: str | os.PathLike[str]) -> None:
+    """Write a directory's entries to stable storage. Windows has no call for this."""
+    if sys.platform != "win32" and IS_POSIX:
+        try:
+            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        except PermissionError:  # A user may be allowed to create files here, but not to list them.
+            os.sync()
+            return
+        try:
+            sync_file(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def flush_drive_cache(descriptor: int) -> None:
+    """Make everything durable that a library has written to this file's drive with ``fsync``.
+
+    Only macOS needs this step. Elsewhere ``fsync`` flushes the drive's cache itself.
+    """
+    if sys.platform == "darwin":
+        sync_file(descriptor)
+
+
+def drop_cached_pages(descriptor: int) -> None:
+    """Evict a synced file from the page cache. Only Linux can do this; elsewhere it stays there."""
+    if sys.platform == "linux":
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def lock_file(descriptor: int, *, shared: bool = False) -> None:
+    """Take an advisory lock on an open file, without waiting. Closing the file releases the lock.
+
+    Raises ``BlockingIOError`` if a conflicting lock is held, and another ``OSError`` if the file
+    system has no locks.
+    """
+    if sys.platform == "win32":
+        _lock_windows_file(descriptor, shared)
+    elif IS_POSIX:
+        import fcntl
+
+        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    else:
+        raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
+
+
+if sys.platform == "win32":
+
+    def _lock_windows_file(descriptor: int, shared: bool) -> None:
+        """Call ``LockFileEx``, because ``msvcrt.locking`` has no shared locks."""
+        import ctypes
+        import msvcrt
+        from ctypes import wintypes
+
+        class Overlapped(ctypes.Structure):
+            _fields_ = (
+                ("Internal", ctypes.c_void_p),
+                ("InternalHigh", ctypes.c_void_p),
+                ("Offset", wintypes.DWORD),
+                ("OffsetHigh", wintypes.DWORD),
+                ("hEvent", wintypes.HANDLE),
+            )
+
+        fail_immediately, exclusive, lock_violation = 1, 2, 33
+        # Windows blocks access to locked bytes, so lock one far beyond the end of the file.
+        position = Overlapped(OffsetHigh=1 << 30)
+        handle = wintypes.HANDLE(msvcrt.get_osfhandle(descriptor))
+        flags = fail_immediately | (0 if shared else exclusive)
+        kernel = ctypes.WinDLL("kernel32", use_last_error=True)
+        if not kernel.LockFileEx(handle, flags, 0, 1, 0, ctypes.byref(position)):
+            code = ctypes.get_last_error()
+            if code == lock_violation:
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+            raise ctypes.WinError(code)
+
+
+def free_disk_bytes(path: str | os.PathLike[str]) -> int:
+    """Return the space that is available on the file system of a path. Raises ``OSError``."""
+    import shutil
+
+    return shutil.disk_usage(path).free
+
+
+def path_of_descriptor(descriptor: int) -> str:
+    """Return the current path of an open file. Raises ``OSError`` if the system does not tell."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        path = fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(MACOS_PATH_BYTES_MAX))
+        return os.fsdecode(path.partition(b"\0")[0])
+    else:
+        return os.readlink(f"{PROC}/self/fd/{descriptor}")
+
+
+@contextmanager
+def private_file(data: bytes) -> Iterator[str]:
+    """Yield the path of a temporary file with ``data``, for a library that reads only files.
+
+    On Linux the file exists only in memory. Elsewhere it is on disk, readable only by this user,
+    so secrets in it should be encrypted.
+    """
+    if sys.platform == "linux":
+        with open(os.memfd_create("kvorum"), "wb") as file:
+            file.write(data)
+            file.flush()
+            yield f"{PROC}/self/fd/{file.fileno()}"
+    else:
+        from tempfile import TemporaryDirectory
+
+        with TemporaryDirectory(prefix="kvorum-") as directory:
+            path = os.path.join(directory, "private")
+            with open(path, "wb") as file:
+                file.write(data)
+            yield path
+
+
+def raise_open_files_limit() -> int:
+    """Raise this process's limit on open files as far as allowed, and return the new limit."""
+    if sys.platform == "win32":
+        raise NotImplementedError("nodes do not run on Windows")
+    else:
+        import resource
+
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        # Linux refuses the hard limit if fs.nr_open was lowered after the process had started.
+        candidates = [] if hard == resource.RLIM_INFINITY else [hard]
+        if sys.platform == "darwin" and soft < MACOS_OPEN_FILES_MAX:
+            candidates.append(MACOS_OPEN_FILES_MAX)
+        for limit in candidates:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+                return limit
+        return soft
+
+
+# Sockets and event loops
+
+
+def keepalive_idle_option() -> int:
+    """Return the TCP option that sets the idle time before the first keepalive probe."""
+    import socket
+
+    if sys.platform == "darwin":
+        return socket.TCP_KEEPALIVE
+    else:
+        return socket.TCP_KEEPIDLE
+
+
+def new_event_loop() -> "AbstractEventLoop":
+    """Return the fastest event loop of this system. uvloop does not exist on Windows."""
+    if sys.platform != "win32" and IS_POSIX:
+        import uvloop
+
+        return uvloop.new_event_loop()
+    import asyncio
+
+    return asyncio.new_event_loop()
+
+
+# Processes
+
+
+def usable_cores() -> int:
+    """Return the number of processor cores that this process may run on."""
+    if sys.platform == "linux" and IS_POSIX:
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+def resident_memory_bytes() -> int:
+    """Return the physical memory that this process uses, or 0 if that is unknown.
+
+    On macOS this is the highest value so far.
+    """
+    if sys.platform == "darwin":
+        import resource
+
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    elif sys.platform == "linux":
+        with suppress(OSError), open(f"{PROC}/self/statm", "rb") as file:
+            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return 0
+
+
+def busy_seconds(pid: int) -> float:
+    """Return the CPU time of a process. On Linux, add the time that it has waited for a core.
+
+    Returns 0 if the process does not exist or the system does not tell.
+    """
+    seconds = 0.0
+    if sys.platform == "darwin":
+        # The format is [hours:]minutes:seconds.
+        with suppress(ValueError):
+            for part in _output_of("/bin/ps", "-o", "time=", "-p", str(pid)).split(":"):
+                seconds = seconds * 60 + float(part)
+    else:
+        threads = f"{PROC}/{pid}/task"
+        with suppress(OSError):
+            for thread in os.listdir(threads):
+                with suppress(OSError), open(f"{threads}/{thread}/schedstat", "rb") as file:
+                    running, waiting, _ = file.read().split()
+                    seconds += (int(running) + int(waiting)) / 1e9
+    return seconds
+
+
+def has_file_open(pid: int, path: str | os.PathLike[str]) -> bool:
+    """Return whether a process exists, may be inspected by this user, and has a file open."""
+    try:
+        if sys.platform == "darwin":
+            os.kill(pid, 0)  # Starting lsof is slow, and usually the process no longer exists.
+            listed = _output_of("lsof", "-w", "-t", "-a", "-p", str(pid), "--", os.fspath(path))
+            return str(pid) in listed.split()
+        else:
+            wanted = os.stat(path)
+            for descriptor in os.listdir(f"{PROC}/{pid}/fd"):
+                with suppress(FileNotFoundError):  # It was closed in the meantime.
+                    if os.path.samestat(os.stat(f"{PROC}/{pid}/fd/{descriptor}"), wanted):
+                        return True
+            return False
+    except OSError:
+        return False
+
+
+def _output_of(*command: str) -> str:
+    """Return the standard output of a system tool, or an empty string if it cannot be run."""
+    import subprocess
+
+    try:
+        return subprocess.run(
+            command,
+            env={"PATH": "/usr/sbin:/usr/bin:/bin", "LC_ALL": "C"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TOOL_TIMEOUT_SECONDS,
+            check=False,
+        ).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+
+
+@contextmanager
+def interrupts_deferred() -> Iterator[None]:
+    """Hold back Ctrl-C inside the block. Windows cannot do this.
+
+    A process that is started inside the block holds it back until it calls ``accept_interrupts``.
+    """
+    if sys.platform != "win32" and IS_POSIX:
+        import signal
+
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        try:
+            yield
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    else:
+        yield
+
+
+def accept_interrupts() -> None:
+    """Let Ctrl-C reach a process that was started inside ``interrupts_deferred``."""
+    if sys.platform != "win32" and IS_POSIX:
+        import signal
+
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
