@@ -9,7 +9,8 @@ and ``expected.json`` what was written there, with the contexts that were handed
 of everything (n=1), nothing that is lost from either can come back from the other. What was
 written while ``b`` was down waits at ``a`` as hints.
 
-``features.tar.xz`` and ``features.json`` are the same for what ``features.py`` writes.
+``features.tar.xz`` and ``features.json`` are the same for what ``features.py`` writes, and
+``regions.tar.xz`` has the two regions and the pruned backup folder that ``regions.py`` writes.
 
 The nodes run in the year 2016 by their clocks, so that what was to expire has expired wherever the
 sample is read.
@@ -37,6 +38,7 @@ import kvorum
 from kvorum.config import NodeConfig
 from tests.compatibility import interface
 from tests.compatibility.features import IN_THE_PAST, YEAR, write_features
+from tests.compatibility.regions import write_regions
 
 # Records go to the engine early, and what was deleted is not forgotten meanwhile.
 SETTINGS = "flush_bytes = 50_000\nreap_interval_ms = 3_600_000\n"
@@ -194,6 +196,9 @@ def main(target: Path) -> int:
     with TemporaryDirectory() as folder:
         features = write_features(Path(folder))
         kept = pack(Path(folder), sorted(Path(folder).iterdir()))
+    with TemporaryDirectory() as folder:
+        write_regions(Path(folder))
+        regions = pack(Path(folder), sorted(Path(folder).iterdir()))
     rows = ",\n".join(json.dumps(one) for one in expected)
     made = {
         "interface.json": interface.encode(interface.offered()).encode(),
@@ -203,6 +208,7 @@ def main(target: Path) -> int:
         "expected.json": f"[{rows}]\n".encode(),
         "features.tar.xz": kept,
         "features.json": json.dumps(features, indent=1).encode() + b"\n",
+        "regions.tar.xz": regions,
     }
     target.mkdir(parents=True)
     for name, content in made.items():

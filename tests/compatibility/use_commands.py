@@ -38,6 +38,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         use_certificates(shell)
         ask_for_plans(ask)
         ask_for_help(shell)
+    if "kvorum backup list" in offered:
+        use_regions_and_retention(shell, ask)
     start_nodes(shell, cluster)
 
 
@@ -213,6 +215,31 @@ def ask_for_help(shell: CommandLine) -> None:
           for command in ("touch", "add", "keys", "range", "export", "import", "restore", "watch")),
         *((command, *cluster) for command in ("backup", "topology")),
     ):  # fmt: skip
+        done = shell.run(*words, "--help")
+        assert done.code == 0, (words, done)
+
+
+def use_regions_and_retention(shell: CommandLine, ask: Any) -> None:
+    """Use the options for regions, backup retention and reading one's own writes."""
+    context = ask("put", "bob", "book")["context"]
+    assert ask("get", "bob", "--after", context)["values"][0]["text"] == "book"
+    context = ask("put", "lease", "bob", "-t", "typed-atomic", "--ttl", "3600")["context"]
+    ask("touch", "lease", "-t", "typed-atomic", "--ttl", "7200", "--context", context)
+    folder = str(shell.folder / "backup")
+    assert shell.run("backup", "list", folder, "--json").code == 0
+    for words in (
+        ("up", "--regions", "eu,us", "--cut", "us", "--heal"),
+        ("serve", "--region", "us"),
+        ("leave", "--region", "us"),
+        ("remove", "--region", "us", "--lost", "--incomplete", "--yes"),
+        ("topology", "home", "us"),
+        ("topology", "recover", "--without-region", "us", "--incomplete"),
+        ("simulate", "--regions"),
+        ("evaluate", "--nodes", "10", "--regions", "2"),
+        ("watch", "--name", "billing", "--anew"),
+        ("backup", folder, "--every", "1h", "--keep", "30d"),
+        ("restore", folder, "--at", "2030-01-01 10:00"),
+    ):
         done = shell.run(*words, "--help")
         assert done.code == 0, (words, done)
 

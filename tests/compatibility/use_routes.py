@@ -94,6 +94,8 @@ def use_data_port(api: Api, offered: Promises) -> None:
     if "GET /tables/{table}/changes" in offered:
         use_elements(api)
         use_seats(api)
+    if "X-Kvorum-After:" in offered[f"GET {KEY}"]:
+        use_known_writes(api)
 
     for number in range(3):
         api.ask(f"PUT {KEY}", 204, place={**place, "key": f"listed {number}"}, body=b"x",
@@ -226,7 +228,29 @@ def use_seats(api: Api) -> None:
     )  # fmt: skip
 
 
-def use_administration_port(api: Api) -> None:
+def use_known_writes(api: Api) -> None:
+    """Read after a known write, and change the expiry of a key only if it is unchanged."""
+    place = {"table": "http-atomic", "key": "lease", "sort_key": "x"}
+    for path in (KEY, SORTED_KEY):
+        api.ask(f"PUT {path}", 204, place=place, body=b"ann", kind="text/plain")
+        found = api.ask(f"GET {path}", place=place)
+        for method in ("GET", "HEAD"):
+            after = {"X-Kvorum-After": found.headers["x-kvorum-context"]}
+            api.ask(f"{method} {path}", place=place, headers=after)
+        unchanged = {"If-Match": found.headers["etag"]}
+        api.ask(f"PATCH {path}", 204, place=place, query={"ttl_seconds": "60"}, headers=unchanged)
+
+
+def use_element_editor(api: Api) -> None:
+    """Add an element to the set that ``use_elements`` has created, as the admin page does."""
+    place = {"table": "http-set", "key": "bob", "sort_key": "x", "encoding": "text"}
+    changed = api.ask("POST /api/elements", body={**place, "before": [], "after": ["vip"]})
+    assert changed.json()["outcome"] == "ok"
+
+
+def use_administration_port(api: Api, offered: Promises) -> None:
+    if "POST /api/elements" in offered:
+        use_element_editor(api)
     for path in (
         "/", "/health", "/health/live", "/health/ready", "/openapi.json", "/api/about",
         "/api/topology", "/api/status", "/api/overview", "/api/repairs", "/api/tables",
