@@ -14,7 +14,7 @@ import pytest
 import kvorum
 from kvorum.client import addresses
 from kvorum.client.addresses import DEFAULT_NODES, Address
-from kvorum.client.blocking import _Call
+from kvorum.client.driver import BlockingCall
 from kvorum.client.requests import make_put
 from kvorum.client.sockets import Sockets
 from tests.support.clients import CLIENTS, connected
@@ -159,7 +159,7 @@ def test_an_attempt_that_a_cut_has_swallowed_is_made_again() -> None:
 
 def test_what_a_full_connection_holds_up_is_not_copied_for_each_later_frame(node: FakeNode) -> None:
     with kvorum.connect(node.address) as client:
-        sockets = client._sockets
+        sockets = client._driver.sockets
         (channel, connection), *_ = sockets._connections.items()
         ours, theirs = socket.socketpair()
         with theirs:
@@ -278,8 +278,8 @@ def test_an_answer_counts_though_a_write_fails_before_it_is_read(
 ) -> None:
     """A node that stops answers what it has, and closes; others may be about to ask more."""
     with kvorum.connect(node.address) as client:
-        monkeypatch.setattr(client, "_look_up", lambda: None)
-        call = _Call()
+        monkeypatch.setattr(client._driver, "_look_up", lambda: None)
+        call = BlockingCall()
         puts = [make_put("default", key, b"x") for key in ("alice", "bob", "carol")]
         client._submit(puts[:1], call)
         time.sleep(0.05)

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import signal
-import struct
 import threading
 import time
 from collections.abc import Iterator
@@ -14,7 +13,7 @@ import pytest
 
 import kvorum
 from kvorum.client import sockets
-from kvorum.client.blocking import _Call
+from kvorum.client.driver import BlockingCall
 from kvorum.client.session import Session
 from kvorum.client.sockets import Event, Sockets
 from kvorum.wire.framing import PUT
@@ -92,7 +91,7 @@ def test_a_silent_request_of_one_thread_does_not_hold_up_others(node: FakeNode) 
 
 @pytest.mark.parametrize(
     ("place", "name", "answered"),
-    [(Session, "_attend_request", False), (_Call, "settled", True)],
+    [(Session, "_attend_request", False), (BlockingCall, "settled", True)],
 )
 def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, place: type, name: str, answered: bool
@@ -119,7 +118,7 @@ def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
         table = client.table("default")
 
         def follow() -> None:
-            while client._leader is None:
+            while client._driver._leader is None:
                 time.sleep(0.001)
             values.append(table.get("bob").value)
 
@@ -224,7 +223,7 @@ def test_a_client_goes_on_in_a_process_that_was_forked(node: FakeNode) -> None:
 
 def test_an_update_in_a_forked_process_waits_for_nobody_in_the_parent(node: FakeNode) -> None:
     with kvorum.connect(node.address) as client:
-        with client._mutex:  # As another thread does many times a second.
+        with client._driver._mutex:  # As another thread does many times a second.
             child = os.fork()
             if not child:
                 end_if_it_hangs()
@@ -248,16 +247,16 @@ def test_a_process_forked_while_its_thread_waits_can_end(
         if seconds == 0:  # It only looks up, and has the lock.
             return watch(watched, seconds)
         monkeypatch.undo()
-        client._mutex.acquire()  # As another thread does many times a second.
+        client._driver._mutex.acquire()  # As another thread does many times a second.
         children.append(os.fork())
         if not children[0]:
             end_if_it_hangs()
             raise SystemExit
-        client._mutex.release()
+        client._driver._mutex.release()
         return []
 
     with kvorum.connect(node.address) as client:
-        client._is_direct = False  # as with other threads at work
+        client._driver.sockets.is_direct = False  # as with other threads at work
         monkeypatch.setattr(Sockets, "watch", fork)
         try:
             client.table("default").put("alice", b"book")
@@ -303,7 +302,7 @@ def test_a_process_forked_while_its_only_thread_waits_can_end(node: FakeNode) ->
 def test_a_thread_that_is_alone_watches_no_other_connection(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each request then takes two system calls. Now and then it has to look all the same."""
+    """Each request then skips the selector. Now and then it has to look all the same."""
     looks: list[float | None] = []
     watch = Sockets.watch
 
@@ -311,7 +310,7 @@ def test_a_thread_that_is_alone_watches_no_other_connection(
         looks.append(seconds)
         return watch(watched, seconds)
 
-    monkeypatch.setattr(sockets, "MOMENT", struct.pack("ll", 10, 0))
+    monkeypatch.setattr(sockets, "EXCHANGE_MILLISECONDS", 10_000)
     with kvorum.connect(node.address) as client:
         table = client.table("default")
         monkeypatch.setattr(Sockets, "watch", count)

@@ -5,7 +5,8 @@ A put by the blocking client passes these modules, each of which calls the next:
 - ``calls.py``, made of ``async_calls.py``: the method that a program calls;
 - ``arguments.py``: what the program gives, checked and turned into bytes;
 - ``requests.py``: the put, its frame, and the reading of its answer;
-- ``blocking.py``: threads take turns with the session;
+- ``blocking.py``: chooses a driver that belongs to this process and is free;
+- ``driver.py``: threads take turns with the session;
 - ``session.py``: what becomes of the put if things go wrong;
 - ``routing.py``: the node that it is sent to;
 - ``sockets.py``: what the system is asked for.

@@ -1,23 +1,29 @@
 """The asyncio client: the same store as coroutines, on whatever event loop runs.
 
-Requests of many tasks share the connections, which are those of the blocking client. The event loop
-watches the selector behind them as if it were a socket. What tasks ask for within one round of the
-loop leaves in one write per connection, and one alarm stands for all deadlines.
+Requests of many tasks share the connections, which work like those of the blocking client
+(``watchers.py`` connects them to the event loop). The requests that tasks make within one iteration
+of the loop are sent in one write per connection, and one timer covers all deadlines.
+
+A client belongs to the event loop that connected it. In a forked process it moves to the event loop
+that uses it first, with new connections and new put ids.
 """
 
 import asyncio
 import os
 import warnings
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
+from functools import partial
+from os import getpid
 from time import monotonic_ns
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, overload
 
-from kvorum.client import arguments, requests
+from kvorum.client import arguments, requests, watchers
 from kvorum.client.addresses import Address, in_turn
 from kvorum.client.arguments import BYTES, Codec, V
 from kvorum.client.async_calls import AsyncTableCalls
 from kvorum.client.async_cluster_calls import AsyncStoreCalls
+from kvorum.client.forks import release_after_fork
 from kvorum.client.logins import read_login
 from kvorum.client.requests import Call
 from kvorum.client.session import Session
@@ -26,6 +32,17 @@ from kvorum.client.store import refer_to_tables
 from kvorum.errors import NoNodeReachable, Refused
 
 OTHER_LOOP = "this client belongs to the event loop that connected it: connect in this one too"
+NO_LOOP = (
+    "kvorum.aconnect() needs a running asyncio event loop, and none is running. Use it within "
+    "asyncio.run(). Under trio or another library, use kvorum.connect() in a worker thread"
+)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise Refused(NO_LOOP) from None
 
 
 class _Call(Call):
@@ -64,7 +81,10 @@ class AsyncTable(AsyncTableCalls[V]):
 
 
 class AsyncClient(AsyncStoreCalls):
-    """An asyncio client of a cluster; made by ``kvorum.aconnect``, entered by ``async with``."""
+    """An asyncio client of a cluster; made by ``kvorum.aconnect``.
+
+    ``async with`` connects and closes it. ``await`` only connects it.
+    """
 
     _call = _Call
 
@@ -82,6 +102,10 @@ class AsyncClient(AsyncStoreCalls):
         self._session: Session | None = None
         self._loop: asyncio.AbstractEventLoop
         self._sockets: Sockets
+        self._watcher: watchers.Watcher
+        self._pid = 0  # of the process that owns the sockets; 0 while there are none
+        self._has_connected = False
+        self._is_closed = False
         self._is_flushing = False  # at the end of this round of the loop
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_at = 0
@@ -90,47 +114,91 @@ class AsyncClient(AsyncStoreCalls):
         """Connect; ``async with`` does it by itself."""
         if self._session is not None:
             raise Refused("a client connects once; make another one")
+        _running_loop()
         attempts = in_turn(self._login.addresses)
         while True:
             try:
                 await self._connect(attempts.pop(0))
+                self._has_connected = True
                 return self
             except NoNodeReachable:
                 if not attempts:
                     raise
 
     async def _connect(self, addresses: list[Address]) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._sockets = Sockets()
-        self._session = Session(
-            self._sockets, addresses, os.urandom(8), self._software, self._timeout
-        )
-        self._session.user, self._session.key = self._login.user, self._login.key
-        self._session.trust = self._trust
-        self._session.routes.only_given = self._only_given
-        self._session.routes.zone = self._zone
-        self._loop.add_reader(self._sockets.fileno(), self._on_events, self._session)
+        self._addresses = addresses
+        self._is_closed = False
+        session = self._open_session()
+        session.user, session.key = self._login.user, self._login.key
+        session.trust = self._trust
+        session.routes.only_given = self._only_given
+        session.routes.zone = self._zone
         try:
-            self._session.start()
-            await self._run(self._session.updates.make_question())
-            if problem := self._session.routes.zone_problem():
+            session.start()
+            await self._run(session.updates.make_question())
+            if problem := session.routes.zone_problem():
                 warnings.warn(problem, stacklevel=4)  # the line that connects
         except BaseException:
             await self.close()
             raise
 
+    def _open_session(self) -> Session:
+        """Create the resources that belong to one process and its running event loop."""
+        loop = _running_loop()
+        sockets = Sockets()
+        session = Session(sockets, self._addresses, os.urandom(8), self._software, self._timeout)
+        self._watcher = watchers.watch(loop, sockets, partial(self._on_events, session))
+        self._loop, self._sockets, self._session = loop, sockets, session
+        self._pid = getpid()
+        self._is_flushing = False
+        self._alarm = None
+        release_after_fork(self._leave_to_parent)
+        return session
+
+    def _leave_to_parent(self) -> None:
+        """Release the descriptors that a forked process has inherited.
+
+        The parent's event loop is not touched, because both processes share its selector. If that
+        loop is still open, the descriptor that it watches must stay open too.
+        """
+        if self._pid not in (0, getpid()):
+            self._pid = 0
+            self._sockets.leave(keep_selector=not self._loop.is_closed())
+
+    def _move_to_this_process(self, inherited: Session) -> Session:
+        self._leave_to_parent()
+        if self._is_closed:
+            raise Refused("the client is closed")
+        session = self._open_session()
+        session.know(inherited)
+        return session
+
     async def close(self) -> None:
-        """End all connections. Requests of other tasks end with an error."""
-        if self._session is not None and not self._session.closed:
+        """Close all connections. Requests of other tasks end with an error.
+
+        In a forked process, this does not affect the parent's connections.
+        """
+        if self._session is None or self._is_closed:
+            return
+        if self._pid != getpid():
+            self._leave_to_parent()
+        else:
             self._check_loop()
             self._session.close()
-            self._loop.remove_reader(self._sockets.fileno())
+            self._watcher.stop()
             self._sockets.shut()
             if self._alarm is not None:
                 self._alarm.cancel()
                 self._alarm = None
+        self._is_closed = True
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Connect, unless the client is connected: ``client = await kvorum.aconnect()``."""
+        return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
+        if self._has_connected and not self._is_closed:
+            return self
         return await self.connect()
 
     async def __aexit__(
@@ -160,11 +228,13 @@ class AsyncClient(AsyncStoreCalls):
 
     def _entered(self) -> Session:
         if self._session is None:
-            raise Refused("the client is not connected: use it within 'async with'")
+            raise Refused("the client is not connected: use it within 'async with', or await it")
         return self._session
 
     def _submit(self, made: list[Any], call: _Call) -> None:
         session = self._entered()
+        if self._pid != getpid():
+            session = self._move_to_this_process(session)
         self._check_loop()
         self._sockets.now = monotonic_ns() // 1000
         for request in made:
@@ -173,42 +243,54 @@ class AsyncClient(AsyncStoreCalls):
             session.submit(request)
         if not self._is_flushing:
             self._is_flushing = True
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self._flush, session)
         self._set_alarm(session)
 
     async def _wait(self, call: _Call, made: list[Any]) -> None:
         if call.open <= call.enough:
             return
+        session = self._entered()
         call.future = self._loop.create_future()
         try:
             await call.future
         except BaseException:
             for request in made:
-                self._entered().abandon(request)
+                session.abandon(request)
             raise
 
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         if self._session is not None:
             for put in puts:
-                self._session.release(put)
+                if put.client_id == self._session.client_id:  # not one from before a fork
+                    self._session.release(put)
 
     def _check_loop(self) -> None:
         """Refuse a caller in another event loop: what it hands over here would never be run."""
-        if asyncio.get_running_loop() is not self._loop:
+        if _running_loop() is not self._loop:
             raise Refused(OTHER_LOOP)
 
-    def _flush(self) -> None:
+    def _is_inherited(self, session: Session) -> bool:
+        """Return whether a callback was scheduled by the parent of this forked process."""
+        return session is not self._session or self._pid != getpid()
+
+    def _flush(self, session: Session) -> None:
+        if self._is_inherited(session):
+            return
         self._is_flushing = False
         self._sockets.flush()
 
     def _on_events(self, session: Session) -> None:
         """Called by the loop when something has arrived or can be sent."""
+        if self._is_inherited(session):
+            return
         self._sockets.now = monotonic_ns() // 1000
         self._sockets.deliver_events(self._sockets.watch(0), session)
         self._sockets.flush()
         self._set_alarm(session)
 
     def _on_alarm(self, session: Session) -> None:
+        if self._is_inherited(session):
+            return
         self._alarm = None
         self._sockets.now = monotonic_ns() // 1000
         session.advance()

@@ -1,60 +1,58 @@
 """The blocking client: no event loop, no thread of its own, shareable between threads.
 
-The first thread that waits for an answer becomes the **leader**: it watches the sockets and brings
-what arrives to the session, for all threads. When it has its own answers, it hands over to another
-thread that still waits. So a single thread talks to its sockets directly, and many threads share
-connections and batches: 32 threads with a session each would need 160 sockets in place of 5, and
-three times the CPU time.
+A ``Driver`` (``driver.py``) owns the connections, the locks and the series of put ids. A client
+normally has one. At each call it checks whether that driver can be used, and creates another one:
 
-A thread that is alone needs less: it sends its request, and waits on that one connection, all in
-one turn (``_ask_alone``). If others come, or the answer does not, it goes on as above.
-
-Work on the session is done in **turns**, by one thread at a time, which holds ``_mutex``. An
-exception from outside, such as Ctrl-C, may end a turn in the middle. The next one finds that, and
-opens all connections anew, so that no answer can reach the wrong request.
+- in a forked process, which must share neither sockets nor put ids with its parent;
+- after gevent or eventlet has patched the standard library, because the existing locks and sockets
+  would block all greenlets;
+- for a nested call, from a signal handler or a finalizer that has interrupted a call of the same
+  thread. The interrupted call may hold the driver's lock, or have left its session half updated.
 """
 
 import os
+import socket
 import threading
 import warnings
-import weakref
 from collections.abc import Iterable
-from time import monotonic_ns
+from os import getpid
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Final, NamedTuple, Self, TypeVar, overload
 
 from kvorum.client import arguments, requests
 from kvorum.client.addresses import Address, in_turn
 from kvorum.client.arguments import BYTES, Codec, Key, V
 from kvorum.client.calls import TableCalls
 from kvorum.client.cluster_calls import StoreCalls
-from kvorum.client.connections import NEVER
+from kvorum.client.driver import FORKED, BlockingCall, Driver, interrupted
 from kvorum.client.logins import read_login
-from kvorum.client.requests import Call, Request
+from kvorum.client.requests import Request
 from kvorum.client.session import Session
-from kvorum.client.sockets import Sockets
+from kvorum.client.sockets import Sockets, uses_greenlets
 from kvorum.client.store import refer_to_tables
-from kvorum.errors import NoNodeReachable
+from kvorum.errors import NoNodeReachable, Refused
 
-CROWDED: Final = 100  # requests that are made as among many threads after two have met
+# Each level of nesting has its own connections, so a signal handler that keeps interrupting itself
+# must be stopped before it uses up the process's file descriptors.
+NESTING_MAX: Final = 16
+NESTED_TOO_DEEPLY: Final = (
+    f"{NESTING_MAX} calls of this client are under way in this thread, each interrupting the one "
+    "before. Call it less often from signal handlers; with gevent or eventlet, patch threading too"
+)
+SHARED_THREAD: Final = (
+    "another greenlet is using this client in the same thread: let gevent or eventlet patch "
+    "threading too"
+)
 
 T = TypeVar("T")
-_open_clients: "weakref.WeakSet[Client]" = weakref.WeakSet()
 
 
-class _Call(Call):
-    """A thread that waits."""
+class _Context(NamedTuple):
+    """The circumstances in which a driver can be used."""
 
-    __slots__ = ("signal",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.signal: threading.Lock | None = None  # held while the thread sleeps
-
-    def wake(self) -> None:
-        signal, self.signal = self.signal, None
-        if signal is not None:
-            signal.release()  # Once, even if Ctrl-C comes right after it and this is called again.
+    pid: int
+    uses_greenlets: bool
+    nesting: int  # how many calls of the same thread are interrupted
 
 
 class Table(TableCalls[V]):
@@ -83,8 +81,7 @@ class Table(TableCalls[V]):
 class Client(StoreCalls):
     """A blocking client of a cluster; made by ``kvorum.connect``, closed by ``close``."""
 
-    _call = _Call
-    _is_direct = False  # One thread may wait for its answer on one connection.
+    _call = BlockingCall
 
     def __init__(
         self, addresses: str | list[str], *, timeout_seconds: float = 10.0,
@@ -108,46 +105,80 @@ class Client(StoreCalls):
 
     def _connect(self, addresses: list[Address], only_given: bool) -> None:
         self._addresses = addresses
-        self._begin()
-        self._session.user, self._session.key = self._login.user, self._login.key
-        self._session.trust = self._trust
-        self._session.routes.only_given = only_given
-        _open_clients.add(self)
+        self._is_closed = False
+        # The driver for calls that are not nested.
+        self._driver = self._new_driver()
+        self._drivers = {_Context(getpid(), uses_greenlets(), 0): self._driver}
+        session = self._driver.session
+        session.user, session.key = self._login.user, self._login.key
+        session.trust = self._trust
+        session.routes.only_given = only_given
+        session.routes.zone = self._zone
         try:
-            with self._mutex:
-                self._session.start()
-            self._run(self._session.updates.make_question())
-            if problem := self._session.routes.zone_problem():
+            session.start()
+            self._run(session.updates.make_question())
+            if problem := session.routes.zone_problem():
                 warnings.warn(problem, stacklevel=4)  # the line that connects
         except BaseException:
             self.close()
             raise
 
-    def _begin(self) -> None:
-        """Set up what belongs to one process."""
-        self._mutex = threading.Lock()
-        self._leader: _Call | None = None
-        self._followers: dict[_Call, None] = {}
-        self._watch_until = NEVER  # when the leader looks up by itself
-        self._in_turn = False  # at the beginning of a turn: the last one has not come to its end
-        self._crowded = 0  # the number of requests until one thread may be alone again
-        self._sockets = Sockets(is_direct=self._trust is None)
-        self._is_direct = self._sockets.is_direct
-        self._session = Session(
-            self._sockets, self._addresses, os.urandom(8), self._software, self._timeout
-        )
-        self._session.routes.zone = self._zone
+    # Choosing a driver.
 
-    def _go_on_in_child(self) -> None:
-        """Leave connections, put ids and locks to the process that this one was forked from.
+    def _new_driver(self) -> Driver:
+        sockets = Sockets(is_direct=self._trust is None)
+        session = Session(sockets, self._addresses, os.urandom(8), self._software, self._timeout)
+        return Driver(sockets, session)
 
-        Nothing is connected to before the first request. A lock may have been held by a thread
-        that is only in the parent.
+    def _driver_for(self, caller: int) -> Driver:
+        """Return a driver that the calling thread can use now."""
+        driver = self._driver
+        if (
+            driver.pid == getpid()
+            and driver.socket_class is socket.socket
+            and caller not in driver.callers
+        ):
+            return driver
+        self._drop_inherited()
+        for nesting in range(NESTING_MAX):
+            context = _Context(getpid(), uses_greenlets(), nesting)
+            driver = self._drivers.get(context) or self._add_driver(context, caller)
+            if nesting == 0:
+                driver.socket_class = socket.socket
+                self._driver = driver
+            if caller not in driver.callers:
+                return driver
+        raise Refused(NESTED_TOO_DEEPLY)
+
+    def _add_driver(self, context: _Context, caller: int) -> Driver:
+        """Create a driver that knows the cluster, and connects when it gets its first request.
+
+        No lock can protect this method, since a lock might be inherited in a locked state. If
+        several threads run it at once, the atomic ``setdefault`` decides whose driver is kept.
         """
-        known = self._session
-        self._sockets.leave()
-        self._begin()
-        self._session.know(known)
+        if not self._is_closed:
+            created = self._new_driver()
+            created.session.know(self._driver.session)
+            driver = self._drivers.setdefault(context, created)
+            if driver is not created or self._is_closed:
+                created.close(caller)
+            return driver
+        raise Refused("the client is closed")
+
+    def _drop_inherited(self) -> None:
+        """Release the drivers that belong to a parent process."""
+        for context, driver in self._drivers.copy().items():
+            if driver.pid != getpid():
+                driver.leave_to_parent()
+                if self._drivers.get(context) is driver:
+                    self._drivers.pop(context, None)
+
+    def _driver_of(self, put: requests.Put[Any]) -> Driver | None:
+        """Return the driver that gave a put its id, if that driver belongs to this process."""
+        for driver in self._drivers.copy().values():
+            if driver.session.client_id == put.client_id and driver.pid == getpid():
+                return driver
+        return None
 
     # The store.
 
@@ -167,20 +198,19 @@ class Client(StoreCalls):
         return os.urandom(8)
 
     def _entered(self) -> Session:
-        return self._session
+        if self._is_closed:
+            return self._driver.session
+        return self._driver_for(threading.get_ident()).session
 
     def close(self) -> None:
-        """End all connections. Requests of other threads end with an error."""
-        with self._mutex:
-            if self._session.closed:
-                return
-            _open_clients.discard(self)
-            self._session.close()
-            leader = self._leader
-            if leader is not None:
-                self._sockets.wake()  # It shuts the sockets when it sees that all is over.
-            else:
-                self._sockets.shut()
+        """Close all connections. Requests of other threads end with an error.
+
+        In a forked process, this does not affect the parent's connections.
+        """
+        self._is_closed = True
+        self._drop_inherited()
+        for driver in self._drivers.copy().values():
+            driver.close(threading.get_ident())
 
     def __enter__(self) -> Self:
         return self
@@ -193,171 +223,47 @@ class Client(StoreCalls):
 
     # Running requests.
 
+    # ``threading.get_ident`` is looked up at each call, because gevent and eventlet replace it with
+    # a function that identifies the greenlet.
+
     def _run(self, request: Request[T]) -> T:
-        if not self._is_direct:
-            return super()._run(request)
-        if self._mutex.locked() or self._leader is not None:
-            self._crowded = CROWDED
-        if self._crowded:
-            self._crowded -= 1
-            return super()._run(request)
-        call = None
-        try:
-            with self._mutex:
-                self._sockets.now = monotonic_ns() // 1000
-                is_alone = self._leader is None and not self._in_turn and self._session.is_calm()
-                if is_alone:
-                    self._ask_alone(request)
-                    if not request.done:
-                        call = _Call()
-                        call.open = 1
-                        request.on_done = call.settled
-            if call is not None:
-                self._wait(call, [request])
-        except BaseException:
-            self._withdraw(call or _Call(), [request])
-            raise
-        return request.outcome() if is_alone else super()._run(request)
+        caller = threading.get_ident()
+        driver = self._driver_for(caller)
+        if not driver.run_alone(request, caller):
+            call = BlockingCall()
+            driver.submit([request], call, caller)
+            driver.wait(call, [request], caller)
+        return request.outcome()
 
-    def _ask_alone(self, request: Request[Any]) -> None:
-        """Submit the only request, and wait a moment for its answer.
+    def _submit(self, made: list[Any], call: BlockingCall) -> None:
+        caller = threading.get_ident()
+        if call.driver is None:
+            call.driver = self._driver_for(caller)
+            if made and isinstance(made[0], requests.Put) and made[0].counter:
+                # An update sends a put again. Its id is valid only in the session that issued it.
+                call.driver = self._driver_of(made[0])
+        self._continued(call, made, caller).submit(made, call, caller)
 
-        It is one turn: an exception from outside, also one that comes between the arrival of the
-        answer and its reading, leaves it without an end.
-        """
-        session, sockets = self._session, self._sockets
-        self._in_turn = True
-        session.submit(request)
-        contact = request.contact
-        if contact is not None:
-            sockets.exchange(contact.channel, session)
-        if not session.closed:
-            sockets.flush()
-        self._in_turn = False
+    def _wait(self, call: BlockingCall, made: list[Any]) -> None:
+        if made:
+            caller = threading.get_ident()
+            self._continued(call, made, caller).wait(call, made, caller)
+
+    def _continued(self, call: BlockingCall, made: list[Any], caller: int) -> Driver:
+        """Return the driver of a call, which may have run the program's own code in between."""
+        driver = call.driver
+        if driver is None or driver.pid != getpid():
+            raise interrupted(made, FORKED)
+        if caller in driver.callers:
+            raise interrupted(made, SHARED_THREAD)
+        return driver
 
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
-        with self._mutex:
-            for put in puts:
-                self._session.release(put)
-
-    def _submit(self, made: list[Any], call: _Call) -> None:
-        try:
-            with self._mutex:
-                self._begin_turn()
-                if self._leader is None:
-                    self._look_up()
-                for request in made:
-                    request.on_done = call.settled
-                    call.open += 1
-                    self._session.submit(request)
-                self._end_turn()
-                if (
-                    self._leader is not None
-                    and 0 <= self._session.next_deadline() < self._watch_until
-                ):
-                    self._sockets.wake()
-        except BaseException:
-            self._withdraw(call, made)
-            raise
-
-    def _wait(self, call: _Call, made: list[Any]) -> None:
-        try:
-            while self._has_to_wait(call, made):
-                signal = call.signal
-                if self._leader is call:
-                    self._lead()
-                elif signal is not None:  # Else it was woken in the meantime.
-                    signal.acquire()
-        except BaseException:
-            self._withdraw(call, made)
-            raise
-
-    def _has_to_wait(self, call: _Call, made: list[Any]) -> bool:
-        """Return whether answers are missing. The call then leads, or has a signal to sleep on."""
-        with self._mutex:
-            if self._leader is not call:
-                # Counted anew, as a turn may have ended between a request's end and the counting.
-                call.open = sum(not request.done for request in made)
-            if call.open <= call.enough:
-                self._leave(call)
-                return False
-            if self._leader is None:
-                self._followers.pop(call, None)
-                self._leader = call
-            if self._leader is call:
-                # What a turn has left unfinished is not waited for.
-                deadline = 0 if self._in_turn else self._session.next_deadline()
-                self._watch_until = deadline if deadline >= 0 else NEVER
-            else:
-                self._followers[call] = None
-                call.signal = threading.Lock()
-                call.signal.acquire()
-            return True
-
-    def _lead(self) -> None:
-        """Wait until something arrives or is due, and take a turn for all threads."""
-        sockets = self._sockets
-        until = self._watch_until
-        events = sockets.watch(None if until == NEVER else max(0, until - sockets.now) / 1_000_000)
-        with self._mutex:
-            self._begin_turn()
-            if not self._session.closed:
-                sockets.deliver_events(events, self._session)
-                self._session.advance()
-            self._end_turn()
-
-    def _leave(self, call: _Call) -> None:
-        """Let another thread lead if this call has led, or was woken to do so."""
-        self._followers.pop(call, None)
-        if self._leader is call:
-            self._leader = None
-            if self._session.closed:
-                self._sockets.shut()
-        if self._leader is None:
-            for follower in self._followers:
-                if follower.signal is not None:
-                    follower.wake()
-                    break
-
-    def _withdraw(self, call: _Call, made: list[Any]) -> None:
-        """End a call that an exception from outside has interrupted."""
-        with self._mutex:
-            self._leave(call)
-            for request in made:
-                self._session.abandon(request)
-            if self._in_turn and not self._session.closed:
-                self._sockets.wake()  # The leader, if there is one, begins anew.
-            for follower in self._followers:  # Their requests may be done and not counted.
-                follower.wake()
-
-    def _begin_turn(self) -> None:
-        self._sockets.now = monotonic_ns() // 1000
-        if self._in_turn and not self._session.closed:
-            self._session.start_anew()
-        self._in_turn = True
-
-    def _look_up(self) -> None:
-        """Take what has arrived while no thread was watching: a node may have ended meanwhile.
-
-        What is sent to it all the same may have been done, for all that anybody can tell.
-        """
-        if not self._session.closed:
-            self._sockets.deliver_events(self._sockets.watch(0), self._session)
-            self._session.advance()
-
-    def _end_turn(self) -> None:
-        if not self._session.closed:
-            self._sockets.flush()
-        self._in_turn = False
-
-
-def _go_on_in_child() -> None:
-    for client in list(_open_clients):
-        client._go_on_in_child()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_go_on_in_child)
+        caller = threading.get_ident()
+        for put in puts:
+            driver = self._driver_of(put)
+            if driver is not None and caller not in driver.callers:
+                driver.release([put], caller)
 
 
 refer_to_tables(Client, Table)

@@ -100,6 +100,7 @@ class Connections(ABC):
     def know(self, other: "Connections") -> None:
         """Belong to the same cluster as another session, and know its members."""
         self.routes.only_given = other.routes.only_given
+        self.routes.zone = other.routes.zone
         self.user, self.key, self.trust = other.user, other.key, other.trust
         self._cluster_id = other._cluster_id
         self.routes.region = other.routes.region

@@ -7,8 +7,11 @@ endpoints are tried in turn, and the next one beside those before it where they 
 
 import os
 import socket
+import sys
 
 from kvorum.client.addresses import Address
+
+FIRST_WINSOCK_CODE = 10000
 
 Endpoint = tuple[int, tuple[object, ...]]  # address family, and what connect() takes
 
@@ -54,6 +57,16 @@ def _look_up(address: Address, flags: int) -> list[Endpoint]:
     return [(family, endpoint) for family, _, _, _, endpoint in found]
 
 
+def text_of_code(code: int) -> str:
+    """Return the operating system's message for the error code of a socket call."""
+    if sys.platform == "win32":
+        import ctypes
+
+        if code >= FIRST_WINSOCK_CODE:  # os.strerror() calls all of these "Unknown error".
+            return ctypes.FormatError(code).rstrip(".")
+    return os.strerror(code)
+
+
 def text_of(error: OSError) -> str:
     # Asyncio words its own text around the system's; the latter says it all.
-    return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+    return text_of_code(error.errno) if error.errno and error.errno > 0 else str(error)

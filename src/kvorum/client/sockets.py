@@ -5,24 +5,31 @@ connection leaves in one write at the end of a turn; what the kernel does not ta
 waits until it does.
 
 A blocking client may also wait for the answer on one connection itself, in place of the selector:
-``exchange``. This saves two of four system calls.
+``exchange``. This saves a system call and the selector's own work.
 """
 
 import contextlib
 import errno
-import os
+import select
 import selectors
 import socket
-import struct
 import sys
 import threading
 from collections import deque
 from time import monotonic_ns
-from typing import Final
+from typing import Any, Final
 
 from kvorum.client.addresses import Address
 from kvorum.client.connections import Shell
-from kvorum.client.endpoints import Endpoint, Unreachable, parse_numeric, resolve, text_of
+from kvorum.client.endpoints import (
+    Endpoint,
+    Unreachable,
+    parse_numeric,
+    resolve,
+    text_of,
+    text_of_code,
+)
+from kvorum.client.forks import file_identity, keep_forever, socket_identity
 from kvorum.client.session import Session
 from kvorum.errors import NoNodeReachable
 
@@ -31,18 +38,23 @@ from kvorum.errors import NoNodeReachable
 RECEIVE_BYTES = 1 << 16
 CLOSED: Final = "it closed the connection"
 Event = tuple[selectors.SelectorKey, int]
-# All but ``exchange`` return at once, whatever the socket is set to.
-AT_ONCE: Final = getattr(socket, "MSG_DONTWAIT", 0)
-# ``exchange`` waits no longer, since it keeps other threads out; seconds and microseconds.
-MOMENT: Final = struct.pack("ll", 0, 5000)
+# ``exchange`` waits no longer than this, because it keeps other threads out.
+EXCHANGE_MILLISECONDS = 5
+# What a non-blocking connect returns unless it has failed. Windows returns WSAEWOULDBLOCK.
+CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK)
+
+
+def uses_greenlets() -> bool:
+    """Return whether gevent or eventlet has patched the ``socket`` module."""
+    return socket.socket.__module__.partition(".")[0] in ("gevent", "eventlet")
 
 
 class Connection:
     """One socket and what is queued for it; until it stands, one for each endpoint tried."""
 
     __slots__ = (
-        "address", "attempts", "causes", "channel", "endpoints", "mask", "queue",
-        "refused", "socket", "unsent",
+        "address", "attempts", "causes", "channel", "endpoints", "mask", "poll",
+        "queue", "refused", "socket", "unsent",
     )  # fmt: skip
 
     def __init__(self, channel: int, address: Address) -> None:
@@ -56,6 +68,7 @@ class Connection:
         self.queue: list[bytes | memoryview] = []
         self.unsent = 0  # bytes that could not be written any more
         self.mask = 0  # what the selector watches for
+        self.poll: Any = None  # waits for this socket alone, in ``exchange``
 
 
 class Sockets(Shell):
@@ -64,9 +77,13 @@ class Sockets(Shell):
     def __init__(self, is_direct: bool = False) -> None:
         """``is_direct``: allow ``exchange``, where the system can do what it needs."""
         self.now = monotonic_ns() // 1000
-        # Other systems do not tell what has arrived, and gevent's sockets know no time limit there.
+        # Only Linux reports how much of a request the node has not received (``_unread_bytes``).
+        # With greenlets, waiting for one socket would keep all other greenlets out of the client.
         self.is_direct = (
-            is_direct and sys.platform == "linux" and socket.socket.__module__ == "socket"
+            is_direct
+            and sys.platform == "linux"
+            and hasattr(select, "poll")
+            and not uses_greenlets()
         )
         self._connections: dict[int, Connection] = {}
         self._dirty: dict[int, Connection] = {}
@@ -74,13 +91,24 @@ class Sockets(Shell):
         # From other threads.
         self._resolved: deque[tuple[int, list[Endpoint] | Unreachable]] = deque()
         try:
-            self._selector = selectors.DefaultSelector()
+            self._selector: selectors.BaseSelector = selectors.DefaultSelector()
             self._waker_in, self._waker_out = socket.socketpair()
         except OSError as error:
             raise NoNodeReachable(f"no connection can be made: {text_of(error)}") from error
         self._waker_in.setblocking(False)
         self._waker_out.setblocking(False)
         self._selector.register(self._waker_in, selectors.EVENT_READ, None)
+        # epoll and kqueue have a descriptor, and notice sockets that are registered during a wait.
+        # Other selectors, such as those of Windows and gevent, must be woken after each change.
+        fileno = getattr(self._selector, "fileno", None)
+        self._descriptor: int = -1 if fileno is None else fileno()
+        self._changes = 0  # to the set of watched sockets
+        # What each descriptor referred to when it was opened, for ``leave``.
+        self._selector_identity = file_identity(self._descriptor)
+        self._identities: dict[socket.socket, object] = {
+            self._waker_in: socket_identity(self._waker_in),
+            self._waker_out: socket_identity(self._waker_out),
+        }
 
     # What the session asks for.
 
@@ -92,10 +120,16 @@ class Sockets(Shell):
             self._try_next(connection)
         else:
             # A name: asking for its addresses may take seconds, and nobody shall wait for that.
-            threading.Thread(
-                target=self._resolve_name, args=(channel, address, turn), name="kvorum-resolve",
+            resolver = threading.Thread(
+                target=self._resolve_name,
+                args=(channel, address, turn),
+                name="kvorum-resolve",
                 daemon=True,
-            ).start()  # fmt: skip
+            )
+            try:
+                resolver.start()
+            except RuntimeError:  # No thread can be started, as during interpreter shutdown.
+                self._resolve_name(channel, address, turn)
 
     def try_next_address(self, channel: int) -> None:
         connection = self._connections.get(channel)
@@ -128,11 +162,17 @@ class Sockets(Shell):
 
     def watch(self, timeout_seconds: float | None) -> list[Event]:
         """Wait until something has arrived or can be sent; without the lock."""
-        return self._selector.select(timeout_seconds)
+        changes = self._changes
+        try:
+            return self._selector.select(timeout_seconds)
+        except OSError:
+            if changes == self._changes:
+                raise
+            return []  # select() fails if another thread closes one of its sockets.
 
     def fileno(self) -> int:
-        """Return what an event loop may watch in place of ``watch``: it is readable likewise."""
-        return self._selector.fileno()
+        """Return a descriptor that is readable when ``watch`` would return; -1 if there is none."""
+        return self._descriptor
 
     def wake(self) -> None:
         """Make ``watch`` return, from whatever thread."""
@@ -185,6 +225,10 @@ class Sockets(Shell):
         self._dirty.pop(channel, None)
         self._write(connection)
         assert connection.socket is not None
+        # poll() keeps its deadline when signals interrupt it. A blocking recv() with SO_RCVTIMEO
+        # would save a system call, but its timeout starts again after each signal.
+        if not connection.poll.poll(EXCHANGE_MILLISECONDS):
+            return
         try:
             data = connection.socket.recv(RECEIVE_BYTES)
         except (BlockingIOError, InterruptedError):
@@ -205,15 +249,30 @@ class Sockets(Shell):
         self._selector.close()
         self._waker_in.close()
         self._waker_out.close()
+        self._identities.clear()
 
-    def leave(self) -> None:
-        """Let go of what a fork has copied: the other process goes on with it."""
-        for connection in self._connections.values():
-            for copied in (connection.socket, *connection.attempts):
-                if copied is not None:
-                    copied.close()
-        self._connections.clear()
-        self.shut()
+    def leave(self, keep_selector: bool = False) -> None:
+        """Close a forked process's copies of the descriptors, without disturbing the parent.
+
+        Nothing is unregistered or shut down, because both processes share the selector's state and
+        the connections. The child may also have closed the descriptors, as daemons do, and opened
+        other files under the same numbers. Such descriptors are left alone.
+        """
+        identities, self._identities = self._identities, {}
+        if not identities:
+            return  # Everything is closed already.
+        # All epoll descriptors have the same inode, so the sockets must vouch for the selector.
+        is_intact = file_identity(self._descriptor) == self._selector_identity
+        for inherited, identity in identities.items():
+            if socket_identity(inherited) == identity:
+                inherited.close()
+            else:
+                inherited.detach()
+                is_intact = False
+        if is_intact and not keep_selector:
+            self._selector.close()
+        else:
+            keep_forever(self._selector)
 
     # Connecting.
 
@@ -236,9 +295,11 @@ class Sockets(Shell):
                 continue
             made.setblocking(False)
             code = made.connect_ex(endpoint[1])
-            if code in (0, errno.EINPROGRESS):
+            if code in CONNECTING:
+                self._identities[made] = socket_identity(made)
                 connection.attempts[made] = endpoint
                 self._selector.register(made, selectors.EVENT_WRITE, connection)
+                self._note_change()
                 return
             made.close()
             self._note_failure(connection, endpoint, code)
@@ -250,7 +311,7 @@ class Sockets(Shell):
 
     def _note_failure(self, connection: Connection, endpoint: Endpoint, code: int) -> None:
         """Note why an endpoint cannot be connected to, and end all attempts to do so."""
-        connection.causes.append(os.strerror(code))
+        connection.causes.append(text_of_code(code))
         connection.refused |= code == errno.ECONNREFUSED
         self._close_attempts(connection, endpoint)
 
@@ -267,10 +328,11 @@ class Sockets(Shell):
         del connection.attempts[made]
         connection.mask = selectors.EVENT_WRITE
         self._close_attempts(connection)
+        self._identities[made] = socket_identity(made)  # Its local address is final now.
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self.is_direct:
-            made.setblocking(True)
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, MOMENT)
+        if sys.platform == "linux" and self.is_direct:
+            connection.poll = select.poll()
+            connection.poll.register(made, select.POLLIN)
         self._watch_for(connection, selectors.EVENT_READ)
         session.on_opened(connection.channel)
 
@@ -279,7 +341,7 @@ class Sockets(Shell):
     def _receive(self, connection: Connection, session: Session) -> None:
         assert connection.socket is not None
         try:
-            data = connection.socket.recv(RECEIVE_BYTES, AT_ONCE)
+            data = connection.socket.recv(RECEIVE_BYTES)
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
@@ -301,7 +363,7 @@ class Sockets(Shell):
         if len(queue) > 1 and not alone:
             data = b"".join(queue)
         try:
-            sent = connection.socket.send(data, AT_ONCE)
+            sent = connection.socket.send(data)
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
@@ -327,6 +389,13 @@ class Sockets(Shell):
             assert connection.socket is not None
             connection.mask = mask
             self._selector.modify(connection.socket, mask, connection)
+            self._note_change()
+
+    def _note_change(self) -> None:
+        """Make a ``watch`` that is under way in another thread see the current set of sockets."""
+        if self._descriptor < 0:
+            self._changes += 1
+            self.wake()
 
     def _end(
         self, connection: Connection, session: Session, cause: str, is_complete: bool = False
@@ -348,7 +417,9 @@ class Sockets(Shell):
         # It is not there, or has no number, where Ctrl-C came in between before.
         with contextlib.suppress(KeyError, ValueError):
             self._selector.unregister(made)
+            self._note_change()
         made.close()
+        self._identities.pop(made, None)
 
 
 def _unread_bytes(connection: Connection, is_complete: bool) -> int:
@@ -357,11 +428,13 @@ def _unread_bytes(connection: Connection, is_complete: bool) -> int:
     ``is_complete``: it has ended the connection itself. That confirms all that came before.
     """
     unread = connection.unsent + sum(map(len, connection.queue))
-    if connection.unsent or not is_complete or sys.platform != "linux":
-        return unread
-    from fcntl import ioctl  # Here, as it is needed once a connection at most.
-    from termios import TIOCOUTQ
-
-    assert connection.socket is not None
-    unconfirmed = ioctl(connection.socket, TIOCOUTQ, bytes(4))
-    return unread + int.from_bytes(unconfirmed, sys.byteorder)
+    if sys.platform == "linux" and is_complete and not connection.unsent:
+        try:
+            from fcntl import ioctl  # Here, as it is needed once a connection at most.
+            from termios import TIOCOUTQ
+        except ImportError:  # Both are optional parts of Python, and imports fail during shutdown.
+            return unread
+        assert connection.socket is not None
+        unconfirmed = ioctl(connection.socket, TIOCOUTQ, bytes(4))
+        unread += int.from_bytes(unconfirmed, sys.byteorder)
+    return unread

@@ -1,13 +1,14 @@
 """The blocking client with a simulated cluster behind it: whoever waits lets time pass."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvorum.client import requests
 from kvorum.client.addresses import Address
 from kvorum.client.blocking import Client
+from kvorum.client.calls import Calls
 from kvorum.client.logins import is_login
-from kvorum.client.requests import Call
+from kvorum.client.requests import Call, Request
 from kvorum.client.session import Session
 from kvorum.errors import BadRequest, Refused
 from kvorum.simulator.plan import FIRST_CLIENT
@@ -15,6 +16,8 @@ from kvorum.simulator.shell import SimulatedShell
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
+
+T = TypeVar("T")
 
 OVER: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each test, "
@@ -55,6 +58,12 @@ class SimulatedClient(Client):
         if not self.cluster.is_over:
             with self.cluster.turns:
                 self._shell.call_session(lambda session: session.close())
+
+    def _entered(self) -> Session:
+        return self._session
+
+    def _run(self, request: Request[T]) -> T:
+        return Calls._run(self, request)
 
     def _draw_id(self) -> bytes:
         return self.cluster.draw(8)
