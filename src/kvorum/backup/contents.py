@@ -16,10 +16,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
-from typing import BinaryIO, Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from kvorum.backup.files import open_private
 from kvorum.errors import KvorumError
 from kvorum.model.copy import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.model.copy import record_offset
@@ -72,15 +73,6 @@ class _Frame(NamedTuple):
         body = self.body
         start = _start.pack(MAGIC, self.leaf, self.flags, self.rows, len(body), self.hash)
         return start + _checksum.pack(xxh3_64_intdigest(start + body)) + body
-
-
-def open_private(path: Path, mode: str) -> BinaryIO:
-    """Open a binary file that only its owner may read, should it be created."""
-
-    def opener(name: str, flags: int) -> int:
-        return os.open(name, flags, 0o600)
-
-    return cast(BinaryIO, open(path, mode, opener=opener))
 
 
 class DataFile:

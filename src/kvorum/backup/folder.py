@@ -7,13 +7,11 @@
 
 A backup copies only what no earlier one in the folder has, and names the files that it needs. Once
 it is finished its data never changes. What becomes of it when backups are removed after some time
-stands in ``keeping.py``.
+stands in ``keeping.py``. Files with other names are ignored.
 """
 
-import errno
-import fcntl
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -23,8 +21,10 @@ from typing import BinaryIO, Final, NamedTuple
 import msgspec
 from xxhash import xxh3_128_hexdigest
 
-from kvorum.backup.contents import BackupDamaged, Content, DataFile, Row, open_private
+from kvorum.backup.contents import BackupDamaged, Content, DataFile, Row
+from kvorum.backup.files import BACKUP_NAME, open_private, own_files, sync_folder
 from kvorum.backup.indexes import numbered, pack_index, read_places
+from kvorum.backup.locks import Locked, LockFile, try_lock
 from kvorum.backup.manifest import FORMAT, Manifest, pack_manifest, read_manifest
 from kvorum.backup.old_files import OldFiles
 from kvorum.errors import InUse, SettingsInvalid
@@ -32,6 +32,11 @@ from kvorum.model.record import RecordInvalid, check_record
 
 MARKER: Final = "kvorum-backup.json"
 CLAIM: Final = "kvorum-backup.service"  # locked by the service that makes backups here, if any
+LOCK: Final = "kvorum-backup.lock"  # Replaces the lock on the marker where flock is unsupported.
+# Names that file servers and desktops put into folders that are otherwise empty. The same goes for
+# all names that begin with one of the prefixes, such as .snapshot, @eaDir and #recycle.
+SYSTEM_NAMES: Final = ("lost+found", "system volume information", "thumbs.db", "desktop.ini")
+SYSTEM_PREFIXES: Final = (".", "@", "#", "$", "~snap")
 
 NAME: Final = "%Y%m%dT%H%M%S.%fZ"  # with milliseconds
 MILLISECOND: Final = timedelta(milliseconds=1)
@@ -44,13 +49,8 @@ def now_in_utc() -> datetime:
     return datetime.now(UTC)
 
 
-def is_full(error: OSError) -> bool:
-    """Return whether an error says that the disk is full."""
-    return error.errno in (errno.ENOSPC, errno.EDQUOT)
-
-
 PROBLEMS_MAX = 10
-OPEN_MAX: Final = 200  # data files of one backup; a month of hourly ones has more
+OPEN_MAX: Final = 8  # Data files that one backup keeps open. They are read one after the other.
 
 
 class Marker(msgspec.Struct):
@@ -68,8 +68,7 @@ class Backup:
         self.path = path
         self._lock = path.open("rb")
         try:
-            with suppress(OSError):  # Not every file system has locks.
-                fcntl.flock(self._lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            try_lock(self._lock, shared=True)  # A backup can be read without the lock, too.
             self.manifest = read_manifest(path)
             places = read_places(path, self.manifest)
             self.files, self.contents = numbered(places.values())
@@ -108,17 +107,23 @@ class Backup:
         ``files`` then names those too which others have taken the place of.
         """
         paths = [self.path.with_name(name) for name in self.files]
-        sizes = [path.stat().st_size if path.exists() else -1 for path in paths]
+        sizes = [path.stat().st_size if os.access(path, os.R_OK) else -1 for path in paths]
         contents = [each for each in self.contents if each.offset + each.size <= sizes[each.file]]
         numbers: dict[str, int] = {}
         for content in self.contents:
-            if sizes[content.file] < 0 and (found := self._old.find(content)) is not None:
+            if sizes[content.file] < 0 and (found := self._find_readable(content)) is not None:
                 file, place = found
                 number = numbers.setdefault(file.path.name, len(self.files))
                 if number == len(self.files):
                     self.files.append(file.path.name)
                 contents.append(place._replace(file=number))
         return contents
+
+    def _find_readable(self, content: Content) -> tuple[DataFile, Content] | None:
+        try:
+            return self._old.find(content)
+        except PermissionError:
+            return None  # The new backup copies the content again.
 
     def close(self) -> None:
         for file in self._open.values():
@@ -129,13 +134,14 @@ class Backup:
         self._lock.close()
 
 
-def find_backup(source: Path, at: datetime | None = None) -> Path:
+def find_backup(source: Path, at: datetime | str | None = None) -> Path:
     """Return the manifest of a backup in a folder; ``source`` may also be a manifest.
 
-    It is the newest one, or the newest that had ended ``at`` some time.
+    ``at`` is the name of a backup, or a time that selects the newest backup that had ended by
+    then. Without it the newest backup is returned.
     """
     if source.is_file() and source.suffix == ".json" and source.name != MARKER:
-        if at is not None:
+        if at is not None and at != source.stem:
             raise SettingsInvalid(
                 f"{source}: this is one backup; to choose by time name its folder"
             )
@@ -145,6 +151,12 @@ def find_backup(source: Path, at: datetime | None = None) -> Path:
         raise SettingsInvalid(f"{source}: no backup has been finished here")
     if at is None:
         return found[-1]
+    if isinstance(at, str):
+        if (named := source / f"{at}.json") not in found:
+            raise SettingsInvalid(
+                f"{source}: there is no backup named {at}. kvorum backup list shows the names"
+            )
+        return named
     ends = []
     for path in found:
         # What is damaged could not be restored, and what is missing has just been removed.
@@ -161,24 +173,44 @@ def find_backup(source: Path, at: datetime | None = None) -> Path:
 
 def backups_in(folder: Path) -> list[Path]:
     """Return the manifests in a folder, the oldest first."""
-    if not folder.is_dir() or not (folder / MARKER).exists():
-        raise SettingsInvalid(f"{folder}: no folder of kvorum backup, and no manifest of one")
-    return _manifests(folder)
+    if not folder.is_dir():
+        raise SettingsInvalid(f"{folder}: {'not a' if folder.exists() else 'no such'} folder")
+    found = _manifests(folder)
+    if not found and not (folder / MARKER).exists():
+        raise SettingsInvalid(f"{folder}: this folder contains no kvorum backups")
+    return found
 
 
 def _manifests(folder: Path) -> list[Path]:
-    return sorted(path for path in folder.glob("*.json") if path.name != MARKER)
+    return own_files(folder, ".json")
+
+
+def readable_manifests(paths: Iterable[Path]) -> Iterator[tuple[Path, Manifest]]:
+    """Yield the manifests that can be read; skip damaged, forbidden and just removed ones."""
+    for path in paths:
+        try:
+            manifest = read_manifest(path)
+        except (BackupDamaged, PermissionError, FileNotFoundError):
+            continue
+        yield path, manifest
 
 
 def check_place(path: Path) -> None:
-    """Raise ``SettingsInvalid`` for what cannot become a folder of backups."""
-    if path.exists() and not path.is_dir():
+    """Raise ``SettingsInvalid`` unless the path is new, an empty folder or a backup folder."""
+    if not path.exists():
+        return
+    if not path.is_dir():
         raise SettingsInvalid(f"{path}: not a folder")
-    names = {each.name for each in path.iterdir()} if path.exists() else set()
-    if names - {CLAIM, "lost+found"} and MARKER not in names:
-        raise SettingsInvalid(
-            f"{path}: has other files, and no backups; name an empty or a new folder"
-        )
+    names = sorted(each.name for each in path.iterdir())
+    if MARKER in names or any(BACKUP_NAME.match(name) for name in names):
+        return
+    for name in names:
+        is_system = name.lower() in SYSTEM_NAMES or name.startswith(SYSTEM_PREFIXES)
+        if not is_system and name not in (CLAIM, LOCK):
+            raise SettingsInvalid(
+                f"{path}: has other files, such as {name}, and no backups; "
+                "name an empty or a new folder"
+            )
 
 
 class Target:
@@ -191,42 +223,58 @@ class Target:
         marker = path / MARKER
         check_place(path)
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._lock: BinaryIO = open_private(marker, "a+b")
+        self._marker: BinaryIO = open_private(marker, "a+b")
+        self._lock_file: LockFile | None = None
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            self._lock.seek(0)
-            held = self._lock.read()
-            if not held:
-                self._lock.write(msgspec.json.encode(Marker(FORMAT, cluster)) + b"\n")
-                self._lock.flush()
-                os.fsync(self._lock.fileno())
-            elif (found := msgspec.json.decode(held, type=Marker)).cluster != cluster:
-                raise SettingsInvalid(
-                    f"{path}: has backups of another cluster, {found.cluster}; name a new folder"
-                )
-        except BlockingIOError:
-            self.close()
-            raise InUse(f"{path}: another backup is being written there") from None
-        except msgspec.DecodeError as error:
-            self.close()
-            raise SettingsInvalid(f"{marker}: {error}") from None
+            locked = try_lock(self._marker)
+            if locked is Locked.BY_ANOTHER:
+                raise InUse(f"{path}: another backup is being written there")
+            if locked is Locked.UNSUPPORTED:
+                self._lock_file = LockFile(path / LOCK)
+            self._check_cluster(cluster)
         except BaseException:
             self.close()
             raise
+
+    def _check_cluster(self, cluster: str) -> None:
+        """Refuse the folder of another cluster, and write the marker if it is missing."""
+        self._marker.seek(0)
+        if held := self._marker.read():
+            try:
+                owner = msgspec.json.decode(held, type=Marker).cluster
+            except msgspec.DecodeError as error:
+                raise SettingsInvalid(
+                    f"{self.path / MARKER}: {error}. Remove this file; the next backup rewrites it"
+                ) from None
+        else:
+            manifests = readable_manifests(reversed(_manifests(self.path)))
+            owner = next((manifest.cluster for _, manifest in manifests), cluster)
+        if owner != cluster:
+            raise SettingsInvalid(
+                f"{self.path}: has backups of another cluster, {owner}; name a new folder"
+            )
+        if not held:
+            self._marker.write(msgspec.json.encode(Marker(FORMAT, cluster)) + b"\n")
+            self._marker.flush()
+            os.fsync(self._marker.fileno())
 
     def last(self) -> Backup | None:
         """Return the newest finished backup that can be read."""
         for path in reversed(_manifests(self.path)):
             try:
                 return Backup(path)
-            except BackupDamaged:
-                continue  # Then more is copied than would be necessary.
+            except (BackupDamaged, PermissionError):
+                continue  # The new backup then copies more than would be necessary.
         return None
 
     def begin(self) -> Path:
         """Return the data file for a new backup, which may be that of an interrupted one."""
         finished = max((path.stem for path in _manifests(self.path)), default="")
-        left = sorted(path for path in self.path.glob("*.data") if path.stem > finished)
+        left = [
+            path
+            for path in own_files(self.path, ".data")
+            if path.stem > finished and os.access(path, os.R_OK | os.W_OK)
+        ]
         data = self.path / f"{self.new_name()}.data"
         return left[-1].rename(data) if left else data
 
@@ -252,7 +300,8 @@ class Target:
     def write(self, path: Path, data: bytes) -> None:
         """Write a whole file, which is there only when it is on the disk."""
         part = path.with_name(f"{path.name}.part")
-        with open_private(part, "wb") as stream:
+        part.unlink(missing_ok=True)  # An interrupted run may have left it, as another user.
+        with open_private(part, "xb") as stream:
             stream.write(data)
             stream.flush()
             os.fsync(stream.fileno())
@@ -261,14 +310,12 @@ class Target:
 
     def sync(self, path: Path | None = None) -> None:
         """Return when the names of all files in the folder, or in ``path``, are on the disk."""
-        folder = os.open(path or self.path, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        sync_folder(path or self.path)
 
     def close(self) -> None:
-        self._lock.close()
+        self._marker.close()
+        if self._lock_file is not None:
+            self._lock_file.close()
 
 
 class Checked(NamedTuple):

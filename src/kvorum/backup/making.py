@@ -7,7 +7,8 @@ from pathlib import Path
 
 from kvorum.backup.contents import Content, DataFile, Row
 from kvorum.backup.copying import HASHES_TIMEOUT, Copier, PartitionCopy, Progress
-from kvorum.backup.folder import Backup, Clock, Target, is_full, now_in_utc
+from kvorum.backup.files import is_full
+from kvorum.backup.folder import Backup, Clock, Target, now_in_utc
 from kvorum.backup.manifest import FORMAT, Manifest
 from kvorum.client.blocking import Client
 from kvorum.client.details import answers_in

@@ -1,16 +1,15 @@
 """Makes backups again and again, until somebody interrupts it."""
 
-import fcntl
 import os.path
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import BinaryIO, Final, NoReturn
 
-from kvorum.backup.contents import BackupDamaged, open_private
-from kvorum.backup.folder import CLAIM, Clock, backups_in, check_place
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.files import describe_error, open_private
+from kvorum.backup.folder import CLAIM, Clock, backups_in, check_place, readable_manifests
+from kvorum.backup.locks import Locked, try_lock
 from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
 
 LOOK_EVERY: Final = timedelta(seconds=30)  # at the clock, which may jump or sleep
@@ -34,12 +33,34 @@ class Service:
         self._pause = pause
         check_place(folder)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._claim = open_private(folder / CLAIM, "ab")
+        self._claim = self._take_claim()
+
+    def _take_claim(self) -> BinaryIO:
+        """Lock the claim file. Without file locks, ``Target`` still keeps two services apart."""
+        claim = open_private(self._folder / CLAIM, "ab")
+        if try_lock(claim) is Locked.BY_ANOTHER:
+            claim.close()
+            raise InUse(f"{self._folder}: another service makes backups there")
+        return claim
+
+    def _check_folder(self) -> None:
+        """Refuse to write to an unmounted disk, but recreate a claim file that was deleted."""
+        if os.path.exists(self._folder / CLAIM):
+            return
         try:
-            fcntl.flock(self._claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            self.close()
-            raise InUse(f"{folder}: another service makes backups there") from None
+            if not self._backups():
+                raise CommandFailed(f"{self._folder}: has gone; is its disk mounted?")
+            claim = self._take_claim()
+        except OSError as error:
+            raise CommandFailed(describe_error(error, self._folder)) from None
+        self._claim.close()
+        self._claim = claim
+
+    def _backups(self) -> list[Path]:
+        try:
+            return backups_in(self._folder)
+        except SettingsInvalid:
+            return []
 
     def close(self) -> None:
         self._claim.close()
@@ -58,8 +79,7 @@ class Service:
             self._wait_until(due)
             began = self._now()
             try:
-                if not os.path.exists(self._folder / CLAIM):
-                    raise CommandFailed(f"{self._folder}: has gone; is its disk mounted?")
+                self._check_folder()
                 attempt()
             except KvorumError as error:
                 lasting = isinstance(error, SettingsInvalid | NotAllowed | BadRequest)
@@ -73,10 +93,12 @@ class Service:
                 wait = FIRST_PAUSE
 
     def _first(self) -> datetime:
-        with suppress(SettingsInvalid, BackupDamaged):  # There is none, or none that can be read.
-            for path in reversed(backups_in(self._folder)):
-                return read_manifest(path).began + self._every
-        return self._now()
+        """Return when the first backup is due. A backup dated in the future does not delay it."""
+        now = self._now()
+        with suppress(SettingsInvalid, OSError):  # The first attempt reports such a problem.
+            for _, manifest in readable_manifests(reversed(self._backups())):
+                return manifest.began + self._every if manifest.began <= now else now
+        return now
 
     def _wait_until(self, due: datetime) -> None:
         while (left := due - self._now()) > timedelta():

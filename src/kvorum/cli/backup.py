@@ -1,7 +1,8 @@
 """``kvorum backup``, its kin, and ``kvorum restore``."""
 
 import signal
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from time import sleep
@@ -11,6 +12,7 @@ import msgspec
 
 import kvorum
 from kvorum.backup.contents import BackupDamaged
+from kvorum.backup.files import describe_error, is_full
 from kvorum.backup.folder import (
     PROBLEMS_MAX,
     Backup,
@@ -18,7 +20,6 @@ from kvorum.backup.folder import (
     backups_in,
     check_backup,
     find_backup,
-    is_full,
     now_in_utc,
 )
 from kvorum.backup.keeping import remove_older
@@ -26,9 +27,8 @@ from kvorum.backup.making import make_backup, tell_nodes
 from kvorum.backup.manifest import read_manifest
 from kvorum.backup.restoring import Restore
 from kvorum.backup.service import Service
-from kvorum.cli.moments import Duration, Moment, local_text
+from kvorum.cli.moments import BackupChoice, Duration, local_text
 from kvorum.cli.options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
-from kvorum.cli.outcome import using
 from kvorum.cli.output import out, records_text, size_text
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 
@@ -65,13 +65,17 @@ def backup(
 
     With --every it runs until Ctrl-C or SIGTERM. What fails is said and tried again.
     """
+    ambiguity = _ambiguity(keep, every)
     if every is None:
-        _back_up(folder, incomplete, every, keep, nodes)
-        if keep is not None:
+        _back_up(folder, incomplete, every, None if ambiguity else keep, nodes)
+        if ambiguity:
+            out.note(f"no backup was removed, because {ambiguity}")
+        elif keep is not None:
             _remove(folder, keep)
         return
     if keep is not None and keep < every:
-        raise SettingsInvalid("--keep: must not be shorter than --every")
+        advice = f". {ambiguity}" if ambiguity else ""
+        raise SettingsInvalid(f"--keep: must not be shorter than --every{advice}")
 
     def attempt() -> None:
         _back_up(folder, incomplete, every, keep, nodes)
@@ -82,11 +86,35 @@ def backup(
                 _tell(error)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with using(folder):
+    with _using(folder):
         service = Service(folder, every.delta, now_in_utc, _pause)
     with closing(service), suppress(KeyboardInterrupt):
         service.run(attempt, _tell)
     out.note("stopped")
+
+
+def _ambiguity(keep: Duration | None, every: Duration | None) -> str:
+    """Return why ``--keep`` could mean minutes or months; empty if its meaning is clear.
+
+    In ``--every 1m --keep 30m`` both are minutes. With ``--every 1h``, ``--keep 12m`` is not.
+    """
+    if keep is None or not (count := keep.ambiguous_count):
+        return ""
+    if every is not None and keep >= every:
+        return ""
+    return (
+        f"--keep {count}m can mean minutes or months: "
+        f"write {count}min for minutes, or {30 * count}d for months"
+    )
+
+
+@contextmanager
+def _using(folder: Path, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
+    """Turn a file system error into ``failure``, with the name of the file that caused it."""
+    try:
+        yield
+    except OSError as error:
+        raise failure(describe_error(error, folder)) from None
 
 
 def _pause(seconds: float) -> None:
@@ -124,7 +152,7 @@ def _back_up(
             with suppress(KvorumError):  # What is too old need not wait for the next backup.
                 _remove(folder, keep)
         way_out = "; make room, and the same command goes on where it stopped" if full else ""
-        raise CommandFailed(f"{folder}: {error.strerror}{way_out}") from None
+        raise CommandFailed(f"{describe_error(error, folder)}{way_out}") from None
     out.json({"backup": str(path)} | msgspec.to_builtins(made))
     copied = f"{size_text(made.copied_bytes)} of {size_text(made.bytes)} copied"
     out.line(f"ok: {records_text(made.records)} in {path}, {copied}")
@@ -148,7 +176,7 @@ def _back_up(
 def _remove(folder: Path, keep: Duration) -> None:
     """Remove the backups that are too old, if there is any."""
     try:
-        with using(folder, CommandFailed):
+        with _using(folder, CommandFailed):
             cluster = read_manifest(find_backup(folder)).cluster
             with closing(Target(folder, cluster, now_in_utc)) as target:
                 removed = remove_older(target, keep.delta)
@@ -164,7 +192,7 @@ def _show_copied(percent: int, records: int) -> None:
 
 def verify(source: Source) -> None:
     """Read a backup, and check every record of it. Exit code 1 if any is damaged."""
-    with closing(_opened(source)) as found:
+    with closing(_opened(source)) as found, _using(source, CommandFailed):
         checked = check_backup(found, out.count)
     out.json({"backup": str(found.path)} | checked._asdict())
     if not checked.damaged:
@@ -182,11 +210,11 @@ def list_backups(
 ) -> None:
     """List the backups in a folder, the oldest first, with the times at which they ended.
 
-    ``kvorum restore --at`` takes these times.
+    ``kvorum restore --at`` takes these names and times.
     """
     documents: list[dict[str, object]] = []
     rows = []
-    with using(folder):
+    with _using(folder):
         found = backups_in(folder)
     for path in found:
         try:
@@ -196,6 +224,12 @@ def list_backups(
         except BackupDamaged as error:
             documents.append({"backup": str(path), "damaged": str(error)})
             rows.append([path.name, "damaged", "", "", ""])
+            continue
+        except OSError as error:
+            problem = describe_error(error, folder)
+            out.note(problem)
+            documents.append({"backup": str(path), "unreadable": problem})
+            rows.append([path.name, "unreadable", "", "", ""])
             continue
         documents.append({"backup": str(path)} | msgspec.to_builtins(manifest))
         ended = local_text(manifest.ended) + (" (incomplete)" if manifest.partitions_short else "")
@@ -210,7 +244,9 @@ def restore(
     table: Annotated[str, "--table, -t NAME", "Only this table.", {"check": utf8}] = "",
     new_name: Annotated[str, "--as NAME", "What to call it here.", {"check": utf8}] = "",
     at: Annotated[
-        Moment | None, "--at TIME", "From the newest backup that had ended by then; local time."
+        BackupChoice | None,
+        "--at TIME",
+        "The newest backup that had ended by this local time, or the backup with this name.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -223,7 +259,11 @@ def restore(
     """
     if new_name and not table:
         raise SettingsInvalid("--as: name the table that is to be called so with --table")
-    with closing(_opened(source, at)) as found, connect_to(nodes) as client:
+    with (
+        closing(_opened(source, at)) as found,
+        connect_to(nodes) as client,
+        _using(source, CommandFailed),
+    ):
         if at is not None:
             out.note(f"{found.path} ended {local_text(found.manifest.ended)}")
         work = Restore(client, found, out.count)
@@ -241,9 +281,9 @@ def restore(
         )
 
 
-def _opened(source: Path, at: Moment | None = None) -> Backup:
+def _opened(source: Path, at: BackupChoice | None = None) -> Backup:
     try:
-        with using(source):
-            return Backup(find_backup(source, None if at is None else at.time))
+        with _using(source):
+            return Backup(find_backup(source, None if at is None else at.at))
     except BackupDamaged as error:
         raise CommandFailed(str(error)) from None

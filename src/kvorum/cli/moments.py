@@ -4,6 +4,8 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import Final, Self
 
+from kvorum.backup.files import BACKUP_NAME
+
 UNITS: Final = {"s": 1, "min": 60, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 DURATION: Final = re.compile(rf"([0-9]{{1,6}}) ?({'|'.join(UNITS)})")
 
@@ -31,14 +33,34 @@ class Moment(float):
         return datetime.fromtimestamp(self, UTC)
 
 
+class BackupChoice(str):
+    """A backup, chosen by its name as ``kvorum backup list`` shows it, or by a ``Moment``."""
+
+    __slots__ = ("at",)
+    at: datetime | str
+
+    def __new__(cls, text: str) -> Self:
+        choice = super().__new__(cls, text)
+        # A name is also a valid time, but it is the time at which the backup began.
+        name = text.strip().rpartition("/")[2].removesuffix(".json")
+        choice.at = name if BACKUP_NAME.fullmatch(name) else Moment(text).time
+        return choice
+
+
 class Duration(float):
     """A duration in seconds, typed as ``90min``, ``1h`` or ``30d``."""
+
+    # The number, if it was typed with the unit ``m`` or ``M``, and otherwise 0. That unit is read
+    # as minutes, but other backup tools read it as months.
+    ambiguous_count: int
 
     def __new__(cls, text: str) -> Self:
         found = DURATION.fullmatch(text.strip().lower())
         if found is None or not int(found[1]):
             raise ValueError("must be as 90min, 1h, 30d or 4w")
-        return super().__new__(cls, int(found[1]) * UNITS[found[2]])
+        duration = super().__new__(cls, int(found[1]) * UNITS[found[2]])
+        duration.ambiguous_count = int(found[1]) if found[2] == "m" else 0
+        return duration
 
     @property
     def delta(self) -> timedelta:

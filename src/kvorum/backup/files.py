@@ -1,0 +1,110 @@
+"""File system access for backup folders.
+
+A backup folder is often on a network share. It may contain files that kvorum did not write, it may
+be used by more than one user, and its file system may be unable to sync a directory.
+"""
+
+import errno
+import os
+import pwd
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Final, cast
+
+# The name of a backup, which is also the stem of each of its files.
+BACKUP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{3}Z")
+# The errors with which file systems reject an operation that they do not implement.
+UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
+
+
+def own_files(folder: Path, suffix: str) -> list[Path]:
+    """Return the files that are named like a backup followed by ``suffix``, the oldest first.
+
+    All other files belong to somebody else, and are never read, renamed or removed.
+    """
+    names = sorted(path.name for path in folder.iterdir() if path.name.endswith(suffix))
+    return [folder / name for name in names if BACKUP_NAME.fullmatch(name.removesuffix(suffix))]
+
+
+def open_private(path: Path, mode: str) -> BinaryIO:
+    """Open a binary file. If the file is created, only its owner may read it."""
+
+    def opener(name: str, flags: int) -> int:
+        if not flags & os.O_CREAT:
+            return os.open(name, flags)
+        try:
+            descriptor = os.open(name, flags | os.O_EXCL, 0o600)
+        except FileExistsError:
+            return os.open(name, flags | os.O_NOFOLLOW, 0o600)
+        _give_to_folder_owner(descriptor, path.parent)
+        return descriptor
+
+    return cast(BinaryIO, open(path, mode, opener=opener))
+
+
+def make_subfolder(path: Path) -> None:
+    """Create a private folder inside a backup folder, unless it exists."""
+    try:
+        path.mkdir(mode=0o700)
+    except FileExistsError:
+        return
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        _give_to_folder_owner(descriptor, path.parent)
+    finally:
+        os.close(descriptor)
+
+
+def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
+    """Hand a file that root has just created to the owner of its folder.
+
+    Otherwise one backup made with sudo would leave files that the backup service cannot read.
+    """
+    if os.geteuid() == 0:
+        # Some shares do not let root change owners. The file is valid all the same, and a user who
+        # cannot read it later is told its name and owner.
+        with suppress(OSError):
+            owner = folder.stat()
+            if owner.st_uid != 0:
+                os.fchown(descriptor, owner.st_uid, owner.st_gid)
+
+
+def sync_folder(path: Path) -> None:
+    """Make the names in a folder durable, if its file system can do that."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in UNSUPPORTED:
+            raise
+    finally:
+        os.close(descriptor)
+
+
+def is_full(error: OSError) -> bool:
+    """Return whether an error says that the disk is full."""
+    return error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def describe_error(error: OSError, folder: Path) -> str:
+    """Return a message that names the file and the cause of an error in a backup folder."""
+    path = Path(error.filename) if isinstance(error.filename, str | Path) else folder
+    text = f"{path}: {error.strerror or error}"
+    if isinstance(error, PermissionError):
+        with suppress(OSError):  # If the owner is unknown, the plain message has to do.
+            owner = path.stat().st_uid
+            if owner != os.geteuid():
+                text += (
+                    f". It belongs to the user {_user_name(owner)}. Run the command as that user, "
+                    f"or change the owner of the backup folder's files to "
+                    f"{_user_name(os.geteuid())} with chown"
+                )
+    return text
+
+
+def _user_name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
