@@ -8,6 +8,7 @@ import pytest
 from kvorum.model.regions import view_of
 from kvorum.model.ring import Ring
 from kvorum.model.topology import Member, Topology
+from kvorum.parts.atomic.lead import Lead
 from kvorum.parts.deletes.reaping import Reaping
 from kvorum.parts.moves import decree, homes, planner, succession
 from kvorum.parts.moves.planning import Planning
@@ -188,3 +189,8 @@ def waits_for_a_region_that_is_gone(patch: Patch) -> None:
             honest(self, partition, member)
 
     patch.setattr(Partitions, "_met", met)
+
+
+def streams_to_the_owners_at_its_election(patch: Patch) -> None:
+    """A Raft leader never notices that a region was added, or that its owners have changed."""
+    patch.setattr(Lead, "regions", property(lambda self: self.replicas.regions))

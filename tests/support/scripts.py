@@ -8,6 +8,7 @@ on every machine. The commands:
                            [hints=200]            the bytes of hints that each of them keeps
                            [away=c]               who has yet to start
                            [regions=eu,us]        a is in the first one, b in the second, ...
+                           [joins=us]             new nodes join this region, which is not there yet
                            [atomic=seats]         an atomic table of this name; keys are seats:k
     table latest lww [ttl=9]                      one more table; then keys are latest:k
     put a k=1 [with X] [as Y] [w=3] [durability=all]     through node a; stops when a has begun
@@ -201,6 +202,8 @@ class Stage:
             delay=MILLISECOND, jitter=0, disk_delay=5 * MILLISECOND, client_timeout=20_000_000,
             steady=True, regions=tuple(filter(None, options.get("regions", "").split(","))),
         )  # fmt: skip
+        if "joins" in options:
+            plan.regions, plan.founds_region = ("", options["joins"]), True
         self.run = Run(plan)
         self.world = self.run.world
         self.world.struck = True  # Whatever fails is what the script is about.

@@ -69,11 +69,12 @@ class Ring:
         if min(before.format, topology.format) == FOUNDING_FORMAT:
             self._begin()  # Fallbacks follow from the neighbours.
             entries = zip(last, self.entries, strict=True)
-            self.affected = [at for at, (old, new) in enumerate(entries) if old.epoch != new.epoch]
-            return self.affected
-        changed = self.affected = changed_entries(last, self.entries)
-        for partition in changed:
-            self._follow_entry(partition, self.entries[partition])
+            changed = [at for at, (old, new) in enumerate(entries) if old.epoch != new.epoch]
+        else:
+            changed = changed_entries(last, self.entries)
+            for partition in changed:
+                self._follow_entry(partition, self.entries[partition])
+        self.affected = changed
         if before.regions != topology.regions:
             self.affected = list(range(self.partitions))
         elif self.far:
