@@ -1,6 +1,7 @@
 """DynamoDB's API over one node without a network, and boto3 in front of it."""
 
 import os
+import re
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -17,6 +18,10 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.exchange import Call
 from kvorum.dynamodb.functions import register_functions
 from kvorum.dynamodb.service import DynamoApi
+from kvorum.model.copy import record_of
+from kvorum.model.hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
+from kvorum.model.record import HEAD_BYTES, Value
+from kvorum.parts.atomic.functions import is_alive
 from kvorum.server.loop import Turns
 from tests.support.http import Answer
 from tests.support.http_node import Client, HttpNode, request
@@ -69,6 +74,18 @@ def refused(call: Any, **request: Any) -> str:
     with pytest.raises(ClientError) as failure:
         call(**request)
     return str(failure.value)
+
+
+def stored_values(node: "DynamoNode", name: str, index_number: int = 0) -> list[bytes]:
+    """Return the stored items of a table, or the entries of one of its indexes."""
+    pattern = rf"dynamodb\.{name}\.[0-9a-f]+" + (rf"\.{index_number}" if index_number else "")
+    tables = node.one.node.registry.tables()
+    (table_id,) = [each.id for each in tables if re.fullmatch(pattern, each.name)]
+    return [
+        Value(record_of(copy)[HEAD_BYTES:]).data
+        for key, copy in node.one.store.scan(SPACE_RECORDS, SPACE_HINTS, 100_000)
+        if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id and is_alive(record_of(copy))
+    ]
 
 
 class _Raw:
@@ -151,6 +168,15 @@ class DynamoNode(HttpNode):
         loop = self.turns.loop
         for seconds in {timer.seconds for timer in loop.timers if timer.seconds < 1}:
             loop.ring(seconds)
+
+    def run_for(self, seconds: float) -> None:
+        """Let the node run for some time, in steps of a millisecond."""
+        for _ in range(int(seconds * 1000)):
+            self.step()
+            handed_over, self.turns.loop.handed_over = self.turns.loop.handed_over, []
+            for call in handed_over:
+                call()
+            self.turns.end()
 
     def boto3(self, service: str = "dynamodb", *, checked: bool = True) -> Any:
         """Return a client of boto3 whose requests this node answers.

@@ -28,8 +28,12 @@ def decided(call: Call, asked: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:
     places = [place_of_decision(decision) for decision in asked]
     values = yield from call.ask([call.get(table, place) for place in places])
     found = {each: value for each, value in zip(asked, values, strict=True) if value is not None}
-    before = call.connection.turns.env.wall - GIVEN_UP_AFTER
-    old = [each for each, at in asked.items() if each not in found and at < before]
+    wall = call.connection.turns.env.wall
+    # A lock from the future was made with a wrong clock, perhaps in the cluster that a backup came
+    # from. Waiting for that time could block the item for years, and an abort is always safe.
+    old = [
+        each for each, at in asked.items() if each not in found and abs(wall - at) > GIVEN_UP_AFTER
+    ]
     answers = yield from call.ask(
         [call.change(table, place_of_decision(each), DECIDE, ABORTED) for each in old]
     )

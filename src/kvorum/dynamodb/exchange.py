@@ -6,6 +6,7 @@ what the client is told.
 """
 
 import re
+import sys
 import zlib
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future
@@ -21,6 +22,7 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.signature import signature_of
 from kvorum.dynamodb.values import QUOTES_MAX
 from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
+from kvorum.http.connection import HttpConnection
 from kvorum.http.exchange import STATUS_LINES, Answer, Exchange
 from kvorum.http.headers import Headers
 from kvorum.http.problems import HttpProblem
@@ -48,7 +50,6 @@ from kvorum.wire.requests import (
 
 if TYPE_CHECKING:
     from kvorum.dynamodb.service import DynamoApi
-    from kvorum.http.connection import HttpConnection
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -75,18 +76,23 @@ class Call(Exchange):
     """One request. Its operation asks the node by ``get``, ``change``, ``slice`` and ``tell``."""
 
     __slots__ = (
-        "_answers", "_asked", "_asked_at_once", "_awaited", "_call_id", "_caller", "_handled",
-        "_headers", "_operation", "_steps", "_writes", "api",
+        "_answers", "_arrived", "_arrived_wall", "_asked", "_asked_at_once", "_awaited", "_call_id",
+        "_caller", "_handled", "_headers", "_operation", "_port", "_steps", "_writes", "api",
     )  # fmt: skip
 
     def __init__(
-        self, api: "DynamoApi", connection: "HttpConnection", headers: Headers,
+        self, api: "DynamoApi", connection: HttpConnection, headers: Headers,
         operation: Operation,
     ) -> None:  # fmt: skip
         super().__init__(connection)
         self.api = api
         self.body_bytes_max = BODY_BYTES_MAX
         self._operation = operation
+        # Where the node sends its answers: the client's connection, until ``outlive_connection``.
+        self._port = connection
+        # The earliest time at which the request may have arrived, by both clocks.
+        self._arrived = 0
+        self._arrived_wall = 0
         self._steps: Steps[bytes] | None = None
         self._headers = headers
         self._caller: Caller | None = None  # whose rights count; None: nobody has to log in
@@ -101,6 +107,8 @@ class Call(Exchange):
     # The operation.
 
     def begin(self) -> None:
+        env, waited = self.connection.turns.env, self.api.stalls.possible_wait()
+        self._arrived, self._arrived_wall = env.now - waited, env.wall - waited
         is_plain = self.api.access is None and b"content-encoding" not in self._headers
         self._steps = self._operation(self) if is_plain else self._opened()
         self._go_on()
@@ -156,6 +164,7 @@ class Call(Exchange):
             return
         except StopIteration as end:
             if self.done:
+                self._end()
                 return  # The operation has written its answer.
             answer = answer_of(self.api, 200, end.value)
         except Failure as failure:
@@ -167,8 +176,30 @@ class Call(Exchange):
         except Exception as error:
             self.connection.report_fault(error)
             answer = failure_of(self.api, Failure("InternalServerError", UNEXPECTED))
-        self._steps = None
+        self._end()
         self.finish(answer)
+
+    def _end(self) -> None:
+        self._steps = None
+        if self._port is not self.connection:
+            self.api.uninterruptible_calls -= 1
+
+    def outlive_connection(self) -> None:
+        """Run the operation to its end even if the client's connection ends.
+
+        An operation calls this before a change of several steps, which would otherwise leave locks
+        or index entries behind. The node drops its answers to a closed connection, so the call
+        gets a port of its own.
+        """
+        if self._port is self.connection:
+            self._port = internal_connection(self.api)
+            self.api.uninterruptible_calls += 1
+
+    @property
+    def age(self) -> int:
+        """Microseconds since the request arrived, including any suspension of the machine."""
+        env = self.connection.turns.env
+        return max(env.now - self._arrived, env.wall - self._arrived_wall)
 
     def _share(self, size: int) -> Steps[None]:
         """Count bytes that are handled for this call; after many of them, others go first."""
@@ -191,7 +222,7 @@ class Call(Exchange):
 
     def _wait(self, questions: Sequence[Question]) -> Steps[list[Any]]:
         """Ask the node, and return its answers, in order, when all are there."""
-        connection = self.connection
+        connection = self._port
         if len(questions) == 1:  # as nearly always
             if self._is_due:
                 yield from self.pause(0)
@@ -222,7 +253,7 @@ class Call(Exchange):
     def _send(self, frame: bytes) -> None:
         self._asked += 1
         begun = perf_counter()
-        self.connection.turns.node.on_client(self.connection, frame[LENGTH_BYTES:])
+        self.connection.turns.node.on_client(self._port, frame[LENGTH_BYTES:])
         # A short question may be about a long item.
         self._handled += len(frame) + int((perf_counter() - begun) * PACE)
 
@@ -269,8 +300,9 @@ class Call(Exchange):
 
     def cancel(self) -> None:
         super().cancel()
-        self._steps = None
-        self._leave_queue()
+        if self._port is self.connection:
+            self._steps = None
+            self._leave_queue()
 
     def alone(self, steps: Steps[T]) -> Steps[T]:
         """Carry out steps when all calls that came here earlier are through with theirs."""
@@ -360,19 +392,22 @@ class Call(Exchange):
 
     def change(
         self, table: bytes, key: tuple[bytes, bytes], function: bytes, argument: bytes,
-        put_id: bytes = b"",
+        put_id: bytes = b"", age: int = 0,
     ) -> Question:  # fmt: skip
         """Return the question that has the leader change a value by one of its functions.
 
         With a ``next_put_id``, the change is made once, however often a client repeats its call.
         Without one it must be harmless to make it again.
+
+        Leaders remember put ids for a limited time, and reject puts that are too old to be
+        recognized. So a change that must happen only once has to pass the ``age`` of its call.
         """
         put_id = put_id or self.new_put_id()
-        now = self.connection.turns.node.handshakes.steady
+        sent = self.connection.turns.node.handshakes.steady - age
         partition_key, sort_key = key
         return lambda number: put_frame(
             number, TOMBSTONE | CHANGE, table, partition_key, sort_key, b"", argument, function,
-            put_id[:8], int.from_bytes(put_id[8:], "little"), now, 0, 0, DEFAULT, DEFAULT, 0,
+            put_id[:8], int.from_bytes(put_id[8:], "little"), sent, 0, 0, DEFAULT, DEFAULT, 0,
             AGAIN if self.is_repeated else 0,
         )  # fmt: skip
 
@@ -431,6 +466,14 @@ class Call(Exchange):
         if isinstance(answer, ControlRefused):
             raise refusal_of(answer.code, answer.text)
         return answer
+
+
+def internal_connection(api: "DynamoApi") -> HttpConnection:
+    """Return a connection without a socket, which receives answers of the node and never closes."""
+    connection = HttpConnection(api)
+    # The limit protects against a peer that does not read, and there is no peer here.
+    connection.output_bytes_max = sys.maxsize
+    return connection
 
 
 def unpacked(encoding: bytes, body: bytes) -> bytes:

@@ -4,6 +4,8 @@ Every request is a POST whose header ``X-Amz-Target`` names the operation. Witho
 key, region and account is taken, and all see the same tables.
 """
 
+import socket
+from collections.abc import Sequence
 from typing import Final, Self
 
 from kvorum.client.addresses import Address
@@ -23,6 +25,7 @@ from kvorum.dynamodb.catalog import Catalog
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.exchange import Call, Operation, Steps, failure_of
 from kvorum.dynamodb.functions import encode
+from kvorum.dynamodb.stalls import StallDetector
 from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
 from kvorum.http.exchange import Answer, Exchange, Fixed
@@ -113,6 +116,8 @@ class DynamoApi(HttpServer):
     def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
         super().__init__(turns, config, loopback)
         self.catalog = Catalog(turns)
+        self.stalls = StallDetector(turns)
+        self.uninterruptible_calls = 0  # Calls that continue even if their clients disconnect.
         self.access = turns.accepted.access  # None: there are no users
         self.one_by_one: list[Call] = []  # The first one goes on; the others wait.
         # Counted on from here, so that the ids of requests differ between nodes and starts.
@@ -126,6 +131,17 @@ class DynamoApi(HttpServer):
     def of_node(cls, node: RunningNode, address: Address) -> Self:
         """Return the API of a running node that listens there."""
         return cls(node.turns, node.config, is_loopback(address.host))
+
+    async def open(
+        self, node: RunningNode, address: Address, listening: Sequence[socket.socket]
+    ) -> None:
+        await super().open(node, address, listening)
+        self.turns.begin()
+        self.stalls.start()
+
+    @property
+    def busy(self) -> bool:
+        return self.uninterruptible_calls > 0 or super().busy
 
     def answer_problem(self, problem: HttpProblem) -> Answer:
         name = "ServiceUnavailable" if problem.code in PASSING else "SerializationException"

@@ -1,7 +1,13 @@
 """TransactWriteItems and TransactGetItems: up to a hundred items, all or none, in one moment.
 
-How writes do that is told in ``locks.py``. Reads take no locks: they read all items twice, and
+``locks.py`` describes how writes do that. Reads take no locks: they read all items twice, and
 again until nothing has changed in between.
+
+Copies of a request with the same token share one decision record and the put ids of their locks.
+A copy that finds no decision locks the items, and leaders recognize the put ids if another copy got
+there first. Leaders forget put ids after twice the retry window. So the locks and the commit carry
+the time at which the request arrived, and leaders reject them once it is more than one retry window
+ago: a node that was frozen cannot apply a transaction that a retry has applied meanwhile.
 """
 
 from typing import Any, Final
@@ -46,6 +52,7 @@ from kvorum.parts.atomic.tables import AtomicTables
 FACTOR: Final = 2  # what transactions cost, compared to other reads and writes
 BYTES_MAX: Final = 4 << 20
 TWICE: Final = "Transaction request cannot include multiple operations on one item"
+DELAYED: Final = "The node was stalled for so long that the outcome of the transaction is unknown"
 KEPT: Final = 600_000_000  # microseconds for which a token can be repeated
 ATTEMPTS_MAX: Final = 1000  # with one token
 ROUNDS_MAX: Final = 20  # of reads, in which others may write the items
@@ -85,17 +92,18 @@ def transact_write_items(call: Call) -> Steps[bytes]:
         OpenWrite(write, digest(decision, b"%d" % number), lock)
         for number, write in enumerate(writes)
     ]
-    yield from carry_out(call, opened)
+    try:
+        yield from carry_out(call, opened)
+    except Failure:
+        yield from _conclude(call, opened, table, decision, ABORTED)
+        raise
     failures = [each.answer if isinstance(each.answer, Failure) else None for each in opened]
     wanted = ABORTED if any(failures) else COMMITTED + contents
     node = call.connection.turns.node
     seats = node.part(AtomicTables).seats
     if not any(failures) and not seats.take_any_row(list(node.ring.member_ids)):
         wanted = yield from _earlier_form(call, request)  # Some members are of an older version.
-    place = place_of_decision(decision)
-    (state,) = yield from call.ask([call.change(table, place, DECIDE, wanted)])
-    yield from _unlock(call, opened, table, decision, is_committed(state))
-    if is_committed(state):
+    if (yield from _conclude(call, opened, table, decision, wanted)):
         for each in opened:
             if isinstance(each.answer, bytes):  # Not if the same call has come twice, and won.
                 totals.add(each.write.table.name, each.answer)
@@ -104,6 +112,38 @@ def transact_write_items(call: Call) -> Steps[bytes]:
         if failure is not None and failure.status >= 500:
             raise failure
     raise _cancelled(failures)
+
+
+def _conclude(
+    call: Call, opened: list[OpenWrite], table: bytes, decision: bytes, wanted: bytes
+) -> Steps[bool]:
+    """Propose a decision, unlock the items, and return whether the transaction is committed.
+
+    Raises ``Failure`` with status 500 if the client has to retry.
+    """
+    place = place_of_decision(decision)
+    state: bytes | Failure | None = None
+    if wanted != ABORTED:
+        commit = call.change(table, place, DECIDE, wanted, age=call.age)
+        (state,) = yield from call.try_all([commit])
+    commit_failure = state if isinstance(state, Failure) else None
+    if not isinstance(state, bytes):
+        # The first decision stands, so this also reveals whether a failed commit took effect.
+        (state,) = yield from call.ask([call.change(table, place, DECIDE, ABORTED)])
+    committed = is_committed(state)
+    # After this time, a retry at another node may have committed and its decision expired.
+    may_have_expired = not committed and call.age >= KEPT
+    if committed or may_have_expired:
+        # All copies of a call claim index entries with the same tokens. A copy that failed must
+        # not release the claims that a successful copy relies on.
+        for each in opened:
+            each.claimed = []
+    yield from _unlock(call, opened, table, decision, committed)
+    if may_have_expired:
+        raise Failure("InternalServerError", DELAYED)
+    if commit_failure is not None and not committed:
+        raise commit_failure
+    return committed
 
 
 def _checked(body: bytes) -> tuple[TransactWriteItems, list[Checked], bytes]:

@@ -80,7 +80,11 @@ class OpenWrite:
             wish = LockWish(*self.lock, function, argument)
             function, argument = LOCK_ITEM, msgspec.msgpack.encode(wish)
         self.asked = function, argument
-        return call.change(table.id, place, function, argument, self.put_id)(number)
+        return call.change(table.id, place, function, argument, self.put_id, self.age(call))(number)
+
+    def age(self, call: Call) -> int:
+        """Return the age by which the leader judges whether it would still know the put id."""
+        return 0 if self.write.function == TOUCH_ITEM else call.age  # A touch may be repeated.
 
 
 def write_all(call: Call, writes: list[Write]) -> Steps[list[bytes | Failure]]:
@@ -108,6 +112,8 @@ def write_one(call: Call, write: Write) -> Steps[bytes]:
 
 def carry_out(call: Call, opened: list[OpenWrite]) -> Steps[None]:
     """Do writes; claim entries of indexes, and take away locks, as the leaders ask for it."""
+    if any(each.lock is not None or each.write.table.indexes for each in opened):
+        call.outlive_connection()
     waiting = opened
     for attempt in range(ROUNDS_MAX):
         answers = yield from call.try_all([partial(each.frame, call) for each in waiting])
@@ -149,7 +155,9 @@ def _carry_out_long(call: Call, opened: OpenWrite) -> Steps[bytes | Failure | No
     table, place = opened.write.table.id, opened.write.place
     outcome = NO_OUTCOME
     for _ in range(LONG_ROUNDS_MAX):
-        question = call.change(table, place, STORE_OUTCOME, outcome, opened.put_id)
+        question = call.change(
+            table, place, STORE_OUTCOME, outcome, opened.put_id, opened.age(call)
+        )
         (answer,) = yield from call.try_all([question])
         if not isinstance(answer, Failure) or answer.name != LONG:
             return answer

@@ -1,0 +1,54 @@
+"""Detects that this process was frozen, so that requests which waited for it count as old.
+
+While a process is stopped, the kernel still accepts connections and buffers their requests. The
+clients time out and retry at another node. When the process resumes, those requests look new,
+although the cluster may have applied the retries and already forgotten their ids.
+"""
+
+from typing import Final
+
+from kvorum.server.loop import Turns
+
+TICK_SECONDS: Final = 1.0
+# Microseconds after a stall in which a request may still come from the kernel's buffers.
+DRAIN_TIME: Final = 2_000_000
+
+
+class StallDetector:
+    """Notices when the event loop has not run for longer than the retry window."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        self._limit = turns.node.config.retry_window_ms * 1000 + int(TICK_SECONDS * 1_000_000)
+        self._is_started = False
+        self._seen_now = 0
+        self._seen_wall = 0
+        self._stall = 0  # Length of the last stall, in microseconds.
+        self._drained_at = 0
+
+    def start(self) -> None:
+        """Start watching the event loop."""
+        env = self._turns.env
+        self._is_started = True
+        self._seen_now, self._seen_wall = env.now, env.wall
+        self._turns.loop.call_later(TICK_SECONDS, self._tick)
+
+    def possible_wait(self) -> int:
+        """Return for how many microseconds a request that begins now may have waited unread."""
+        if not self._is_started:
+            return 0
+        self._look()
+        return self._stall if self._turns.env.now < self._drained_at else 0
+
+    def _tick(self) -> None:
+        self._turns.begin()
+        self._look()
+        self._turns.loop.call_later(TICK_SECONDS, self._tick)
+
+    def _look(self) -> None:
+        env = self._turns.env
+        # The monotonic clock stands still while the whole machine is suspended.
+        gap = max(env.now - self._seen_now, env.wall - self._seen_wall)
+        self._seen_now, self._seen_wall = env.now, env.wall
+        if gap > self._limit:
+            self._stall, self._drained_at = gap, env.now + DRAIN_TIME

@@ -1,0 +1,170 @@
+"""Writes of several steps whose client disconnects, or whose node freezes, at any step."""
+
+import json
+from typing import Any
+
+import pytest
+
+from kvorum.dynamodb import transactions
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.exchange import Call
+from kvorum.dynamodb.stalls import DRAIN_TIME
+from tests.support.dynamodb import DynamoNode, index, stored_values, table
+from tests.support.http_node import Client
+
+MINUTE = 60_000_000
+PAYMENT = {
+    "ClientRequestToken": "once",
+    "TransactItems": [
+        {
+            "Update": {
+                "TableName": "bank",
+                "Key": {"id": {"S": name}},
+                "UpdateExpression": "ADD n :amount",
+                "ExpressionAttributeValues": {":amount": {"N": amount}},
+            }
+        }
+        for name, amount in (("payer", "-10"), ("payee", "10"))
+    ],
+}
+PAID = {"payer": "90", "payee": "110"}
+
+
+@pytest.fixture
+def node() -> DynamoNode:
+    node = DynamoNode()
+    client = node.boto3()
+    client.create_table(**table("bank", "id", "n:N", GlobalSecondaryIndexes=[index("by-n", "n")]))
+    for name in PAID:
+        client.put_item(TableName="bank", Item={"id": {"S": name}, "n": {"N": "100"}})
+    return node
+
+
+def balances(node: DynamoNode, **options: str) -> dict[str, str]:
+    items = node.boto3().scan(TableName="bank", **options)["Items"]
+    return {item["id"]["S"]: item["n"]["N"] for item in items}
+
+
+def suspended(
+    node: DynamoNode, steps: int, operation: str, body: dict[str, Any], **headers: str
+) -> tuple[Client, list[Call]]:
+    """Run a request for some steps. Return its connection, and its call unless that has ended."""
+    go_on, waiting = Call._go_on, list[Call]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+        client = node.sent(operation, json.dumps(body).encode(), **headers)
+        for _ in range(steps):
+            if not waiting:
+                node.step()
+            if waiting:
+                go_on(waiting.pop())
+            node.turns.end()
+    return client, waiting
+
+
+def resume(node: DynamoNode, waiting: list[Call]) -> None:
+    for call in waiting:
+        call._go_on()
+    node.run_for(0.05)
+
+
+def freeze(node: DynamoNode, minutes: int) -> None:
+    """Let time pass in which leaders forget put ids, as they do after twice the retry window."""
+    for _ in range(minutes * 6):
+        node.pass_time(MINUTE // 6)
+        node.step()
+
+
+@pytest.mark.parametrize("steps", range(2, 10))
+def test_transaction_leaves_no_locks_when_its_connection_is_reset(
+    node: DynamoNode, steps: int
+) -> None:
+    client, waiting = suspended(node, steps, "TransactWriteItems", PAYMENT)
+    client.connection.connection_lost(ConnectionResetError())
+    resume(node, waiting)
+    assert not any(b"\0" in value for value in stored_values(node, "bank")), "an item is locked"
+    assert balances(node) == balances(node, IndexName="by-n") == PAID
+    assert len(stored_values(node, "bank", index_number=1)) == 2
+    assert node.api.uninterruptible_calls == 0
+
+
+@pytest.mark.parametrize("steps", range(1, 5))
+def test_write_leaves_no_index_entry_behind_when_its_connection_is_reset(
+    node: DynamoNode, steps: int
+) -> None:
+    put = {"TableName": "bank", "Item": {"id": {"S": "payer"}, "n": {"N": "1"}}}
+    client, waiting = suspended(node, steps, "PutItem", put)
+    client.connection.connection_lost(ConnectionResetError())
+    assert node.api.busy, "a stopping node waits for the write"
+    resume(node, waiting)
+    assert balances(node, IndexName="by-n") == {"payer": "1", "payee": "100"}
+    assert len(stored_values(node, "bank", index_number=1)) == 2
+
+
+def test_transaction_that_fails_while_locking_unlocks_its_items(
+    node: DynamoNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    carry_out = transactions.carry_out
+
+    def failing(call: Call, opened: Any) -> Any:
+        yield from carry_out(call, opened[:1])
+        raise Failure("InternalServerError", "the partition of an index is unavailable")
+
+    monkeypatch.setattr(transactions, "carry_out", failing)
+    assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
+    assert not any(b"\0" in value for value in stored_values(node, "bank"))
+    monkeypatch.undo()
+    node.boto3().transact_write_items(**PAYMENT)
+    assert balances(node) == PAID
+
+
+@pytest.mark.parametrize("minutes", [4, 12], ids=["put ids forgotten", "token forgotten"])
+@pytest.mark.parametrize("steps", range(1, 8))
+def test_transaction_applies_once_although_its_node_was_frozen(
+    node: DynamoNode, steps: int, minutes: int
+) -> None:
+    client, waiting = suspended(node, steps, "TransactWriteItems", PAYMENT)
+    node.boto3().transact_write_items(**PAYMENT)
+    freeze(node, minutes)
+    resume(node, waiting)
+    assert node.answer_to(client).status in (200, 500), "it must not be reported as cancelled"
+    assert balances(node) == balances(node, IndexName="by-n") == PAID
+
+
+@pytest.mark.parametrize("steps", [2, 3])
+def test_retried_update_applies_once_although_its_node_was_frozen(
+    node: DynamoNode, steps: int
+) -> None:
+    update = PAYMENT["TransactItems"][0]["Update"]  # type: ignore[index]
+    _, waiting = suspended(node, steps, "UpdateItem", update, Amz_Sdk_Invocation_Id="one")
+    retry = node.call(
+        "UpdateItem",
+        json.dumps(update).encode(),
+        Amz_Sdk_Invocation_Id="one",
+        Amz_Sdk_Request="attempt=2",
+    )
+    assert retry.status == 200
+    freeze(node, 4)
+    resume(node, waiting)
+    assert balances(node) == balances(node, IndexName="by-n") == {"payer": "90", "payee": "100"}
+
+
+def test_request_that_waited_unread_during_a_freeze_is_not_applied(node: DynamoNode) -> None:
+    node.boto3().transact_write_items(**PAYMENT)
+    freeze(node, 12)
+    node.api.stalls.start()
+    node.pass_time(12 * MINUTE)
+    assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
+    assert balances(node) == PAID
+    node.pass_time(DRAIN_TIME)
+    node.boto3().transact_write_items(**PAYMENT | {"ClientRequestToken": "another"})
+    assert balances(node) == {"payer": "80", "payee": "120"}
+
+
+def test_lock_from_the_future_does_not_block_its_item(node: DynamoNode) -> None:
+    node.one.env.wall += 1000 * MINUTE
+    suspended(node, 5, "TransactWriteItems", PAYMENT)
+    node.one.env.wall -= 1000 * MINUTE
+    assert any(b"\0" in value for value in stored_values(node, "bank"))
+    node.boto3().put_item(TableName="bank", Item={"id": {"S": "payer"}, "n": {"N": "1"}})
+    assert balances(node) == {"payer": "1", "payee": "100"}
