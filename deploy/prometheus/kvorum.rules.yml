@@ -52,12 +52,12 @@ groups:
 
       - alert: KvorumRequestsFail
         expr: >-
-          sum(rate(kvorum_requests_total{outcome!="ok"}[5m]))
+          sum(rate(kvorum_requests_total{outcome=~"refused|unknown"}[5m]))
           / sum(rate(kvorum_requests_total[5m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests are refused or in doubt"
+          summary: "{{ $value | humanizePercentage }} of the requests are refused or have an unknown outcome"
           action: "Which table and outcome: sum by (table, operation, outcome) (rate(kvorum_requests_total[5m]))."
 
       - alert: KvorumSlow

@@ -119,23 +119,39 @@ BUCKETS_END: Final = len(BUCKETS) << _STEP_BITS  # what lasted longer is asked o
 class OperationCounts:
     """The outcomes of one operation on one table at this node."""
 
-    __slots__ = ("durations", "refused", "unknown")
+    __slots__ = ("conflicts", "denied", "durations", "refused", "unknown")
 
     def __init__(self) -> None:
         self.durations = [0] * (_OVERFLOW + 1)  # of what was answered ok; bucket -> how many
         self.refused = 0
         self.unknown = 0
+        self.conflicts = 0  # The condition of an atomic write did not hold.
+        self.denied = 0  # The user lacked a right, or a rate limit was exceeded.
+
+    def by_outcome(self) -> dict[str, int]:
+        """Return the number of requests for each value of the metric label ``outcome``."""
+        return {
+            "ok": sum(self.durations),
+            "refused": self.refused,
+            "unknown": self.unknown,
+            "conflict": self.conflicts,
+            "denied": self.denied,
+        }
 
 
 class TableCounts:
-    """The outcomes of the requests for one table that this node has coordinated."""
+    """The outcomes of the requests for one table that clients have sent to this node."""
 
-    __slots__ = ("delete", "get", "put")
+    __slots__ = ("delete", "get", "put", "range")
 
     def __init__(self) -> None:
         self.get = OperationCounts()
         self.put = OperationCounts()
         self.delete = OperationCounts()
+        self.range = OperationCounts()
+
+    def by_operation(self) -> dict[str, OperationCounts]:
+        return {"get": self.get, "put": self.put, "delete": self.delete, "range": self.range}
 
 
 class TablesCounts(dict[bytes, TableCounts]):

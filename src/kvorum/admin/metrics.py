@@ -160,10 +160,16 @@ def _durations(seen: Scrape) -> Samples:
 
 
 def _requests(seen: Scrape) -> Samples:
-    for one in seen.status.operations:
-        yield (one.operation, one.table, "ok"), sum(one.durations)
-        yield (one.operation, one.table, "refused"), one.refused
-        yield (one.operation, one.table, "unknown"), one.unknown
+    node = seen.node.turns.node
+    tables = node.env.counters.tables
+    for table in node.registry.tables():
+        if table.id not in tables:
+            continue
+        for operation, counts in tables[table.id].by_operation().items():
+            outcomes = counts.by_outcome()
+            if any(outcomes.values()):
+                for outcome, count in outcomes.items():
+                    yield (operation, table.name, outcome), count
 
 
 def _background_latency(seen: Scrape) -> float | None:
@@ -214,10 +220,14 @@ OWN: Final = (
     Described("node_info", "gauge", ("member", "name", "cluster", "store", "engine", "version",
               "build", "python"), "always 1", _info),
     Described("request_duration_seconds", "histogram", ("operation", "table"),
-              "time to an ok answer, at the coordinator; without what a put or delete reads first",
+              "duration of successful requests, at the node that received them from the client; "
+              "without the read that precedes some writes if that node coordinates them",
               _durations),
     Described("requests_total", "counter", ("operation", "table", "outcome"),
-              "requests coordinated here; the outcome is ok, refused or unknown", _requests),
+              "requests that clients sent to this node, including those that it forwarded; the "
+              "operation is get, put, delete or range; the outcome is ok, refused, unknown, "
+              "conflict (a condition did not hold) or denied (missing right or rate limit)",
+              _requests),
     Described("loop_lag_seconds", "histogram", (),
               "how late timers are: as long may a request wait until it is looked at",
               lambda seen: [((), exported(seen.node.turns.lags))]),

@@ -91,9 +91,7 @@ class OpenRequests(Connections):
             self.conclude(request, certain(text))
 
     def conclude(self, request: Request[Any], error: KvorumError) -> None:
-        if request.doubtful and isinstance(request, Put) and isinstance(error, Refused):
-            # Another node may have written it before this one refused.
-            error = OutcomeUnknown(f"in doubt; at last: {error}", request.put_id)
+        """End a request with an error, and remove it from all lists."""
         request.fail(error)
         self._forget(request)
 

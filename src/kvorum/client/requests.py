@@ -32,7 +32,7 @@ from kvorum.client.arguments import (
     sort_key_bytes,
 )
 from kvorum.client.store import LEVEL_NAMES, Ack, Found, Stored
-from kvorum.errors import Conflict, KvorumError, TooLarge
+from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
 from kvorum.model.record import Value, value_end
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
 from kvorum.wire.codec import ClientAnswer, MessageInvalid
@@ -162,6 +162,15 @@ class Request(Generic[T]):
             self.on_done()
 
     def fail(self, error: KvorumError) -> None:
+        """End the request with an error.
+
+        Every failure passes through here, so that a write which an earlier attempt may have applied
+        is never reported as refused. A conflict is decided for all attempts, and stays a conflict.
+        """
+        may_be_applied = self.changes and self.doubtful
+        if may_be_applied and isinstance(error, Refused) and not isinstance(error, Conflict):
+            text = f"an earlier attempt may have been applied, and the last one failed: {error}"
+            error = OutcomeUnknown(text, self.put_id)
         self.error = error
         self.finish(None)
 

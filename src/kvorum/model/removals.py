@@ -116,6 +116,21 @@ def standing_text(by: Topology, before: Topology, member: int) -> str:
     )
 
 
+def fenced_text(by: Topology, before: Topology, member: int) -> str:
+    """Return why a fenced member refuses requests, for applications.
+
+    Unlike ``standing_text``, this suggests no command that changes the cluster.
+    """
+    own = next(each.region for each in before.members if each.id == member)
+    removed = by.removals[len(before.removals) :]
+    addresses = ", ".join(each.address for each in by.staying[:ADDRESSES_MAX])
+    return (
+        f"{removal_text(by, own if own in removed else removed[0])}. This node is fenced and "
+        f"serves no requests. Connect to {regions_text(by.regions)} at {addresses} "
+        "(kvorum status shows details)"
+    )
+
+
 def regions_text(regions: Sequence[str]) -> str:
     """Return the names of regions as a sentence has them."""
     return " and ".join(map(region_name, regions))

@@ -45,7 +45,8 @@ class ClientPort(ABC):
 
     def __init__(self) -> None:
         self.closed = False
-        self.forwards = False  # its requests were counted for limits where they came from
+        # Its requests come from a node, which has counted them for rate limits and metrics.
+        self.forwards = False
         self.in_flight = 0  # admitted requests without an answer
         self.awaited_bytes = 0  # expected size of their large answers
         self.resolutions = KNOWN_RESOLUTIONS  # that the client knows, a bit for each
@@ -208,13 +209,22 @@ def counts_of(env: Environment, table: RequestSettings) -> TableCounts:
     return table.counts
 
 
-def count_answered(env: Environment, counts: OperationCounts, since: int) -> None:
-    """Count a request that is answered now, and has begun at ``since``."""
+def count_answered(
+    env: Environment, client: ClientPort, counts: OperationCounts, since: int
+) -> None:
+    """Count a request that this node has coordinated successfully, and that began at ``since``."""
     took = env.now - since
-    durations = counts.durations
-    bucket = BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)
-    durations[bucket] = durations[bucket] + 1  # Compiled, this costs less than ``+=``.
+    if not client.forwards:
+        # This repeats ``count_duration``, to save every put and get a call.
+        durations = counts.durations
+        bucket = BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)
+        durations[bucket] = durations[bucket] + 1  # Compiled, this costs less than ``+=``.
     note_latency(env, took)
+
+
+def count_duration(counts: OperationCounts, took: int) -> None:
+    """Count a successful request that took so many microseconds."""
+    counts.durations[BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)] += 1
 
 
 def note_latency(env: Environment, took: int) -> None:

@@ -152,8 +152,7 @@ class Batch(NodeRequest):
             self._window = min(2 * self._window, WINDOW) if len(payload) < LARGE_ANSWER else 2
             show_found(result, payload, self.api.names)
         else:
-            sent.end(payload[0] != UNKNOWN)
-            show_stored(result, payload, sent.put_id, self.api.names)
+            show_stored(result, sent.conclude(frame)[LENGTH_BYTES:], sent.put_id, self.api.names)
         self._go_on()
 
     def _on_timeout(self) -> None:

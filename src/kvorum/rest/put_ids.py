@@ -14,12 +14,16 @@ gets an id of its own. So these ids are from the range of puts that may be repea
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
 from kvorum.model.record import REPEATABLE
+from kvorum.protocol.outcomes import allowing_for_write
 from kvorum.rest.headers import PutId
 from kvorum.rest.paths import Options
+from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
 from kvorum.wire.requests import AGAIN, put_frame
 
 CLIENT_ID_BYTES: Final = 8
+UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)  # the refusals with status 503
 
 
 class SentPut:
@@ -48,6 +52,18 @@ class SentPut:
             first_sent, self.lowest_open, options.w, options.durability, options.sloppy,
             options.ttl_seconds * 1_000_000, AGAIN if self._open is None else 0,
         )  # fmt: skip
+
+    def conclude(self, frame: bytes) -> bytes:
+        """End the put with the node's response, and return the response to give to the caller.
+
+        A put with the caller's own id may be the retry of one that was applied. If the cluster is
+        unavailable, nobody can rule that out, so the outcome is unknown.
+        """
+        is_unavailable = frame[LENGTH_BYTES] == REFUSED and frame[LENGTH_BYTES + 1] in UNAVAILABLE
+        if is_unavailable and self._open is None:
+            frame = allowing_for_write(frame)
+        self.end(frame[LENGTH_BYTES] != UNKNOWN)
+        return frame
 
     def end(self, settled: bool) -> None:
         """Forget the id if nobody will ask for it again; else its outcome is unknown."""

@@ -410,6 +410,18 @@ def test_too_few_replicas_are_told_with_when_to_come_again() -> None:
     assert (reply.status, problem(reply)["code"]) == (503, "quorum_not_met")
 
 
+def test_possible_retry_is_not_refused_while_there_is_no_quorum() -> None:
+    """An earlier attempt with the same id may have been applied by another node."""
+    one = OneNode(durable=False)
+    client = HttpNode(one).client()
+    put_id = f"{one.node.handshakes.steady // 1000}-{'ab' * 16}"
+    client.send(request("PUT", KEY + NONE, b"v", X_Kvorum_Put_Id=put_id))
+    one.advance(AWAITED_FOR)
+    (reply,) = client.take_now()
+    assert (reply.status, problem(reply)["code"]) == (504, "outcome_unknown")
+    assert b"nothing was written" not in reply.body.lower()
+
+
 def test_an_overloaded_node_says_so() -> None:
     http = HttpNode(config=NodeConfig(remembered_puts_max=1))
     client = http.client()

@@ -155,8 +155,8 @@ class Home:
 
     @property
     def absence(self) -> str:
-        """The cause and the way out for programs while home does not answer."""
+        """The error text for applications while the primary region is unreachable."""
         return (
-            f"the region {self.name}, where atomic tables live, does not answer. Try again when it "
-            f"is back; if it is lost for good: kvorum topology recover --without-region {self.name}"
+            f"atomic tables are unavailable in this region, because the primary region {self.name} "
+            "is unreachable. Try again later (kvorum status shows the state of the regions)"
         )

@@ -54,6 +54,7 @@ class Samples:
 
 
 def _counts_of(table: TableCounts) -> list[int]:
-    operations = (table.get, table.put, table.delete)
+    operations = (table.get, table.put, table.delete, table.range)
     failed = sum(one.refused + one.unknown for one in operations)
-    return [failed, *table.get.durations, *table.put.durations, *table.delete.durations]
+    reads = map(sum, zip(table.get.durations, table.range.durations, strict=True))
+    return [failed, *reads, *table.put.durations, *table.delete.durations]

@@ -16,16 +16,16 @@ one by giving up the other side from here. Then these are two clusters.
 from typing import Any, Final
 
 from kvorum.errors import QUORUM_NOT_MET, QuorumNotMet
-from kvorum.model.removals import begins_with, is_given_up, is_newer, standing_text
+from kvorum.model.removals import begins_with, fenced_text, is_given_up, is_newer, standing_text
 from kvorum.model.stored_keys import KEY_GIVEN_UP
 from kvorum.model.topology import Topology, decode_topology, encode_topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.outcomes import count_refused_query, refuse
 from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL
 from kvorum.wire.messages import StatusQuery, TableList, TableQuery, TopologyQuery
 from kvorum.wire.messages.members import RecoverQuery
-from kvorum.wire.requests import REQUEST_NUMBER_OFFSET, refused_frame, unpack_request_number
 
 # What may be asked all the same. Clients find out with ``TableQuery`` whether a node is there.
 ANSWERED: Final = (TopologyQuery, StatusQuery, TableQuery, TableList)
@@ -88,14 +88,17 @@ class Standing:
 
     def _admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
         """Return the client if its question is answered all the same; else refuse it."""
+        core = self._core
+        assert self.by is not None
+        text = fenced_text(self.by, core.ring.topology, core.me)
         if payload[0] != CONTROL:
-            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-            client.send(refused_frame(number, QUORUM_NOT_MET, self.reason))
+            refuse(core, client, payload, QUORUM_NOT_MET, text)
             return None
         question: Any = decode_control(payload)
         if isinstance(question, ANSWERED) or (
             isinstance(question, RecoverQuery) and question.regions
         ):
             return client
-        client.refuse(getattr(question, "request", 0), QuorumNotMet(self.reason))
+        count_refused_query(core, question)
+        client.refuse(getattr(question, "request", 0), QuorumNotMet(text))
         return None

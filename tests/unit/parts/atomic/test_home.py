@@ -51,8 +51,9 @@ def test_while_home_does_not_answer_a_program_is_told_so_soon_and_what_to_do() -
     refusal = one.client.refused()
     assert refusal.code == QUORUM_NOT_MET
     assert refusal.text == (
-        "the region eu, where atomic tables live, does not answer. Try again when it is back; if "
-        "it is lost for good: kvorum topology recover --without-region eu; nothing was written"
+        "atomic tables are unavailable in this region, because the primary region eu is "
+        "unreachable. Try again later (kvorum status shows the state of the regions); nothing was "
+        "written"
     )
 
 

@@ -7,6 +7,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import THROTTLED
 from kvorum.model.copy import NO_OWN, pack_copy
 from kvorum.model.limits import BYTES
+from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, Level, Register, key_of, login_of
 from kvorum.protocol.connections.accepted import (
@@ -27,7 +28,16 @@ from kvorum.protocol.connections.session import (
     SessionConnection,
 )
 from kvorum.wire.codec import decode_control, decode_reply, encode
-from kvorum.wire.framing import ANSWERS, GET, LENGTH_BYTES, REJECT, FrameInvalid, frame
+from kvorum.wire.framing import (
+    ANSWERS,
+    GET,
+    LENGTH_BYTES,
+    REFUSED,
+    REJECT,
+    UNKNOWN,
+    FrameInvalid,
+    frame,
+)
 from kvorum.wire.messages import (
     ROLE_CLIENT,
     ROLE_CONTROL,
@@ -45,7 +55,7 @@ from kvorum.wire.messages import (
 )
 from kvorum.wire.messages.exchange import ExchangeDigest
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState
-from kvorum.wire.requests import get_frame, get_ok_frame, unpack_request_number
+from kvorum.wire.requests import RESOLUTION_SHIFT, get_frame, get_ok_frame, unpack_request_number
 from tests.support.dialling import FakePeers
 from tests.support.members import next_epoch, some_topology
 from tests.support.recording import OneNode, RecordingHandler, RecordingPort
@@ -565,3 +575,17 @@ def test_a_node_that_has_just_started_asks_for_users_before_they_log_in() -> Non
     welcome, *refused = lines["shop.1"].take()
     assert isinstance(decode_reply(welcome), Welcome)
     assert [type(decode_control(each)) for each in refused] == [ControlRefused] * 2
+
+
+@pytest.mark.parametrize(
+    ("resolution", "kind"), [(Resolution.SIBLINGS, REFUSED), (Resolution.ATOMIC, UNKNOWN)]
+)
+def test_result_that_cannot_be_sent_is_not_a_refusal_if_it_may_be_that_of_a_write(
+    resolution: Resolution, kind: int
+) -> None:
+    """An atomic write that returns a value, such as a DynamoDB update, responds like a get."""
+    line = Accepting().client()
+    line.take()
+    line.large_output = 2 * line.output_bytes_max + 1
+    line.send(get_ok_frame(1, resolution << RESOLUTION_SHIFT, 1, b"", b"", 1, bytes(LARGE_FRAME)))
+    assert [each[0] for each in line.take()] == [kind]

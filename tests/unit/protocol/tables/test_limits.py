@@ -74,6 +74,8 @@ def test_all_clients_together_have_the_limit_of_a_table() -> None:
     one.question(KeysQuery(8, table.id, b"", b"", 1))
     assert unpack_failure(one.client.take()[0], 0)[1:] == (THROTTLED, 250, 8)
     assert one.env.counters.throttled == 3
+    counts = one.env.counters.tables[table.id]
+    assert (counts.put.denied, counts.get.denied, counts.get.refused) == (1, 1, 0)
 
 
 def test_bytes_of_answers_count_and_large_ones_are_foreseen_all_the_same() -> None:

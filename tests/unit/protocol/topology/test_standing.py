@@ -83,9 +83,11 @@ def test_it_answers_only_with_the_reason_and_who_goes_on(four: Four) -> None:
     a.put()
     code, text = a.client.refused()
     assert code == QUORUM_NOT_MET
-    assert "given up as lost by us at 2023-11-14 22:13 UTC. This node serves nobody" in text
-    assert "us goes on at 127.0.0.1:7402, 127.0.0.1:7404" in text
-    assert "kvorum topology recover --without-region us lets eu go on here, too" in text
+    assert "given up as lost by us at 2023-11-14 22:13 UTC. This node is fenced" in text
+    assert "Connect to us at 127.0.0.1:7402, 127.0.0.1:7404" in text
+    assert "recover" not in text, "applications are not told to run a destructive command"
+    advice = "kvorum topology recover --without-region us lets eu go on here, too"
+    assert advice in a.node.status(1).unwritable_reason
     a.get()
     assert a.client.outcome() == Refusal(code, text)
     assert a.answer_to(TableCreate(1, "carts"), ControlRefused).text == text
@@ -93,7 +95,7 @@ def test_it_answers_only_with_the_reason_and_who_goes_on(four: Four) -> None:
     told = a.answer_to(TopologyQuery(2, 3), TopologyAnswer)
     assert decode_topology(told.document) == TOPOLOGY
     status = a.node.status(1)
-    assert (status.writable, status.unwritable_reason) == (False, text)
+    assert (status.writable, status.unwritable_reason) == (False, a.node.standing.reason)
 
 
 @pytest.mark.parametrize("clean", [True, False])
@@ -105,7 +107,7 @@ def test_a_restart_changes_nothing(four: Four, clean: bool) -> None:
     a.restart(clean=clean)
     assert stands(a)
     a.put()
-    assert "This node serves nobody" in a.client.refused().text
+    assert "This node is fenced" in a.client.refused().text
 
 
 @pytest.mark.parametrize("member", [4, 6])
@@ -118,7 +120,8 @@ def test_whom_only_the_other_side_has_let_in_is_told_to_join_anew(four: Four, me
     give_up(four.b, "eu")
     assert not greet(one, four.b)
     one.put()
-    text = one.client.refused().text
+    assert "This node is fenced" in one.client.refused().text
+    text = one.node.status(1).unwritable_reason
     assert text.startswith("given up as lost by us at 2023-11-14 22:13 UTC: eu. Nobody there had")
     assert "let it join anew, with an empty data directory" in text
     one.restart()

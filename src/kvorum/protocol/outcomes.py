@@ -1,0 +1,152 @@
+"""The outcome that a client is told, and how it is counted.
+
+**A refusal means that nothing was written.** A node's refusal speaks only for one attempt. Every
+component that can make several attempts at one write therefore remembers whether an earlier attempt
+may have been applied, and passes each response through ``allowing_for_write`` in the single method
+that sends it.
+
+**Each request is counted once**, by the node that received it from the client. Only that node knows
+the final outcome, because a forwarded request can be refused by one owner and served by the next,
+or be served by two. Requests for tables that do not exist are not counted, so that clients cannot
+create an unlimited number of metrics.
+"""
+
+from typing import Final
+
+from kvorum.counters import OperationCounts
+from kvorum.errors import CONFLICT, NOT_ALLOWED, THROTTLED, without_assurance
+from kvorum.model.hashing import TABLE_ID_BYTES
+from kvorum.model.numbers import u32
+from kvorum.model.stored_keys import SPACE_LOG
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort, count_duration
+from kvorum.wire.codec import decode_control
+from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOWN
+from kvorum.wire.messages.after import AfterQuery
+from kvorum.wire.messages.ranges import RangeQuery
+from kvorum.wire.requests import (
+    CHANGE,
+    FAILURE_HEAD_BYTES,
+    GET_HEAD_BYTES,
+    PUT_HEAD_BYTES,
+    REQUEST_NUMBER_OFFSET,
+    SLICE,
+    TABLE_IN_GET,
+    TABLE_IN_PUT,
+    TOMBSTONE,
+    TOUCH,
+    WHOLE_RECORD,
+    PutRequest,
+    refused_frame,
+    unknown_frame,
+)
+
+# Writes that also carry ``TOMBSTONE``, so that nodes which do not know them refuse them.
+NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD
+# A call of a leader's function counts as a delete if the name of the function ends like this.
+DELETING_FUNCTION: Final = b".delete"
+
+
+def allowing_for_write(frame: bytes) -> bytes:
+    """Return the response to send for a write that an earlier attempt may have applied.
+
+    A refusal becomes an unknown outcome. So does an unknown outcome with a code, which would tell
+    the client that the write is safe to send as a new one. A conflict stays, because the leader
+    decides it for all attempts with the same put id.
+    """
+    kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + 1]
+    if kind not in (REFUSED, UNKNOWN) or code == CONFLICT:
+        return frame
+    text = frame[LENGTH_BYTES + FAILURE_HEAD_BYTES :].partition(b"\0")[0].decode("utf-8", "replace")
+    number = u32(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET)
+    return unknown_frame(number, without_assurance(text))
+
+
+def refuse(core: Core, client: ClientPort, payload: bytes, code: int, text: str) -> None:
+    """Refuse and count a get or put that has not been admitted."""
+    count_refusal(core, client, payload, code)
+    client.send(refused_frame(u32(payload, REQUEST_NUMBER_OFFSET), code, text))
+
+
+def count_response(
+    core: Core, client: ClientPort, payload: bytes, frame: bytes, received_at: int
+) -> None:
+    """Count the get or put in ``payload``, whose response is ``frame``."""
+    counts = None if client.forwards else _counts_of(core, payload)
+    if counts is None:
+        return
+    kind = frame[LENGTH_BYTES]
+    if kind == REFUSED:
+        _add_refusal(counts, frame[LENGTH_BYTES + 1])
+    elif kind == UNKNOWN:
+        counts.unknown += 1
+    else:
+        count_duration(counts, core.env.now - received_at)
+
+
+def count_refusal(core: Core, client: ClientPort, payload: bytes, code: int) -> None:
+    """Count a refused request. Requests that neither read nor write records are ignored."""
+    counts = None if client.forwards else _counts_of(core, payload)
+    if counts is not None:
+        _add_refusal(counts, code)
+
+
+def count_refused_query(core: Core, query: object) -> None:
+    """Count a refused control message, if it is a request to read records."""
+    counts = _counts_of_query(core, query)
+    if counts is not None:
+        counts.refused += 1
+
+
+def _add_refusal(counts: OperationCounts, code: int) -> None:
+    if code == CONFLICT:
+        counts.conflicts += 1
+    elif code in (NOT_ALLOWED, THROTTLED):
+        counts.denied += 1
+    else:
+        counts.refused += 1
+
+
+def _counts_of(core: Core, payload: bytes) -> OperationCounts | None:
+    """Return the counters of a request's table and operation; None if it is not counted."""
+    kind = payload[0]
+    if kind == CONTROL:
+        return _counts_of_query(core, decode_control(payload))
+    if kind == GET and len(payload) >= GET_HEAD_BYTES and not _probes_log(payload):
+        at = TABLE_IN_GET
+    elif kind == PUT and len(payload) >= PUT_HEAD_BYTES:
+        at = TABLE_IN_PUT
+    else:
+        return None
+    table_id = payload[at : at + TABLE_ID_BYTES]
+    if core.registry.live(table_id) is None:
+        return None
+    counts = core.env.counters.tables[table_id]
+    if kind == GET:
+        return counts.get
+    return counts.delete if _is_delete(payload) else counts.put
+
+
+def _counts_of_query(core: Core, query: object) -> OperationCounts | None:
+    tables = core.env.counters.tables
+    if isinstance(query, AfterQuery) and core.registry.live(query.table_id) is not None:
+        return tables[query.table_id].get
+    if isinstance(query, RangeQuery) and core.registry.live(query.table_id) is not None:
+        return tables[query.table_id].range
+    return None
+
+
+def _probes_log(payload: bytes) -> bool:
+    """Return whether a get asks one particular owner for old entries of a change log.
+
+    The reader tries the owners in turn, so a refusal is not a failed request.
+    """
+    is_of_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
+    return payload[1] & SLICE != 0 and is_of_log and payload[8] != 0
+
+
+def _is_delete(payload: bytes) -> bool:
+    flags = payload[1]
+    if flags & CHANGE:
+        return PutRequest(payload).content_type.endswith(DELETING_FUNCTION)
+    return flags & TOMBSTONE != 0 and flags & NOT_DELETES == 0

@@ -1,0 +1,159 @@
+"""A refusal means that nothing was written, and every request is counted exactly once."""
+
+from collections import Counter
+
+import pytest
+
+from kvorum.client.requests import make_put
+from kvorum.config import NodeConfig
+from kvorum.errors import (
+    CONFLICT,
+    NOT_OWNER,
+    OUT_OF_TIME,
+    OVERLOADED,
+    QUORUM_NOT_MET,
+    Conflict,
+    OutcomeUnknown,
+    QuorumNotMet,
+)
+from kvorum.parts.atomic.tables import AtomicTables
+from kvorum.protocol.outcomes import allowing_for_write
+from kvorum.wire.requests import (
+    CHANGE,
+    DEFAULT,
+    FORWARDED,
+    TOMBSTONE,
+    put_ok_frame,
+    refused_frame,
+    refused_with,
+    unknown_frame,
+)
+from tests.support.recording import OneNode, Unknown
+from tests.support.wired import Cluster
+from tests.unit.parts.atomic.test_home import SEATS, cut_off, in_us
+from tests.unit.protocol.requests.test_forward import foreign_key
+
+DEADLINE = NodeConfig().request_timeout_ms * 1000
+
+
+def counted(*nodes: OneNode) -> dict[tuple[str, str], int]:
+    """Return the number of requests by operation and outcome, summed over nodes and tables."""
+    totals: Counter[tuple[str, str]] = Counter()
+    for one in nodes:
+        for table in one.env.counters.tables.values():
+            for operation, counts in table.by_operation().items():
+                totals.update({(operation, name): n for name, n in counts.by_outcome().items()})
+    return dict(+totals)
+
+
+def wait_for_response(cluster: Cluster, member: int) -> None:
+    for _ in range(DEADLINE // 10_000 * 2):
+        if cluster[member].client.payloads:
+            return
+        cluster.advance(10_000)
+        cluster.sync()
+    pytest.fail("the request has no response")
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        refused_frame(7, NOT_OWNER, "no luck"),
+        refused_frame(7, OVERLOADED, "no luck; nothing was written"),
+        unknown_frame(7, "no luck", OUT_OF_TIME),
+    ],
+)
+def test_failure_after_a_possible_write_is_a_plain_unknown_outcome(frame: bytes) -> None:
+    assert allowing_for_write(frame) == unknown_frame(7, "no luck")
+
+
+@pytest.mark.parametrize(
+    "frame", [put_ok_frame(7, 1, 1, b"", b""), refused_with(7, CONFLICT, "taken", b"found")]
+)
+def test_success_and_conflict_stay_after_a_possible_write(frame: bytes) -> None:
+    assert allowing_for_write(frame) == frame
+
+
+def test_leader_that_loses_the_partition_does_not_refuse_a_write_in_its_log() -> None:
+    cluster = Cluster()
+    table = cluster.create("seats", resolution="atomic")
+    cluster[1].put(table=table, sloppy=DEFAULT)
+    wait_for_response(cluster, 1)
+    leader = cluster[cluster[1].client.stored().coordinator]
+    seats = leader.node.part(AtomicTables).seats
+    ((partition, lead),) = seats.leads.items()
+    leader.put(table=table, sloppy=DEFAULT, flags=FORWARDED)
+    seats.home.owned = [-1] * leader.ring.partitions
+    seats.step_down(lead.seat)
+    assert partition not in seats.leads
+    assert isinstance(leader.client.outcome(), Unknown)
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "atomic"])
+def test_forwarded_request_is_counted_once_by_the_node_that_received_it(resolution: str) -> None:
+    cluster = Cluster(4)
+    table = cluster.create("things", resolution=resolution)
+    entry = cluster[1]
+    key = next(
+        key
+        for key in (b"%d" % number for number in range(1000))
+        if 1 not in entry.ring.owners_of_engine_key(entry.key(key, table=table))
+    )
+    entry.put(key, table=table, sloppy=DEFAULT)
+    wait_for_response(cluster, 1)
+    entry.client.stored()
+    entry.get(key, table=table)
+    wait_for_response(cluster, 1)
+    assert counted(entry) == {("put", "ok"): 1, ("get", "ok"): 1}
+    assert counted(cluster[2], cluster[3], cluster[4]) == {}
+
+
+def test_request_that_every_owner_refuses_is_counted_once() -> None:
+    cluster = Cluster(4)
+    entry = cluster[1]
+    for here in (2, 3, 4):
+        for there in {1, 2, 3, 4} - {here}:
+            cluster.lose(here, there)
+    entry.get(foreign_key(entry), sloppy=0)
+    wait_for_response(cluster, 1)
+    assert entry.client.refused().code == QUORUM_NOT_MET
+    assert sum(cluster[each].env.counters.gets_refused for each in (2, 3, 4)) > 1
+    assert counted(*cluster.nodes.values()) == {("get", "refused"): 1}
+
+
+def test_requests_are_counted_while_the_primary_region_is_unreachable() -> None:
+    one = in_us()
+    cut_off(one)
+    one.put(table=SEATS.id, sloppy=DEFAULT)
+    one.get(table=SEATS.id)
+    one.advance(200_000)
+    assert counted(one) == {("put", "refused"): 1, ("get", "refused"): 1}
+
+
+def test_adds_are_not_deletes_and_conflicts_are_not_failures() -> None:
+    cluster = Cluster(1, 1)
+    table = cluster.create("stock", resolution="atomic")
+    one = cluster[1]
+    one.advance(10_000_000)
+    for value, flags in (
+        (b"1  ", TOMBSTONE | CHANGE),
+        (b"1  1", TOMBSTONE | CHANGE),
+        (b"", TOMBSTONE),
+    ):
+        one.put(value=value, flags=flags, table=table, sloppy=DEFAULT)
+        wait_for_response(cluster, 1)
+        one.client.take()
+    assert counted(one) == {("put", "ok"): 1, ("put", "conflict"): 1, ("delete", "ok"): 1}
+    cluster.advance(11_000_000)
+    samples = one.node.samples.after(0)
+    assert (sum(each.puts for each in samples), sum(each.failed for each in samples)) == (1, 0)
+
+
+def test_client_reports_a_refusal_after_a_possible_write_as_unknown() -> None:
+    put = make_put("default", "key", b"value")
+    put.doubtful = True
+    put.fail(QuorumNotMet("too few owners answer; nothing was written"))
+    assert isinstance(put.error, OutcomeUnknown)
+    assert str(put.error).endswith("too few owners answer")
+    put.fail(Conflict("the key has a value already"))
+    assert isinstance(put.error, Conflict)
