@@ -1,4 +1,5 @@
-# Everything here needs Python 3.11 or newer, gcc, make and git; the rest is installed into .venv.
+# Everything here needs Python 3.11 or newer, make and git; the rest is installed into .venv.
+# make build and some tests also need a C compiler.
 SHELL := /bin/bash
 BIN := .venv/bin
 SEEDS ?= 100
@@ -61,7 +62,7 @@ build: $(RUNS)
 	KVORUM_PURE=1 $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	@for python in $(PYTHONS); do \
 		echo "Compiling for $$python" && \
-		$(BIN)/python -m pip --python $$python wheel --quiet --no-deps --wheel-dir dist . || exit; \
+		KVORUM_COMPILE=1 $(BIN)/python -m pip --python $$python wheel --quiet --no-deps --wheel-dir dist . || exit; \
 	done
 	@ls dist/*.whl
 

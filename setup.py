@@ -1,98 +1,81 @@
-"""Build kvorum: with machine code for this Python, or in pure Python where that cannot be made.
+"""Build kvorum: as pure Python, or with ``KVORUM_COMPILE=1`` as the compiled build.
 
-``scripts/compiled.py`` makes it while a wheel is built. Everything else stands in
-``pyproject.toml``, and ``scripts/backend.py`` is what pip calls.
+pip calls ``scripts/backend.py``, which runs this file. All other settings are in
+``pyproject.toml``.
 """
 
 import hashlib
-import os
 import re
-import shutil
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from setuptools import Extension, setup
-from setuptools.command.build_ext import build_ext
+from setuptools import Distribution, setup
 from setuptools.command.build_py import build_py
 
 ROOT: Final = Path(__file__).resolve().parent
+PACKAGE: Final = ROOT / "src" / "kvorum"
 sys.path.insert(0, str(ROOT / "scripts"))
+sys.dont_write_bytecode = True
 
-import compiled  # noqa: E402
-
-LIBRARIES: Final[dict[str, Path]] = {}  # by the names of their modules
-WHY_PURE: Final[list[str]] = []
+from backend import is_compilation_wanted  # noqa: E402
 
 
-class AddLibraries(build_ext):
-    """Copies what is compiled already."""
+class CompiledDistribution(Distribution):
+    """Gives the wheel the tags of this Python version and platform."""
 
-    def build_extension(self, ext: Extension) -> None:
-        target = Path(self.get_ext_fullpath(ext.name))
-        target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(LIBRARIES[ext.name], target)
+    def has_ext_modules(self) -> bool:
+        return True
 
 
-class SayWhyPure(build_py):
-    """Leaves the reason for ``kvorum --version``, since pip shows none of what a build says."""
+class BuildAndCompile(build_py):
+    """Adds the libraries to the package, with the same code as ``kvorum compile``."""
 
     def run(self) -> None:
         super().run()
-        if WHY_PURE:
-            Path(self.build_lib, "kvorum", "pure.txt").write_text(WHY_PURE[0])
+        sys.path.insert(0, str(PACKAGE.parent))
+        from kvorum.compiler.building import built_libraries
+        from kvorum.compiler.installing import copy_libraries
+        from kvorum.errors import KvorumError
 
-
-def find_libraries(temporary: Path) -> None:
-    """Compile, or note and say why that is impossible."""
-    if compiled.is_unwanted():
-        return
-    why = compiled.lacking()
-    if not why:
+        package = Path(self.build_lib, "kvorum")
         try:
-            folder = compiled.folder(None if os.access(ROOT, os.W_OK) else temporary)
-        except compiled.CompilationFailed as failure:
-            print(failure, file=sys.stderr)
-            why = "the compilation failed; pip install --force-reinstall --verbose shows how"
-        else:
-            for file in sorted(folder.rglob("*.so")):
-                place = file.relative_to(folder)
-                LIBRARIES[".".join((*place.parent.parts, place.name.partition(".")[0]))] = file
-    if why:
-        WHY_PURE.append(why)
-        print(f"kvorum becomes pure Python, which is slower: {why}", file=sys.stderr)
+            with built_libraries(package, lambda step: print(step, flush=True)) as built:
+                copy_libraries(built, package)
+        except KvorumError as error:
+            sys.exit(f"error: {error}\nUnset KVORUM_COMPILE to install kvorum as pure Python.")
 
 
 def version() -> str:
-    """Return the version of the source; that of a development version tells its builds apart.
+    """Return the version. A development version ends with a hash of the source.
 
-    pip replaces no build by one of the same version. uv installs anew whatever differs from a
-    version that ``pyproject.toml`` states, so that leaves it to us.
+    Without the hash, pip would not replace the installation of one commit with that of another.
+    The hash must depend on nothing else: pip would choose between the pure and the compiled wheel
+    by it, and a ``uv.lock`` would not fit other machines.
     """
-    text = (ROOT / "src" / "kvorum" / "__init__.py").read_text()
+    text = (PACKAGE / "__init__.py").read_text(encoding="utf-8")
     [stated] = re.findall(r'^__version__ = "(.*)"$', text, re.MULTILINE)
     if ".dev" not in stated:
         return str(stated)
-    source = hashlib.sha256(f"{compiled.is_unwanted()} {compiled.lacking()}".encode())
-    for file in sorted((ROOT / "src" / "kvorum").rglob("*")):
-        if file.is_file() and file.suffix != ".pyc":
-            source.update(file.read_bytes())
-    return f"{stated}+sha{source.hexdigest()[:8]}"
+    digest = hashlib.sha256()
+    patterns = ("**/*.py", "admin/web/[!.]*", "cli/*.gz")
+    files = [file for pattern in patterns for file in PACKAGE.glob(pattern)]
+    for name in sorted(file.relative_to(PACKAGE).as_posix() for file in files):
+        digest.update(name.encode() + hashlib.sha256((PACKAGE / name).read_bytes()).digest())
+    return f"{stated}+sha{digest.hexdigest()[:8]}"
 
 
-with TemporaryDirectory() as folder:
-    options: dict[str, Any] = {}
+with TemporaryDirectory() as temporary:
+    arguments: dict[str, Any] = {}
     if "bdist_wheel" in sys.argv:
-        find_libraries(Path(folder))
-        # Nothing is left in the clone: it may be another user's, and the next build would find it.
-        options = {
-            "build": {"build_base": folder},
-            "egg_info": {"egg_base": folder},
+        # Leave nothing in the clone: it may belong to another user, and the next build would pick
+        # up old files.
+        arguments["options"] = {
+            "build": {"build_base": temporary},
+            "egg_info": {"egg_base": temporary},
         }
-    setup(
-        version=version(),
-        ext_modules=[Extension(name, []) for name in LIBRARIES],
-        cmdclass={"build_ext": AddLibraries, "build_py": SayWhyPure},
-        options=options,
-    )
+        if is_compilation_wanted():
+            arguments["distclass"] = CompiledDistribution
+            arguments["cmdclass"] = {"build_py": BuildAndCompile}
+    setup(version=version(), **arguments)

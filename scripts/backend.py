@@ -1,11 +1,14 @@
-"""The build backend of ``pip install``: that of setuptools, with what it needs to compile kvorum.
+"""The build backend: setuptools, plus the requirements of ``KVORUM_COMPILE=1``.
 
-``setup.py`` compiles while it builds a wheel. An editable installation is pure Python.
+``setup.py`` does the compilation. An editable installation is always pure Python.
 """
 
-from typing import Any
+import os
+import re
+import tomllib
+from pathlib import Path
+from typing import Any, Final
 
-import compiled
 from setuptools.build_meta import (
     build_editable,
     build_sdist,
@@ -23,7 +26,40 @@ __all__ = [
     "prepare_metadata_for_build_wheel",
 ]
 
+ROOT: Final = Path(__file__).resolve().parent.parent
+
 
 def get_requires_for_build_wheel(config_settings: Any = None) -> list[str]:
-    """Return what is to be installed before a wheel is built, at the versions that are tested."""
-    return [] if compiled.is_unwanted() or compiled.lacking() else compiled.requirements()
+    """Return the packages to install before a wheel is built."""
+    return compilation_requirements() if is_compilation_wanted() else []
+
+
+def is_compilation_wanted() -> bool:
+    """Return whether ``KVORUM_COMPILE`` is on. ``KVORUM_PURE`` overrides it."""
+    return _is_on("KVORUM_COMPILE") and not _is_on("KVORUM_PURE")
+
+
+def _is_on(variable: str) -> bool:
+    value = os.environ.get(variable, "").strip("\"' ").lower()
+    return value not in ("", "0", "false", "no", "off")
+
+
+def compilation_requirements() -> list[str]:
+    """Return mypy and kvorum's dependencies, at the versions that are tested.
+
+    mypyc reads the types of the dependencies, and the check of the result imports them.
+    """
+    lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
+    pins = {project_of(line): line for line in lines if "==" in line}
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    requirements = []
+    for requirement in ["mypy", *project["dependencies"]]:
+        wanted, semicolon, marker = requirement.partition(";")
+        requirements.append(pins.get(project_of(wanted), wanted) + semicolon + marker)
+    return requirements
+
+
+def project_of(requirement: str) -> str:
+    """Return the normalized name of the package in a requirement."""
+    name = re.match(r"[\w.-]+", requirement)
+    return re.sub(r"[-_.]+", "-", name[0]).lower() if name else ""

@@ -15,6 +15,7 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum import libraries as libraries  # Selects the pure or the compiled build, so it is first.
 from kvorum.encodings import bare
 from kvorum.errors import (
     BadContext,

@@ -1,19 +1,24 @@
-"""Which build of kvorum this is: of the same source, one has machine code for what requests do."""
+"""The build that this process runs: pure Python, or compiled from the same source."""
 
 import sys
 from pathlib import Path
 from typing import Final
 
-from kvorum import __version__, counters
+from kvorum import __version__
+from kvorum.libraries import ACTIVE
 
-BUILD: Final = "pure Python" if (counters.__file__ or "").endswith(".py") else "compiled"
-SOFTWARE: Final = f"kvorum {__version__} ({BUILD})"  # as nodes name it to each other
+PURE: Final = "pure Python"
+BUILD: Final = "compiled" if ACTIVE.is_compiled else PURE
+SOFTWARE: Final = f"kvorum {__version__} ({BUILD})"  # Nodes report this to peers and clients.
+COMPILE_ADVICE: Final = (
+    "Pure Python needs up to twice the CPU time of the compiled build. "
+    "For production, run kvorum compile and restart the node."
+)
 
 
-def why_pure() -> str:
-    """Return why the installation compiled nothing; empty if it did, or was not to."""
-    note = Path(__file__).with_name("pure.txt")
-    return note.read_text() if note.exists() else ""
+def is_pure(software: str) -> bool:
+    """Return whether a node's ``SOFTWARE`` says that it is not compiled."""
+    return software.endswith(f"({PURE})")
 
 
 def started_by(module: str) -> list[str]:

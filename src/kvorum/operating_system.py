@@ -3,8 +3,8 @@
 Nodes run on Linux and macOS. Clients, the client commands and the simulated test cluster also run
 on Windows. Code that needs a call which one of these systems lacks uses a function of this module.
 
-The module imports only the standard library, because the build backend uses it too. Modules that
-are slow to import, or that do not exist everywhere, are imported by the functions that need them.
+Every command imports this module. Therefore modules that are slow to import, like those that do not
+exist everywhere, are imported by the functions that need them.
 """
 
 import errno
@@ -26,6 +26,9 @@ PROC: Final = "/proc"  # Only Linux has it.
 MACOS_OPEN_FILES_MAX: Final = 10_240
 MACOS_PATH_BYTES_MAX: Final = 1024
 TOOL_TIMEOUT_SECONDS: Final = 10.0
+INSTALL_COMPILER: Final = (
+    "xcode-select --install" if sys.platform == "darwin" else "on Debian: apt-get install gcc"
+)
 
 
 def require_posix(action: str) -> None:
@@ -246,7 +249,9 @@ def resident_memory_bytes() -> int:
     elif sys.platform == "linux":
         with suppress(OSError), open(f"{PROC}/self/statm", "rb") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    return 0
+        return 0
+    else:
+        return 0
 
 
 def busy_seconds(pid: int) -> float:

@@ -43,6 +43,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
         for word in words
     ]
     command = [sys.executable, "-m", *placed, "--quiet", *INSTALLED_ALREADY]
+    assert texts_of("ENV")[0] == "KVORUM_COMPILE=1"
     pure = os.environ | {"KVORUM_PURE": "1"}  # What is compiled has tests of its own.
     done = subprocess.run(command, env=pure, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -56,6 +57,7 @@ def environment(image: Path) -> dict[str, str]:
     found = image / "lib" / version / "site-packages"
     assert (found / "kvorum" / "admin" / "web" / "cluster.html").exists()
     assert not (found / "tests").exists()
+    assert list(found.glob("kvorum-*.dist-info/licenses/NOTICE"))
     return {**os.environ, "PYTHONPATH": os.pathsep.join([str(found), *site.getsitepackages()])}
 
 

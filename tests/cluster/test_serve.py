@@ -16,6 +16,7 @@ from kvorum.client.blocking import Client
 from kvorum.errors import KvorumError, OutcomeUnknown
 from tests.support.broken_node import break_nodes
 from tests.support.cluster import running_cluster
+from tests.support.typed import kvorum
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 EXIT_BROKEN = 70
@@ -44,6 +45,16 @@ def test_every_line_of_a_json_log_is_a_document(
     assert "RuntimeError: a fault\nin two lines" in by_name["traceback"]["exception"]
     assert "unexpected_input" in by_name
     assert "AssertionError" in by_name["broken_invariant"]["exception"]
+
+
+def test_serve_and_status_say_once_that_a_node_is_not_compiled(monkeypatch):
+    with running_cluster(nodes=2, options=("--log-json",)) as cluster:
+        monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])
+        status = kvorum("status").out
+        [event] = [e for e in logged(cluster.processes["a"]) if e["event"] == "not_compiled"]
+    assert "run kvorum compile" in event["advice"]
+    assert "not compiled: a, b. " in status
+    assert status.count("kvorum compile") == 1
 
 
 def last_event(node: NodeProcess) -> dict[str, Any]:

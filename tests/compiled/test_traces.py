@@ -1,5 +1,8 @@
 """The compiled build does what pure Python does: a seed leaves the same trace in both."""
 
+import subprocess
+import sys
+
 import pytest
 
 from scripts import compiled
@@ -14,7 +17,9 @@ pytestmark = requires("compiler")
 @pytest.mark.timeout(1800)
 def test_a_seed_gives_the_same_trace_compiled_and_pure() -> None:
     folder = compiled.folder()
-    assert list(folder.glob("kvorum/protocol/node.*.so"))
+    assert list(folder.glob("kvorum/_compiled/kvorum__mypyc.*.so"))
+    version = [sys.executable, "-m", "kvorum", "--version"]
+    assert "(compiled)" in subprocess.check_output(version, cwd=folder, text=True)
     told = traces(COUNT, PYTHONPATH=str(folder))
     assert len(told) == COUNT
     assert told == traces(COUNT, PYTHONPATH=str(compiled.SOURCE))

@@ -10,6 +10,7 @@ way to skip a test. Whatever is named here must be something that ``make system-
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable
 from functools import cache
 from importlib.util import find_spec
@@ -98,6 +99,7 @@ def _runs(*commands: str) -> Check:
 
 
 CHECKS: dict[str, Check] = {
+    "linux": lambda: "" if sys.platform == "linux" else "this system is not Linux",
     "root": lambda: "" if os.geteuid() == 0 else "the tests do not run as root",
     "namespaces": _runs("unshare --net ip link set lo up"),
     "packet-filter": _runs("iptables --version", "nsenter --version"),
@@ -110,6 +112,7 @@ CHECKS: dict[str, Check] = {
     # It has no option that does nothing and succeeds.
     "wrk": lambda: "" if shutil.which("wrk") else "wrk is not installed",
     "chromium": _runs("chromium --version", "chromedriver --version"),
+    "actionlint": _runs("actionlint --version"),
     "promtool": _runs("promtool --version"),
     "systemd-analyze": _runs("systemd-analyze --version"),
 }

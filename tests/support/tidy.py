@@ -224,6 +224,8 @@ def _imports(tree: ast.Module) -> Iterator[str]:
             place, colon, _ = node.value.partition(":")
             if colon:
                 yield place
+        elif isinstance(node, ast.List) and node.elts[1:] and ast.unparse(node.elts[0]) == "'-m'":
+            yield ast.unparse(node.elts[1]).strip("'")  # The arguments of ``python -m MODULE``.
         elif isinstance(node, ast.Import):
             for alias in node.names:
                 yield alias.name

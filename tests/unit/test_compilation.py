@@ -1,21 +1,26 @@
-"""What pip installs to compile kvorum, told from what the compiled modules import."""
+"""The requirements of compilation, and the parts of it that need no compiler."""
 
 import ast
 import sys
 import tomllib
 from importlib.metadata import packages_distributions
 
+import grimp
 import pytest
 from setuptools.errors import CompileError
 
-from scripts import compiled
+from kvorum.compiler.building import missing_tools
+from kvorum.compiler.modules import INDEPENDENT, MYPY_VERSION, compiled_modules
+from kvorum.compiler.translation import compile_in_parallel
+from scripts import backend, compiled
+from tests.support.typed import kvorum
 
 
 def test_whatever_a_compiled_module_imports_is_there_when_it_is_compiled() -> None:
-    there = {compiled.project_of(each) for each in compiled.requirements()}
+    there = {backend.project_of(each) for each in backend.compilation_requirements()}
     owners = packages_distributions()
     imported = set()
-    for module in compiled.compiled_modules():
+    for module in compiled_modules():
         for node in ast.walk(ast.parse((compiled.SOURCE / module).read_text())):
             if isinstance(node, ast.Import):
                 imported |= {each.name.partition(".")[0] for each in node.names}
@@ -23,12 +28,12 @@ def test_whatever_a_compiled_module_imports_is_there_when_it_is_compiled() -> No
                 imported.add(node.module.partition(".")[0])
     foreign = imported - sys.stdlib_module_names - {"kvorum"}
     assert len(foreign) > 3
-    lacking = {each for each in foreign if compiled.project_of(owners[each][0]) not in there}
+    lacking = {each for each in foreign if backend.project_of(owners[each][0]) not in there}
     assert not lacking, f"make these dependencies in pyproject.toml: {', '.join(lacking)}"
 
 
 def test_kvorum_is_compiled_with_the_versions_that_are_tested() -> None:
-    unpinned = [each for each in compiled.requirements() if "==" not in each]
+    unpinned = [each for each in backend.compilation_requirements() if "==" not in each]
     assert not unpinned, f"name a version in constraints.txt: {', '.join(unpinned)}"
 
 
@@ -48,7 +53,7 @@ def test_a_compiler_that_lacked_memory_gets_it_for_itself() -> None:
             raise CompileError("killed")
         return [source.replace(".c", ".o")]
 
-    assert compiled.at_once(compile_one, ["a.c", "b.c", "c.c"]) == ["a.o", "b.o", "c.o"]
+    assert compile_in_parallel(compile_one, ["a.c", "b.c", "c.c"], 2) == ["a.o", "b.o", "c.o"]
 
 
 def test_what_cannot_be_compiled_at_all_is_an_error() -> None:
@@ -56,4 +61,43 @@ def test_what_cannot_be_compiled_at_all_is_an_error() -> None:
         raise CompileError(source)
 
     with pytest.raises(CompileError):
-        compiled.at_once(refuse, ["a.c"])
+        compile_in_parallel(refuse, ["a.c"], 2)
+
+
+def test_extra_and_constraints_pin_the_mypy_that_the_command_requires():
+    project = tomllib.loads((compiled.ROOT / "pyproject.toml").read_text())["project"]
+    assert f"mypy=={MYPY_VERSION}" in project["optional-dependencies"]["compile"]
+    assert f"mypy=={MYPY_VERSION}" in backend.compilation_requirements()
+
+
+def test_compiled_modules_import_no_package_that_the_staleness_check_ignores():
+    graph = grimp.build_graph("kvorum", cache_dir=None)
+    imported = set()
+    for file in compiled_modules():
+        imported |= graph.find_upstream_modules(".".join(file.with_suffix("").parts))
+    packages = {name.split(".")[1] for name in imported if "." in name}
+    assert "model" in packages
+    assert packages.isdisjoint(INDEPENDENT)
+
+
+@pytest.mark.parametrize(
+    ("compile", "pure", "wanted"),
+    [("", "", False), ("0", "", False), ("1", "", True), ("1", "0", True), ("1", "1", False)],
+)
+def test_installation_compiles_only_on_request(compile, pure, wanted, monkeypatch):
+    monkeypatch.setenv("KVORUM_COMPILE", compile)
+    monkeypatch.setenv("KVORUM_PURE", pure)
+    assert bool(backend.get_requires_for_build_wheel()) == wanted
+
+
+def test_variable_cc_selects_the_compiler(monkeypatch):
+    monkeypatch.setenv("CC", "no-such-compiler -O2")
+    assert "no C compiler called no-such-compiler." in " ".join(missing_tools())
+    monkeypatch.setenv("CC", sys.executable)
+    assert "no C compiler" not in " ".join(missing_tools())
+
+
+def test_editable_installation_is_not_compiled():
+    done = kvorum("compile")
+    assert done.code == 1
+    assert "editable installation" in done.err

@@ -64,6 +64,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Run one node until SIGTERM or Ctrl-C stops it cleanly.",
             needs_posix=True,
         ),
+        "compile": Command(
+            "kvorum.cli.compiling:compile",
+            "Compile this installation, so that nodes and clients need about half the CPU time.",
+            needs_posix=True,
+        ),
         "leave": Command(
             "kvorum.cli.members:leave",
             "Let a node, or a whole region, give its data to the others, and stop.",

@@ -99,11 +99,12 @@ def _summary_of(line: str) -> str:
 
 
 def _show_version() -> None:
-    from kvorum.build import SOFTWARE, why_pure
+    from kvorum.build import SOFTWARE
+    from kvorum.libraries import ACTIVE
 
     text = SOFTWARE
-    if why := why_pure():
-        text += f"\nNodes of a compiled kvorum need half of the CPU time. It is not, as {why}."
+    if ACTIVE.problem:
+        text += f"\nThe libraries are not used, because {ACTIVE.problem}. Run kvorum compile."
     write_line(sys.stdout, text)
 
 

@@ -20,6 +20,7 @@ from kvorum.admin.status import (
     states_of,
     status_document,
 )
+from kvorum.build import COMPILE_ADVICE, is_pure
 from kvorum.cli.options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.output import GREEN, RED, YELLOW, Styled, out, size_text
 from kvorum.cli.tables import size_cells
@@ -81,6 +82,8 @@ def status(
         out.line(moves)
     out.line(_tables_text(tables))
     out.line(_software_text(statuses))
+    if pure := [name for name, each in answers_in(statuses).items() if is_pure(each.software)]:
+        out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
     if backup := _backup_text(statuses, time()):
         out.line(backup)
     _show_hints(statuses)

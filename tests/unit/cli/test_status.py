@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from kvorum.build import is_pure
 from kvorum.cli.status import _check_rights, _equality_text, _software_text, _tables_text
 from kvorum.client.details import TableDescription
 from kvorum.errors import NoNodeReachable, NotAllowed
@@ -16,6 +17,12 @@ from tests.support.recording import OneNode
 )
 def test_unequal_is_told_from_not_compared(equal_for: int, text: str) -> None:
     assert _equality_text(equal_for) == text
+
+
+def test_only_a_node_that_reports_pure_python_counts_as_not_compiled():
+    assert is_pure("kvorum 0.1.0.dev0 (pure Python)")
+    assert not is_pure("kvorum 0.2.0.dev0 (compiled)")
+    assert not is_pure("kvorum 0.1.0.dev0")
 
 
 def test_which_node_runs_what_is_told_where_they_differ() -> None:

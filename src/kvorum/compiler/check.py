@@ -1,0 +1,36 @@
+"""The process that tests new libraries before they are installed.
+
+``building`` starts it in the directory with the compiled copy of the package.
+"""
+
+import sys
+from importlib import import_module
+
+from kvorum.compiler.modules import compiled_modules
+from kvorum.libraries import ACTIVE, SUFFIX
+from kvorum.testing import Cluster
+
+
+def check_modules() -> None:
+    """Exit with an error unless every module of the list is imported from a library."""
+    if not ACTIVE.is_compiled:
+        sys.exit(f"The new libraries are not used, because {ACTIVE.problem}.")
+    for file in compiled_modules():
+        module = import_module(".".join(file.with_suffix("").parts))
+        if not (module.__file__ or "").endswith(SUFFIX):
+            sys.exit(f"{module.__name__} was imported from {module.__file__}, not from a library.")
+
+
+def check_cluster() -> None:
+    """Exit with an error unless a simulated cluster returns a value after losing a node."""
+    with Cluster() as cluster, cluster.client() as client:
+        table = client.table("default")
+        table["key"] = b"value"
+        cluster.kill("b")
+        if (found := table["key"]) != b"value":
+            sys.exit(f"A simulated cluster returned {found!r} instead of the stored value.")
+
+
+if __name__ == "__main__":
+    check_modules()
+    check_cluster()

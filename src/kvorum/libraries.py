@@ -1,0 +1,142 @@
+"""Loads the compiled build's libraries, if this installation has them and they match its source.
+
+The libraries are in the directory ``_compiled``, where Python does not find them by itself. Each
+process decides once, while it imports kvorum, whether it uses all of them or none. Therefore:
+
+- A running process is not affected when ``kvorum compile`` adds libraries. It would crash if it
+  imported a compiled module after the pure versions of others.
+- Stale libraries are never loaded. The manifest has the checksums of the source files that were
+  compiled, and the process runs pure Python if any of these files has changed.
+
+``kvorum.compiler`` builds the libraries.
+"""
+
+import os
+import sys
+from importlib.machinery import (
+    EXTENSION_SUFFIXES,
+    SOURCE_SUFFIXES,
+    ExtensionFileLoader,
+    FileFinder,
+    ModuleSpec,
+    SourceFileLoader,
+)
+from types import ModuleType
+from typing import Final, NamedTuple
+from zlib import crc32
+
+DIRECTORY: Final = "_compiled"
+MANIFEST: Final = "manifest.json"
+SHARED_LIBRARY: Final = "kvorum__mypyc"  # It has all the code. The other libraries only call it.
+SUFFIX: Final = EXTENSION_SUFFIXES[0]  # It names the Python version and the platform.
+
+
+class Manifest(NamedTuple):
+    """Describes a set of libraries. It is written last, so its presence means they are complete."""
+
+    suffix: str
+    # The file name of the library for each compiled module.
+    modules: dict[str, str]
+    # The checksum of each source file that the libraries depend on, by its path in the package.
+    sources: dict[str, int]
+
+
+class Build(NamedTuple):
+    """The build that this process runs."""
+
+    is_compiled: bool
+    problem: str = ""  # The reason why existing libraries are not used.
+
+
+class UnusableLibraries(Exception):
+    """A package has libraries, but they must not be loaded."""
+
+
+def checksum(path: str) -> int:
+    """Return the checksum of a source file. Timestamps would not survive a wheel or an image."""
+    with open(path, "rb", buffering=0) as file:
+        return crc32(file.read())
+
+
+def parse_manifest(directory: str) -> Manifest:
+    """Return the manifest in a directory of libraries, without verifying it."""
+    import json  # Imported here, so that the pure build starts without it.
+
+    with open(os.path.join(directory, MANIFEST), "rb") as file:
+        return Manifest(**json.load(file))
+
+
+def read_manifest(package: str) -> Manifest | None:
+    """Return the manifest of a package directory, or None if it has no libraries.
+
+    Raises ``UnusableLibraries`` if they are incomplete, or do not match the source or this Python.
+    """
+    directory = os.path.join(package, DIRECTORY)
+    if not os.path.isdir(directory):
+        return None
+    try:
+        manifest = parse_manifest(directory)
+        if manifest.suffix != SUFFIX:
+            raise UnusableLibraries("they were built for another Python version or platform")
+        for name, expected in manifest.sources.items():
+            if checksum(f"{package}/{name}") != expected:
+                raise UnusableLibraries(f"{name} has changed since they were built")
+        for name in {SHARED_LIBRARY + SUFFIX, *manifest.modules.values()}:
+            os.stat(os.path.join(directory, name))
+    except (OSError, ValueError, TypeError, AttributeError) as error:
+        raise UnusableLibraries(f"they are incomplete or damaged ({error})") from error
+    return manifest
+
+
+def activate(package: str) -> Build:
+    """Make later imports use the package's libraries, if there are any that can be used."""
+    directory = os.path.join(package, DIRECTORY)
+    try:
+        manifest = read_manifest(package)
+        if manifest is None:
+            return Build(is_compiled=False)
+        _load_shared_library(directory)
+    except UnusableLibraries as error:
+        return Build(is_compiled=False, problem=str(error))
+    modules = manifest.modules
+
+    class Finder(FileFinder):
+        def find_spec(self, name: str, target: ModuleType | None = None) -> ModuleSpec | None:
+            if name in modules:
+                return _spec(name, os.path.join(directory, modules[name]))
+            return super().find_spec(name, target)
+
+    def finder_for(path: str) -> Finder:
+        if path != package and not path.startswith(package + os.sep):
+            raise ImportError("not a directory of kvorum", path=path)
+        return Finder(path, (SourceFileLoader, SOURCE_SUFFIXES))
+
+    # This is a path hook because an entry in sys.meta_path could be bypassed: pytest puts its own
+    # finder first, and would load the source of some compiled modules.
+    sys.path_hooks.insert(0, finder_for)
+    sys.path_importer_cache.pop(package, None)
+    return Build(is_compiled=True)
+
+
+def _load_shared_library(directory: str) -> None:
+    """Load the library now, while falling back to pure Python is still possible."""
+    from importlib.util import module_from_spec
+
+    spec = _spec(SHARED_LIBRARY, os.path.join(directory, SHARED_LIBRARY + SUFFIX))
+    assert spec.loader is not None
+    try:
+        module = module_from_spec(spec)
+        spec.loader.exec_module(module)
+    except ImportError as error:
+        raise UnusableLibraries(f"they cannot be loaded ({error})") from error
+    sys.modules[SHARED_LIBRARY] = module
+
+
+def _spec(name: str, path: str) -> ModuleSpec:
+    spec = ModuleSpec(name, ExtensionFileLoader(name, path), origin=path)
+    spec.has_location = True
+    return spec
+
+
+# kvorum/__init__.py imports this module before any module that may be compiled.
+ACTIVE: Final = activate(os.path.dirname(__file__))
