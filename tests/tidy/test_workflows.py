@@ -1,0 +1,16 @@
+"""The GitHub Actions workflows cannot run here, so they are at least checked statically."""
+
+import subprocess
+from pathlib import Path
+
+from tests.support.requirements import requires
+
+WORKFLOWS = Path(__file__).parents[2] / ".github" / "workflows"
+
+
+@requires("actionlint")
+def test_actionlint_accepts_the_workflows():
+    files = sorted(WORKFLOWS.glob("*.yml"))
+    assert files
+    done = subprocess.run(["actionlint", *files], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
