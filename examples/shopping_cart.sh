@@ -53,7 +53,7 @@ echo "merged and put back: $(curl --silent --fail "$cart")"
 # Whoever does not know whether a write arrived sends it again under the same id.
 curl --silent --include "$cart" >"$answer"
 seen=$(header X-Kvorum-Context)
-id=$(date +%s%3N)-$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
+id=$(python3 -c 'import time; print(time.time_ns() // 10**6)')-$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
 put '["book"]' "$seen" "$id"
 put '["book"]' "$seen" "$id"
 status=$(curl --silent --output "$answer" --write-out '%{http_code}' "$cart")

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import RunningCluster
+from tests.support.requirements import requires
 
 
 @pytest.fixture
@@ -44,6 +45,7 @@ class Says:
         "kvorum --help > /dev/full",
     ],
 )
+@requires("linux")
 def test_output_that_is_lost_is_told_apart_from_a_refusal(says: Says, line: str) -> None:
     code, _, complained = says(line)
     assert (code, len(complained.splitlines())) == (7, 1), complained
@@ -57,17 +59,20 @@ def test_a_reader_that_has_left_hears_nothing(says: Says, command: str) -> None:
     assert says(f"(sleep 0.5; kvorum {command}) | exec true") == (7, "", "")
 
 
+@requires("linux")
 def test_a_write_is_made_though_its_output_is_lost(says: Says) -> None:
     assert says("kvorum put kept v > /dev/full")[0] == 7
     assert says("kvorum get kept") == (0, "v\n", "")
 
 
+@requires("linux")
 def test_a_refusal_stays_one_though_nobody_can_be_told(says: Says) -> None:
     for line in ("kvorum put k v --w 9", "kvorum trace put k v --blind --w 9"):
         assert says(f"{line} > /dev/full 2> /dev/full")[0] == 1
     assert says("kvorum get never > /dev/full 2>/dev/full")[0] == 3
 
 
+@requires("linux")
 def test_a_note_that_is_lost_is_no_refusal_either(says: Says) -> None:
     says("kvorum put several a --blind; kvorum put several b --blind")
     assert says("kvorum put several c 2> /dev/full")[0] == 7

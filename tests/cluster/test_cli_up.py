@@ -10,6 +10,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 import kvorum
@@ -17,6 +18,7 @@ from kvorum.cli.outcome import IN_USE, NodeFailed
 from kvorum.cli.processes import LocalCluster, free_ports
 from tests.support.cluster import KVORUM, RunningCluster, running_cluster, up
 from tests.support.ports import free_row
+from tests.support.requirements import requires
 from tests.support.typed import kvorum as typed
 from tests.support.waiting import wait_until
 
@@ -27,10 +29,9 @@ def wait_until_gone(pids: list[int]) -> None:
 
 def is_running(pid: int) -> bool:
     try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
         return False
-    return state != "Z"
 
 
 def pids_of(ready: Any) -> list[int]:
@@ -275,6 +276,7 @@ def has_a_generator(pid: int) -> bool:
     return False
 
 
+@requires("linux")
 def test_bench_that_is_interrupted_as_it_starts_ends_without_a_word(
     cluster: RunningCluster,
 ) -> None:

@@ -228,6 +228,7 @@ def test_an_engine_without_space() -> None:
 
 
 @requires("compiler")
+@requires("linux")
 def test_a_failed_sync_ends_all_acknowledging_until_a_restart(
     cluster: RunningCluster, tmp_path: Path
 ) -> None:

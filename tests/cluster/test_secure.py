@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from urllib.error import HTTPError, URLError
 
+import psutil
 import pytest
 
 import kvorum
@@ -289,10 +290,10 @@ def secrets_of(cluster: RunningCluster) -> list[bytes]:
 def command_lines(group: int) -> str:
     """What ``ps`` shows of a process group."""
     found = ""
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            if os.getpgid(int(process.name)) == group:
-                found += (process / "cmdline").read_text() + "\n"
+    for process in psutil.process_iter():
+        with suppress(OSError, psutil.Error):
+            if os.getpgid(process.pid) == group:
+                found += " ".join(process.cmdline()) + "\n"
     return found
 
 

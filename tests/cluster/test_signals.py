@@ -52,6 +52,7 @@ def test_a_log_that_is_rotated_is_opened_anew_and_the_node_goes_on() -> None:
             client.table("default").put("key", b"value")
 
 
+@requires("linux")
 def test_the_members_of_a_machine_are_one_command_that_keeps_them_running(tmp_path: Path) -> None:
     port = free_row(2)
     addresses = [f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"]

@@ -218,7 +218,7 @@ from kvorum.server.engines import find_engine, open_engine
 from kvorum.storage.engine import EngineFull
 find_engine(sys.argv[1])
 limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/proc/self/fd")) - 1, limits[1]))
+resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) - 1, limits[1]))
 try:
     open_engine(sys.argv[1], sys.argv[2], "")
 except EngineFull as full:
@@ -327,6 +327,7 @@ print("closed", flush=True)
 
 @requires("compiler")
 @pytest.mark.parametrize("name", ON_FILES)
+@requires("linux")
 def test_a_failing_disk_gives_no_wrong_value_and_acknowledges_nothing(
     name: str, tmp_path: Path
 ) -> None:

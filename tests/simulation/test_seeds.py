@@ -1,10 +1,10 @@
 """Fresh seeds for each commit: whatever the faults, every promise holds."""
 
-import os
 import time
 
 import pytest
 
+from kvorum.operating_system import usable_cores
 from kvorum.simulator.draw_regions import draw_regions
 from kvorum.simulator.run import Result, Totals, run_seed, run_seeds
 from tests.simulation.mistakes import Draw
@@ -26,7 +26,7 @@ SEEDS_MIN = 250
 SEEDS_MAX = 1 << 20
 OPERATIONS_MIN = 150  # a seed, on average
 FAULTS_MIN = 5
-PROCESSES = max(2, len(os.sched_getaffinity(0)))
+PROCESSES = max(2, usable_cores())
 
 
 def check(result: Result) -> None:

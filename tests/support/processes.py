@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+from tests.support.requirements import require
+
 
 def resident_bytes(pid: int) -> int:
     """Memory that the process has in use now."""
@@ -14,6 +16,7 @@ def peak_bytes(pid: int) -> int:
 
 
 def _field(pid: int, name: str) -> int:
+    require("linux")
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith(f"{name}:"):
             return int(line.split()[1]) * 1024

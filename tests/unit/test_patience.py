@@ -9,6 +9,7 @@ import pytest
 
 from kvorum import operating_system
 from kvorum.patience import Patience, work_done
+from tests.support.requirements import requires
 
 
 def test_only_time_without_progress_counts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,6 +27,7 @@ def test_the_work_of_a_process_is_progress() -> None:
     assert work_done(0) == 0
 
 
+@requires("linux")
 def test_so_is_its_waiting_for_a_processor(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(operating_system, "PROC", str(tmp_path))
     for thread, told in (("7", "100000000 600000000 3\n"), ("8", "0 400000000 1\n")):

@@ -22,6 +22,7 @@ from kvorum.server.crashes import CRASH_FILE
 from kvorum.server.datadir import TOPOLOGY_FILE, holder_of, open_data
 from kvorum.storage.engine import EngineFailed, EngineFull
 from tests.support.members import some_topology
+from tests.support.requirements import requires
 
 CONFIG = NodeConfig()
 TOPOLOGY = some_topology()
@@ -112,6 +113,7 @@ def test_an_engine_that_the_log_can_fill_again_is_made_anew(tmp_path: Path) -> N
     assert open_node(tmp_path) == b"value"
 
 
+@requires("linux")
 def test_new_folders_are_synced_with_those_that_hold_them(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -131,6 +133,7 @@ def test_new_folders_are_synced_with_those_that_hold_them(
     assert set(synced) == {str(new / "a" / "store")}
 
 
+@requires("linux")
 def test_a_folder_may_have_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
     folder = tmp_path / os.fsdecode(b"caf\xe9")
     for engine in ("lmdb", "sqlite"):

@@ -13,7 +13,9 @@ from kvorum.cli.processes import free_ports, port_problem
 from kvorum.client.addresses import Address
 from kvorum.errors import InUse, NotNow, SettingsInvalid
 from kvorum.model.topology import Member
+from kvorum.operating_system import keepalive_idle_option
 from kvorum.server.listening import check_reachable, listen, stop_listening
+from tests.support.requirements import requires
 
 ELSEWHERE = "192.0.2.1"  # of a network that exists in documents alone
 
@@ -95,6 +97,7 @@ def test_an_address_that_no_interface_has_yet_is_no_wrong_setting() -> None:
         listen(Address(ELSEWHERE, 7401), "a")
 
 
+@requires("linux")
 def test_a_name_with_several_addresses_is_reached_at_each(
     wanted: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -104,6 +107,7 @@ def test_a_name_with_several_addresses_is_reached_at_each(
         assert [one.getsockname() for one in sockets] == [("127.0.0.1", port), ("127.0.0.2", port)]
 
 
+@requires("linux")
 def test_a_port_that_another_program_has_at_one_address_leaves_the_others_free(
     wanted: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +121,7 @@ def test_a_port_that_another_program_has_at_one_address_leaves_the_others_free(
         assert one.getsockname()[0] == "127.0.0.3"
 
 
+@requires("linux")
 def test_a_machine_s_own_name_that_means_loopback_is_warned_of(
     wanted: Address,
     monkeypatch: pytest.MonkeyPatch,
@@ -146,7 +151,7 @@ def test_who_vanishes_without_a_word_is_found_out(wanted: Address) -> None:
         accepted, _ = one.accept()
         with accepted:
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-            assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60
+            assert accepted.getsockopt(socket.IPPROTO_TCP, keepalive_idle_option()) == 60
 
 
 def test_loopback_is_for_members_that_are_all_on_this_machine(

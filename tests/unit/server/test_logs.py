@@ -5,6 +5,8 @@ import subprocess
 import sys
 from typing import Any
 
+from tests.support.requirements import requires
+
 BEGIN = """
 import gc, logging, os, threading, warnings, structlog
 from kvorum.server.logs import configure_logs, log_traceback
@@ -95,6 +97,7 @@ def test_people_get_a_plain_traceback_without_what_clients_stored() -> None:
     assert "client stored" not in text
 
 
+@requires("linux")
 def test_what_cannot_be_written_stops_nobody() -> None:
     """As when the log's disk is full, or its reader has gone."""
     (event,) = documents(

@@ -190,6 +190,7 @@ def test_a_disk_that_ends_in_the_middle_of_a_write_is_full_and_not_broken(
     engine.close()
 
 
+@requires("linux")
 def test_a_map_that_cannot_grow_is_full_until_there_is_address_space(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
@@ -230,6 +231,7 @@ def test_an_environment_that_was_lost_while_it_grew_is_opened_again(
     engine.close()
 
 
+@requires("linux")
 def test_a_failed_write_of_the_meta_page_ends_neither_reads_nor_later_commits(
     tmp_path: Path,
 ) -> None:

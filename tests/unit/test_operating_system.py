@@ -1,0 +1,83 @@
+"""The macOS branches of ``operating_system``, with its system calls replaced by recorders."""
+
+import errno
+import fcntl
+import os
+import resource
+import sys
+from contextlib import closing
+
+import pytest
+
+from kvorum import operating_system
+from kvorum.server.filesystem import DiskFolder
+
+F_FULLFSYNC = 51
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """Pretend to be macOS, and record the calls that sync or remove files."""
+    recorded = []
+    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", lambda _, command: recorded.append(command))
+    monkeypatch.setattr(os, "fsync", lambda _: recorded.append("fsync"))
+    return recorded
+
+
+def test_macos_flushes_the_drive_cache_for_log_and_directory(calls, tmp_path):
+    with closing(DiskFolder(str(tmp_path / "new"))) as folder:
+        assert calls == [F_FULLFSYNC], "for the entry of the new directory"
+        folder.replace("file", b"data")
+    assert calls == [F_FULLFSYNC] * 3
+
+
+def test_macos_flushes_the_drive_cache_before_a_log_segment_is_removed(
+    calls, tmp_path, monkeypatch
+):
+    with closing(DiskFolder(str(tmp_path))) as folder, monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", lambda name, dir_fd: calls.append(name))
+        folder.remove("segment")
+    assert calls == [F_FULLFSYNC, "segment"]
+
+
+def fail_with(code):
+    def fail(*_):
+        raise OSError(code, os.strerror(code))
+
+    return fail
+
+
+def test_macos_uses_fsync_on_a_file_system_without_fullfsync(calls, monkeypatch):
+    monkeypatch.setattr(fcntl, "fcntl", fail_with(errno.ENOTSUP))
+    operating_system.sync_file(0)
+    assert calls == ["fsync"]
+
+
+def test_macos_does_not_hide_a_failed_sync(calls, monkeypatch):
+    monkeypatch.setattr(fcntl, "fcntl", fail_with(errno.EIO))
+    with pytest.raises(OSError, match="Input/output error"):
+        operating_system.sync_file(0)
+    assert calls == []
+
+
+def test_macos_raises_the_limit_on_open_files_without_a_hard_limit(calls, monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", lambda _, limits: calls.append(limits))
+    assert operating_system.raise_open_files_limit() == 10_240
+    assert calls == [(10_240, resource.RLIM_INFINITY)]
+
+
+def test_macos_cpu_time_is_parsed_from_ps(calls, monkeypatch):
+    monkeypatch.setattr(operating_system, "_output_of", lambda *_: "  2:03.50\n")
+    assert operating_system.busy_seconds(1) == 123.5
+
+
+def test_shared_locks_exclude_only_exclusive_ones(tmp_path):
+    path = tmp_path / "file"
+    with path.open("wb") as first, path.open("rb") as second, path.open("rb") as third:
+        operating_system.lock_file(first.fileno(), shared=True)
+        operating_system.lock_file(second.fileno(), shared=True)
+        with pytest.raises(BlockingIOError):
+            operating_system.lock_file(third.fileno())
