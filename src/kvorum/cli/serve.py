@@ -21,6 +21,7 @@ from kvorum.cli.settings import (
 from kvorum.client.addresses import Address
 from kvorum.config import MEANINGS
 from kvorum.dynamodb.functions import register_functions
+from kvorum.dynamodb.native_port import NativePort
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.topology import Topology
 from kvorum.server.datadir import check_unlocked
@@ -167,6 +168,7 @@ def serve(
         options = NodeOptions(
             name, data, engine or "", settings, list(services.values()), allow_insecure_network,
             secured, log_json, command, founding, cut_file, parent_fd, lambda: _say_ready(ready_fd),
+            extensions=[NativePort.add_to],
         )  # fmt: skip
         document = read_topology(topology) if topology is not None else None
         if document is None or (join and all(each.name != name for each in document.members)):

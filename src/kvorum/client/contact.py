@@ -43,7 +43,8 @@ class Contact:
     """
 
     __slots__ = (
-        "address", "after", "barred", "cause", "channel", "clock_offset", "failed_at", "failures",
+        "address", "after", "barred", "cause", "channel", "clock_offset", "dynamodb", "failed_at",
+        "failures",
         "frame_bytes_max", "given_up_at", "heard_at", "in_flight", "incarnation", "latency",
         "line", "member", "next_address_at", "number", "opened_at", "owing_since", "patience",
         "probe", "probed_at", "ranges", "reader", "ready", "regions", "retry_at", "retry_window",
@@ -69,6 +70,7 @@ class Contact:
         self.ranges = False  # the node takes ``RangeQuery``
         self.waits = False  # the node takes ``WaitQuery``
         self.after = False  # the node takes ``AfterQuery``
+        self.dynamodb = False  # the node takes ``DynamoQuery``
         self.regions = False  # the node knows regions
         self.opened_at = 0
         self.next_address_at = 0  # when to try a further address of its name; 0: never
@@ -153,6 +155,7 @@ class Contact:
         self.ranges = welcome.ranges
         self.waits = welcome.waits
         self.after = welcome.after
+        self.dynamodb = welcome.dynamodb
         self.regions = welcome.topology_format >= REGIONS_FORMAT
         self.heard_at = now
         round_trip = now - self.opened_at

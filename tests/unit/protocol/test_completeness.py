@@ -34,8 +34,10 @@ TO_CLIENTS = {
     "ControlRefused", "TopologyAnswer", "TableAnswer", "StatusAnswer", "ExplainAnswer",
     "KeysAnswer", "TraceAnswer", "LocalAnswer", "AsideAnswer", "AsideDiscarded",
     "TopologyNews", "JoinAnswer", "MemberChanged", "HashesAnswer",
-    "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer",
+    "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer", "DynamoAnswer",
 }  # fmt: skip
+# Taken by a part that only real nodes have, because it needs the event loop.
+TO_REAL_NODES = {"DynamoQuery"}
 NAMES = sorted(message.__name__ for message in typing.get_args(Control))
 
 
@@ -44,7 +46,7 @@ def samples(name: str) -> list[typing.Any]:
 
 
 def test_every_message_is_somebodys() -> None:
-    assert sorted(FROM_CLIENTS | FROM_MEMBERS | TO_CLIENTS) == NAMES
+    assert sorted(FROM_CLIENTS | FROM_MEMBERS | TO_CLIENTS | TO_REAL_NODES) == NAMES
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -31,6 +31,7 @@ from kvorum.wire.messages.after import AfterQuery
 from kvorum.wire.messages.backup import BackupMessage
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery, WaitAnswer, WaitQuery
 from kvorum.wire.messages.decree import Deciding
+from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from kvorum.wire.messages.exchange import Exchanging
 from kvorum.wire.messages.gossip import Gossiping
 from kvorum.wire.messages.handoff import Handoff
@@ -52,4 +53,5 @@ Control = (
     | KeysQuery | KeysAnswer | LocalKeys | LocalKeysAnswer | StaleCopyMessage | BackupMessage
     | RangeQuery | RangeAnswer | BulkPut | BulkTaken | WaitQuery | WaitAnswer
     | Logging | UserMessage | ChangesQuery | ChangesAnswer | AfterQuery
+    | DynamoQuery | DynamoAnswer
 )  # fmt: skip

@@ -24,6 +24,7 @@ from kvorum.wire.messages.after import AfterQuery
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery
 from kvorum.wire.messages.changes import WaitQuery
 from kvorum.wire.messages.control import Control
+from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.members import JoinQuery, MemberChange, RecoverQuery
 from kvorum.wire.messages.ranges import RangeQuery
@@ -134,7 +135,8 @@ def test_a_request_reaches_the_node_by_a_right_only(frame: bytes, wanted: tuple[
 
 def test_every_question_of_clients_has_a_row() -> None:
     asked = {kind for kind in get_args(Control) if (kind.__doc__ or "").startswith("Client")}
-    assert asked == {type(question) for question, _ in QUESTIONS}
+    # Only real nodes take DynamoQuery, so tests/cluster/test_dynamodb_tools.py checks its rights.
+    assert asked == {type(question) for question, _ in QUESTIONS} | {DynamoQuery}
 
 
 def test_what_members_tell_each_other_is_not_for_users() -> None:

@@ -1,0 +1,145 @@
+"""Runs DynamoDB operations for clients of the native port (see ``native_port.py``)."""
+
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from kvorum.dynamodb import tool_operations
+from kvorum.dynamodb.exchange import Call, Operation
+from kvorum.dynamodb.service import OPERATIONS, DynamoApi
+from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
+from kvorum.http.connection import HttpConnection
+from kvorum.protocol.connections.accepted import AcceptedSession
+from kvorum.protocol.connections.access import Caller
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.requests.refusals import FULL
+from kvorum.server.connection import Accepted
+from kvorum.server.loop import Turns
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import TableDrop
+from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
+
+OnResponse = Callable[[int, bytes], None]  # takes the HTTP status and the body
+
+
+class _SingleCall(HttpConnection):
+    """A connection without a socket, which runs one call and passes its response on."""
+
+    def __init__(self, api: DynamoApi, on_response: OnResponse) -> None:
+        super().__init__(api)
+        self._on_response = on_response
+        self._written: list[bytes] = []
+
+    def flush(self) -> None:
+        self._written += [self.first, *self.output]
+        self.first, self.output, self.dirty, self.large_output = b"", [], False, 0
+
+    def advance(self) -> None:
+        super().advance()
+        if not self.queue and not self.closed:
+            self.closed = True
+            self.flush()
+            head, _, body = b"".join(self._written).partition(b"\r\n\r\n")
+            self._on_response(int(head.split(b" ", 2)[1]), body)
+
+    def on_closed(self) -> None:
+        super().on_closed()
+        self._on_response(500, b'{"message":"the node aborted the request; its log says why"}')
+
+
+class NativeCalls:
+    """The DynamoDB operations that one node is running for native clients."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        self._api = DynamoApi(turns, turns.node.config, loopback=True)
+        self._api.stalls.start()
+        self.open_count = 0
+
+    @staticmethod
+    def is_api(client: ClientPort) -> bool:
+        """Return whether a request comes from a DynamoDB operation of this node."""
+        return isinstance(client, HttpConnection) and isinstance(client.server, DynamoApi)
+
+    def answer(self, client: ClientPort, query: DynamoQuery) -> None:
+        """Run the operation of a query, and send the response. Raises ``Refused``."""
+        name = query.operation.encode()
+        operation = OPERATIONS.get(name) or tool_operations.OPERATIONS.get(name)
+        if operation is None:
+            raise BadRequest(f"this node has no DynamoDB operation {query.operation!r}")
+        caller = _caller_of(client)
+        access = self._turns.accepted.access
+        if access is not None and caller is not None:
+            if throttled := access.count(caller):
+                raise throttled
+            access.count_bytes(caller, len(query.body))
+        headers = {
+            b"x-amz-target": b"DynamoDB_20120810." + name,
+            b"amz-sdk-invocation-id": query.call_id.encode(),
+            b"amz-sdk-request": b"attempt=%d" % query.attempt,
+        }
+
+        def respond(status: int, body: bytes) -> None:
+            client.send(encode(DynamoAnswer(query.request, status, body)))
+
+        self._run(client, operation, headers, query.body, caller, respond)
+
+    def drop_if_unused(
+        self, client: ClientPort, wish: TableDrop, drop: Callable[[ClientPort, TableDrop], None]
+    ) -> None:
+        """Call ``drop`` if no DynamoDB table uses the storage table, and refuse otherwise.
+
+        An interrupted DeleteTable or restore can leave such an unused table behind.
+        """
+
+        def decide(status: int, body: bytes) -> None:
+            try:
+                if status != 200:
+                    message = msgspec.json.decode(body).get("message", "")
+                    raise (BadRequest if status < 500 else QuorumNotMet)(
+                        f"table {wish.name!r} was not dropped: {message}"
+                    )
+                drop(client, wish)
+            except Refused as error:
+                client.refuse(wish.request, error)
+
+        # The caller's right to drop the table has been checked already.
+        self._run(client, tool_operations.check_unused, {}, wish.name.encode(), None, decide)
+
+    def _run(
+        self,
+        client: ClientPort,
+        operation: Operation,
+        headers: dict[bytes, bytes],
+        body: bytes,
+        caller: Caller | None,
+        on_response: OnResponse,
+    ) -> None:
+        most = self._turns.node.config.requests_in_flight_per_client_max
+        if client.in_flight >= most or not self._api.keep_body(len(body)):
+            raise Overloaded(FULL)
+        client.in_flight += 1
+        self.open_count += 1
+        connection = _SingleCall(self._api, partial(self._finish, client, on_response))
+        call = Call(self._api, connection, headers, operation)
+        call.body, call.body_bytes = body, len(body)
+        call._caller = caller  # The login of the connection takes the place of a signature.
+        connection.queue.append(call)
+        connection.advance()
+
+    def _finish(
+        self, client: ClientPort, on_response: OnResponse, status: int, body: bytes
+    ) -> None:
+        client.in_flight -= 1
+        self.open_count -= 1
+        if not client.closed:
+            on_response(status, body)
+
+
+def _caller_of(client: ClientPort) -> Caller | None:
+    """Return the user of a native connection, or None if that connection needs no login."""
+    if not isinstance(client, Accepted) or not isinstance(client.session, AcceptedSession):
+        # Without the session there is no way to know whose rights apply.
+        raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")
+    return client.session.caller

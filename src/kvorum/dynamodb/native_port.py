@@ -1,0 +1,112 @@
+"""Serves DynamoDB operations on the native port, and protects the storage tables there.
+
+kvorum's commands and the admin page know only the native port. They send ``DynamoQuery``, which
+every node answers, whether or not its DynamoDB port is open. The operations are the same code as on
+that port, so validation, indexes, streams and rights are the same too.
+
+Native puts to storage tables are refused in ``parts/atomic/requests.py``. This part refuses the
+native requests that would drop, rename or reconfigure a storage table that is in use.
+"""
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from kvorum.errors import BadRequest, UnknownTable
+from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.part import NodePart
+from kvorum.protocol.questions import Question, anybody
+from kvorum.server.loop import Turns
+from kvorum.wire.messages import Message, TableDrop, TableQuery, TableSet
+from kvorum.wire.messages.dynamodb import DynamoQuery
+
+if TYPE_CHECKING:
+    from kvorum.dynamodb.native_calls import NativeCalls
+
+
+class NativePort(NodePart):
+    """The part of a node through which native clients reach DynamoDB tables."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        self._registry = turns.node.registry
+        self._core_questions = dict(turns.node.questions)
+        self._has_calls = False
+
+    @classmethod
+    def add_to(cls, turns: Turns) -> None:
+        """Add this part to a node that does not accept connections yet."""
+        part = cls(turns)
+        turns.node.parts.append(part)
+        turns.node.questions.update(part.questions())
+
+    def questions(self) -> Mapping[type[Message], Question]:
+        core = self._core_questions
+        return {
+            # Each operation checks the rights on the tables that its body names.
+            DynamoQuery: Question(self._on_operation, anybody),
+            TableQuery: core[TableQuery]._replace(take=self._on_table_query),
+            TableSet: core[TableSet]._replace(take=self._on_table_set),
+            TableDrop: core[TableDrop]._replace(take=self._on_table_drop),
+        }
+
+    @property
+    def owes_answers(self) -> bool:
+        return self._has_calls and self._calls.open_count > 0
+
+    @cached_property
+    def _calls(self) -> "NativeCalls":
+        # Imported on first use, so that a node without HTTP ports starts without their libraries.
+        from kvorum.dynamodb.native_calls import NativeCalls
+
+        self._has_calls = True
+        return NativeCalls(self._turns)
+
+    def _on_operation(self, client: ClientPort, query: DynamoQuery) -> None:
+        self._calls.answer(client, query)
+
+    def _storage_table(self, name: str) -> TableSettings | None:
+        settings = self._registry.by_name(name) if is_storage_name(name) else None
+        is_atomic = settings is not None and settings.resolution == Resolution.ATOMIC
+        return settings if is_atomic else None
+
+    def _on_table_query(self, client: ClientPort, query: TableQuery) -> None:
+        """Look up a table. Don't advise creating it if the name is that of a DynamoDB table."""
+        name = query.name
+        if name.startswith(PREFIX) and self._registry.by_name(name) is None:
+            stored = (parse_storage_name(table.name) for table in self._registry.tables())
+            if any(each is not None and PREFIX + each.table == name for each in stored):
+                raise UnknownTable(
+                    f"{name} is a DynamoDB table, which native requests cannot read or write. Use "
+                    "the DynamoDB API, or kvorum get, keys, import and export"
+                )
+        self._core_questions[TableQuery].take(client, query)
+
+    def _on_table_set(self, client: ClientPort, wish: TableSet) -> None:
+        """Change a table. Of a storage table, only the rate limits can be changed."""
+        settings = self._storage_table(wish.name)
+        if settings is not None:
+            changed = [
+                option
+                for option in ("ttl_seconds", "max_record_bytes", "max_siblings")
+                if wish.options.get(option, getattr(settings, option)) != getattr(settings, option)
+            ]
+            if wish.new_name or changed:
+                raise BadRequest(
+                    f"table {wish.name!r} belongs to the DynamoDB API, so its "
+                    f"{', '.join(changed) or 'name'} cannot be changed; only limits can. To let "
+                    "items expire, call UpdateTimeToLive"
+                )
+        self._core_questions[TableSet].take(client, wish)
+
+    def _on_table_drop(self, client: ClientPort, wish: TableDrop) -> None:
+        """Drop a table, unless it is a storage table that a DynamoDB table still uses."""
+        drop = self._core_questions[TableDrop].take
+        # The API drops a storage table only after it has removed it from the description.
+        if self._storage_table(wish.name) is None or self._calls.is_api(client):
+            drop(client, wish)
+        else:
+            self._calls.drop_if_unused(client, wish, drop)

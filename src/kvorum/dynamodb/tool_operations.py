@@ -1,0 +1,252 @@
+"""Operations that kvorum's commands need in addition to DynamoDB's. Only the native port has them.
+
+A table is restored in three steps: ``BeginRestore`` creates its storage tables, ``LoadItems`` fills
+them, and ``FinishRestore`` stores the description. The API does not see the table before the last
+step. The node keeps no state between the steps, so each request has the whole ``Restoring``.
+"""
+
+from functools import partial
+from typing import Final
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import replace
+
+from kvorum.dynamodb.catalog import CATALOG, Table, TableRecord, not_found
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.exchange import Call, Operation, Steps
+from kvorum.dynamodb.functions import TOUCH_ITEM, encode
+from kvorum.dynamodb.items import check_write, write_of
+from kvorum.dynamodb.keys import digest
+from kvorum.dynamodb.requests import PutItem, StreamSpecification
+from kvorum.dynamodb.shapes import decode
+from kvorum.dynamodb.stream_rows import log_ends
+from kvorum.dynamodb.stream_wishes import with_stream
+from kvorum.dynamodb.tables import checked_name
+from kvorum.dynamodb.writes import Write, write_all
+from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
+from kvorum.model.users import Level
+from kvorum.wire.messages import TableQuery, TableSet
+
+LOADED_MAX: Final = 100  # items in one request
+DESCRIPTIONS_AT_ONCE: Final = 100
+# The other fields of a description record the history of a table, or work in progress.
+RESTORED_SETTINGS: Final = (
+    "billing",
+    "definitions",
+    "expiry",
+    "is_protected",
+    "key_arn",
+    "keys",
+    "last_index",
+    "on_demand",
+    "read_units",
+    "recovery_days",
+    "table_class",
+    "tags",
+    "warm",
+    "write_units",
+)
+
+
+class Restoring(msgspec.Struct):
+    """Identifies a restore of one table."""
+
+    description: TableRecord  # as the backup has it
+    # Identifies the backup, so that a repeated restore continues in the same storage tables.
+    token: str
+    # Identifies the storage tables, as ``BeginRestore`` returned it.
+    storage: str = ""
+
+
+class TableRequest(msgspec.Struct, rename="pascal"):
+    """The request of any operation in this module."""
+
+    table_name: str
+    items: list[msgspec.Raw] = []
+    restoring: Restoring | None = None
+    limits: list[tuple[str, int]] = []
+
+
+def _request_of(call: Call) -> TableRequest:
+    try:
+        request = msgspec.json.decode(call.body, type=TableRequest)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Failure("SerializationException", str(error)) from None
+    request.table_name = checked_name(request.table_name)
+    return request
+
+
+def describe_keys(call: Call) -> Steps[bytes]:
+    """DescribeKeys: return the key attributes of a table, and the name of its storage table."""
+    name = _request_of(call).table_name
+    _, record = yield from call.api.catalog.read(call, name, Level.READ)
+    if record is None:
+        raise not_found(name)
+    keys = [[key, record.definitions[key]] for key in record.keys]
+    return encode({"Name": name, "Keys": keys, "Storage": record.stored_in})
+
+
+def configure_storage(call: Call) -> Steps[bytes]:
+    """ConfigureStorage: set the given rate limits of a table, and return its ``TableAnswer``."""
+    request = _request_of(call)
+    level = Level.ADMIN if request.limits else Level.READ
+    _, record = yield from call.api.catalog.read(call, request.table_name, level)
+    if record is None:
+        raise not_found(request.table_name)
+    yield from call.api.catalog.open(call, record)
+    if request.limits:
+        return encode((yield from call.tell(TableSet.of(record.stored_in, {}, request.limits))))
+    return encode((yield from call.tell(TableQuery(0, record.stored_in))))
+
+
+def load_items(call: Call) -> Steps[bytes]:
+    """LoadItems: put items with different keys, and return null or an error for each of them.
+
+    Unlike BatchWriteItem, one invalid item does not prevent the others from being written.
+    """
+    request = _request_of(call)
+    if len(request.items) > LOADED_MAX:
+        raise invalid(f"At most {LOADED_MAX} items can be loaded at once")
+    if request.restoring is None:
+        table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
+        outcomes = yield from _put_items(call, table, request.items)
+    else:
+        record, table = yield from _open_restored(call, request)
+        outcomes = yield from _put_items(call, table, request.items)
+        for number, outcome in enumerate(outcomes):
+            if outcome is not None and outcome.name == "ValidationException":
+                item = request.items[number]
+                outcomes[number] = yield from _put_unindexable(call, record, table, item)
+    return encode([None if each is None else each.document() for each in outcomes])
+
+
+def _put_items(call: Call, table: Table, items: list[msgspec.Raw]) -> Steps[list[Failure | None]]:
+    prepared = yield from call.apart(call.body, lambda: [_put_of(table, each) for each in items])
+    writes = [each for each in prepared if isinstance(each, Write)]
+    if len({each.place for each in writes}) < len(writes):
+        raise invalid("Provided list of item keys contains duplicates")
+    answers = iter((yield from write_all(call, writes)))
+    outcomes = [next(answers) if isinstance(each, Write) else each for each in prepared]
+    return [each if isinstance(each, Failure) else None for each in outcomes]
+
+
+def _put_of(table: Table, item: msgspec.Raw) -> Write | Failure:
+    """Validate an item as PutItem does, and return its write or the reason to refuse it."""
+    body = encode({"TableName": table.name, "Item": item})
+    try:
+        request = decode(PutItem, body)
+        return write_of(table, request, check_write(request, len(body)))
+    except Failure as failure:
+        return failure
+
+
+def _put_unindexable(
+    call: Call, record: TableRecord, table: Table, item: msgspec.Raw
+) -> Steps[Failure | None]:
+    """Restore an item that is older than an index, and whose attributes don't fit that index.
+
+    PutItem would refuse the item. So it is written without indexes first, and then gets the entries
+    that it can have, in the same way as when an index is added to a table.
+    """
+    write = yield from call.apart(
+        bytes(item), partial(_put_of, Table(record, table.id, [], 0), item)
+    )
+    if isinstance(write, Failure):
+        return write
+    touch = Write(table, write.place, table.schema.only(write.item), TOUCH_ITEM, b"")
+    for step in (write, touch):
+        (answer,) = yield from write_all(call, [step])
+        if isinstance(answer, Failure):
+            return answer
+    return None
+
+
+def _restored_record(call: Call, request: TableRequest) -> TableRecord:
+    """Return the description of a restored table, which has no stream yet."""
+    restoring = request.restoring
+    if restoring is None:
+        raise invalid("The parameter 'Restoring' is required")
+    # The node chooses the id, so that a caller cannot reach the storage of another table.
+    table_id = UUID(bytes=digest(request.table_name.encode(), restoring.token.encode()), version=4)
+    old = restoring.description
+    return TableRecord(
+        name=request.table_name,
+        id=str(table_id),
+        created=call.connection.turns.env.wall // 1000 / 1000,
+        indexes=[replace(index, filled_to=None) for index in old.indexes],
+        **{setting: getattr(old, setting) for setting in RESTORED_SETTINGS},
+    )
+
+
+def _storage_of(call: Call, table: Table) -> str:
+    """Return a text that changes when storage tables may have lost items that were restored."""
+    ids = b"".join([table.id, *(index.id for index in table.indexes)])
+    lost_regions = len(call.connection.turns.node.ring.topology.removals)
+    return f"{ids.hex()}/{lost_regions}"
+
+
+def _open_restored(call: Call, request: TableRequest) -> Steps[tuple[TableRecord, Table]]:
+    """Open the storage tables of a restore, which the API does not serve yet."""
+    catalog, name = call.api.catalog, request.table_name
+    record = _restored_record(call, request)
+    _, existing = yield from catalog.read(call, name, Level.ADMIN)
+    if existing is not None:
+        raise Failure("ResourceInUseException", f"Table already exists: {name}")
+    table = yield from catalog.open(call, record)
+    catalog.forget(name)
+    assert request.restoring is not None
+    if request.restoring.storage not in ("", _storage_of(call, table)):
+        raise invalid("A storage table was dropped or a region was lost during the restore")
+    return record, table
+
+
+def begin_restore(call: Call) -> Steps[bytes]:
+    """BeginRestore: create the storage tables of a restored table, and return their ids."""
+    _, table = yield from _open_restored(call, _request_of(call))
+    return encode({"Storage": _storage_of(call, table)})
+
+
+def finish_restore(call: Call) -> Steps[bytes]:
+    """FinishRestore: store the description. An enabled stream starts here, without the items."""
+    request = _request_of(call)
+    catalog = call.api.catalog
+    _, existing = yield from catalog.read(call, request.table_name, Level.ADMIN)
+    if existing is not None and existing.id == _restored_record(call, request).id:
+        return b"{}"  # An earlier attempt of this call has succeeded.
+    record, _ = yield from _open_restored(call, request)
+    assert request.restoring is not None
+    streams = request.restoring.description.streams
+    if streams and not streams[-1].ended:
+        wish = decode(
+            StreamSpecification, encode({"StreamEnabled": True, "StreamViewType": streams[-1].view})
+        )
+        record = with_stream(call, record, wish, (yield from log_ends(call)))
+    yield from catalog.replace(call, record.name, None, record)
+    return b"{}"
+
+
+def check_unused(call: Call) -> Steps[bytes]:
+    """Raise ``Failure`` if a DynamoDB table uses the storage table that the body names."""
+    name = call.body.decode()
+    parts = parse_storage_name(name)
+    # Start just before the tables whose names can be in that of the storage table.
+    after = "" if parts is None else parts.table[:-1]
+    while records := (yield from call.api.catalog.records(call, after, DESCRIPTIONS_AT_ONCE)):
+        for record in records:
+            if name in (CATALOG, record.stored_in, *map(record.entries_in, record.indexes)):
+                raise invalid(
+                    f"the DynamoDB table {record.name} needs it. To delete that table with its "
+                    f"indexes, use kvorum table drop {PREFIX}{record.name}, or DeleteTable"
+                )
+        after = records[-1].name
+    return b"{}"
+
+
+OPERATIONS: Final[dict[bytes, Operation]] = {
+    b"BeginRestore": begin_restore,
+    b"ConfigureStorage": configure_storage,
+    b"DescribeKeys": describe_keys,
+    b"FinishRestore": finish_restore,
+    b"LoadItems": load_items,
+}

@@ -1,0 +1,51 @@
+"""The native names of DynamoDB tables.
+
+Users call the DynamoDB table ``carts`` by the name ``dynamodb.carts``, in rights and in commands.
+No native table has that name. The data is in *storage tables*, which are atomic:
+
+- ``dynamodb`` has the descriptions of all tables, and the decisions of transactions.
+- ``dynamodb.carts.<12 hexadecimal digits>`` has the items.
+- ``dynamodb.carts.<12 hexadecimal digits>.<number>`` has the entries of one index.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+CATALOG_TABLE: Final = "dynamodb"
+PREFIX: Final = "dynamodb."
+# The leader functions through which the DynamoDB API makes all of its writes have this prefix.
+FUNCTION_PREFIX: Final = b"dynamodb."
+_STORAGE: Final = re.compile(r"dynamodb\.(.{3,95})\.[0-9a-f]{12}(\.[0-9]{1,9})?")
+
+
+class StorageName(NamedTuple):
+    """The parts of the name of a storage table that has items or index entries."""
+
+    table: str  # the name of the DynamoDB table, cut to 95 characters
+    is_index: bool
+
+
+def parse_storage_name(name: str) -> StorageName | None:
+    """Return the parts of a storage table's name, or None for any other name."""
+    found = _STORAGE.fullmatch(name)
+    return None if found is None else StorageName(found[1], found[2] is not None)
+
+
+def is_storage_name(name: str) -> bool:
+    """Return whether an atomic table with this name belongs to the DynamoDB API."""
+    return name == CATALOG_TABLE or _STORAGE.fullmatch(name) is not None
+
+
+def native_write_refusal(name: str) -> str:
+    """Return the message that refuses a native write to a storage table."""
+    parts = parse_storage_name(name)
+    if parts is None:
+        return (
+            f"table {name!r} has the descriptions of the DynamoDB tables, and a native write would "
+            "corrupt them; nothing was written. Use the DynamoDB API"
+        )
+    return (
+        f"table {name!r} stores the DynamoDB table {parts.table}, and a native write would corrupt "
+        "its items or indexes; nothing was written. Use the DynamoDB API, or kvorum import FILE "
+        f"--table {PREFIX}{parts.table}"
+    )
