@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 import msgspec
 from prometheus_client.exposition import choose_encoder
 
+from kvorum.admin import browsing_items
 from kvorum.admin.bodies import (
     NUMBER_MAX,
     Health,
@@ -33,6 +34,7 @@ from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.errors import BadContext, TooLarge
 from kvorum.http.exchange import Answer
 from kvorum.http.queries import whole_number
+from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.server.process import RunningNode
@@ -119,11 +121,15 @@ class Api:
         settings = self._node.turns.node.registry.by_name(table)
         return Resolution.SIBLINGS if settings is None else settings.resolution
 
+    def means_dynamodb_table(self, name: str) -> bool:
+        """Return whether a name is like ``dynamodb.carts``, and no native table has it."""
+        return name.startswith(PREFIX) and self._node.turns.node.registry.by_name(name) is None
+
     async def tables(self, request: Request) -> Answer:
         client = await self.cluster.client()
-        return json_response(
-            [table_document(table, client.topology) for table in await client.tables()]
-        )
+        tables = await client.tables()
+        tables += browsing_items.under_own_names(tables)
+        return json_response([table_document(table, client.topology) for table in tables])
 
     async def explain(self, request: Request) -> Answer:
         wanted = _wanted(request)

@@ -4,10 +4,12 @@ Keys come in pages, and a cursor says where the next one begins. Values are cut,
 the page shows them and does not fetch files.
 """
 
+from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
+from kvorum.admin import browsing_items
 from kvorum.admin.bodies import Encoding, Key, Request, TableName, decoded, json_response
 from kvorum.admin.documents import (
     context_from_text,
@@ -16,6 +18,7 @@ from kvorum.admin.documents import (
     stored_document,
     written_text,
 )
+from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.elements import document_of
 from kvorum.client.listing import Record, ask_keys
 from kvorum.client.store import Stored, oldest_first
@@ -24,6 +27,7 @@ from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.http.exchange import Answer
 from kvorum.http.queries import whole_number
 from kvorum.http.schemas import Bytes, bytes_document, documented
+from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 
@@ -66,6 +70,7 @@ class BrowsedRecord(msgspec.Struct, forbid_unknown_fields=True):
     context: str
     values: list[BrowsedValue]
     merges: bool  # the one value shows a set or map, which is changed by its elements
+    read_only: bool = False  # it belongs to a DynamoDB table, which only that API may change
 
 
 class Records(msgspec.Struct, forbid_unknown_fields=True):
@@ -105,14 +110,17 @@ async def show_keys(api: "Api", request: Request) -> Answer:
     prefix = decoded(query.get("prefix", ""), query.get("encoding", "text"), "prefix")
     start = _position(query["after"]) if query.get("after") else b""
     client = await api.cluster.client()
-    answer = await client._run(ask_keys(query.get("table", DEFAULT_TABLE), prefix, start))
-    if answer.text and not answer.keys:
-        raise QuorumNotMet(answer.text)
-    counts: dict[bytes, int] = {}
-    for key, _ in answer.keys:
-        counts[key] = counts.get(key, 0) + 1
+    name = query.get("table", DEFAULT_TABLE)
+    if api.means_dynamodb_table(name):
+        items = await browsing_items.describe(client, name)
+        counts, cursor = await browsing_items.count_keys(client, items, prefix, start)
+    else:
+        answer = await client._run(ask_keys(name, prefix, start))
+        if answer.text and not answer.keys:
+            raise QuorumNotMet(answer.text)
+        counts, cursor = Counter(key for key, _ in answer.keys), answer.start
     found = [ListedKey(bytes_document(key), count) for key, count in counts.items()]
-    after = to_base64url(answer.start).decode() if answer.start else None
+    after = to_base64url(cursor).decode() if cursor else None
     return json_response(Keys(found, after))
 
 
@@ -123,17 +131,24 @@ async def show_records(api: "Api", request: Request) -> Answer:
     limit = whole_number("limit", query, 1, RECORDS_MAX, RECORDS_DEFAULT)
     reverse = whole_number("reverse", query, 0, 1, 0)
     client = await api.cluster.client()
-    bounds = [
-        decoded(query[name], encoding, name) if query.get(name) else None
-        for name in ("start", "end")
-    ]
-    table = client.table(query.get("table", DEFAULT_TABLE))
-    records = table.range(
-        decoded(query["key"], encoding, "key"), start=bounds[0], end=bounds[1],
-        reverse=reverse == 1, limit=limit + 1,
-    )  # fmt: skip
-    resolution = api.resolution_of(table.name)
-    found = [_record_document(record, resolution) async for record in records]
+    start, end = (
+        decoded(query[bound], encoding, bound) if query.get(bound) else None
+        for bound in ("start", "end")
+    )
+    name, key = query.get("table", DEFAULT_TABLE), decoded(query["key"], encoding, "key")
+    if api.means_dynamodb_table(name):
+        table = await browsing_items.describe(client, name)
+        items = await browsing_items.read_items(
+            client, table, key, (start, end), reverse == 1, limit + 1
+        )
+        found = [_item_document(table, item) for item in items]
+    else:
+        records = client.table(name).range(
+            key, start=start, end=end, reverse=reverse == 1, limit=limit + 1
+        )
+        resolution = api.resolution_of(name)
+        read_only = resolution == Resolution.ATOMIC and is_storage_name(name)
+        found = [_record_document(record, resolution, read_only) async for record in records]
     return json_response(Records(found[:limit], len(found) > limit))
 
 
@@ -189,7 +204,17 @@ def _position(after: str) -> bytes:
         raise BadRequest("after: not the cursor of an earlier answer") from None
 
 
-def _record_document(record: Record[bytes], resolution: Resolution) -> BrowsedRecord:
+def _item_document(table: ItemTable, item: Item) -> BrowsedRecord:
+    json = msgspec.json.encode(item)
+    shown = bytes_document(cut_text(json, VALUE_SHOWN_BYTES))
+    value = BrowsedValue(shown, len(json), "application/json", written_at="", expires_at="")
+    sort_key = bytes_document(table.key_bytes(1, item))
+    return BrowsedRecord(sort_key, "", [value], merges=False, read_only=True)
+
+
+def _record_document(
+    record: Record[bytes], resolution: Resolution, read_only: bool
+) -> BrowsedRecord:
     found = record.found
     versions = [(each, each.value) for each in oldest_first(found) if each.value is not None]
     merges = resolution >= Resolution.SET
@@ -209,4 +234,5 @@ def _record_document(record: Record[bytes], resolution: Resolution) -> BrowsedRe
             for each, value in versions
         ],
         merges,
+        read_only,
     )
