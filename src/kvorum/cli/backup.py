@@ -27,6 +27,7 @@ from kvorum.backup.making import make_backup, tell_nodes
 from kvorum.backup.manifest import read_manifest
 from kvorum.backup.restoring import Restore
 from kvorum.backup.service import Service
+from kvorum.cli.dynamodb_restore import TableRestore, is_dynamodb_table
 from kvorum.cli.moments import BackupChoice, Duration, local_text
 from kvorum.cli.options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
 from kvorum.cli.output import out, records_text, size_text
@@ -268,7 +269,10 @@ def restore(
             out.note(f"{found.path} ended {local_text(found.manifest.ended)}")
         work = Restore(client, found, out.count)
         try:
-            done = work.run_table(table, new_name) if table else work.run()
+            if table and is_dynamodb_table(found, table):
+                done = TableRestore(client, found, out.count).run(table, new_name)
+            else:
+                done = work.run_table(table, new_name) if table else work.run()
         except KeyboardInterrupt:
             out.note("interrupted; the same command begins again, and no value comes twice")
             raise

@@ -22,14 +22,23 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from kvorum.admin.documents import text_document
-from kvorum.cli.options import DEFAULT_NODES, Nodes, Prefix, TableName, connect_to, tables_named
+from kvorum.cli import dynamodb_tables
+from kvorum.cli.options import (
+    DEFAULT_NODES,
+    Nodes,
+    Prefix,
+    TableName,
+    connect_to,
+    dynamodb_table,
+    tables_named,
+)
 from kvorum.cli.output import out, records_text, typed_bytes
 from kvorum.cli.streams import long_output
 from kvorum.client.blocking import Client
 from kvorum.client.elements import document_of
 from kvorum.client.listing import Record
 from kvorum.client.store import EPOCH, oldest_first
-from kvorum.errors import CommandFailed, NotAllowed, UnknownTable
+from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid, UnknownTable
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 
@@ -63,6 +72,9 @@ def export(
     the others have plain text; else it says what import undoes: bytes are in base64, and what a
     spreadsheet would take for a formula has a quote before it. In a pipe nothing has such a quote.
 
+    A DynamoDB table (--table dynamodb.NAME) is written as DynamoDB JSON, one item per line, in the
+    format of DynamoDB's exports to S3.
+
     The file is replaced when all is written, and packed if its name ends with .gz. It is not a
     snapshot: what is written meanwhile may be missing.
     """
@@ -74,10 +86,22 @@ def export(
     is_table = False
     is_counted = to_file or not sys.stdout.isatty()
     with connect_to(nodes) as client, whole_file(file) as write:
-        if is_csv:
-            write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
-        for record in client.table(table).records(prefix=typed_bytes(prefix)):
-            write(csv_lines(record, for_spreadsheet) if is_csv else record_line(record))
+        if (items := dynamodb_table(client, table)) is not None:
+            if is_csv:
+                raise SettingsInvalid(
+                    "CSV would lose the types of DynamoDB's attributes: use --format jsonl"
+                )
+            found = dynamodb_tables.scan(client, items, typed_bytes(prefix))
+            lines: Iterator[bytes] = map(dynamodb_tables.item_line, found)
+        else:
+            if is_csv:
+                write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
+            lines = (
+                csv_lines(record, for_spreadsheet) if is_csv else record_line(record)
+                for record in client.table(table).records(prefix=typed_bytes(prefix))
+            )
+        for line in lines:
+            write(line)
             count += 1
             if is_counted:
                 out.count(count)

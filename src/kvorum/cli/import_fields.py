@@ -7,7 +7,7 @@ import re
 import zlib
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from shlex import quote
 from typing import Any, Final, NamedTuple
@@ -105,14 +105,17 @@ class BadRow(NamedTuple):
     cause: str
 
 
-def read_documents(lines: Iterator[str]) -> Iterator[tuple[int, Fields] | BadRow]:
+def read_documents(
+    lines: Iterator[str], unwrap: Callable[[Fields], Iterable[Fields]] = records_in
+) -> Iterator[tuple[int, Fields] | BadRow]:
     """Yield the JSON objects of a text, each with the number of its first line.
 
-    They may have a line each, many lines, or be the elements of one array.
+    They may have a line each, many lines, or be the elements of one array. ``unwrap`` returns the
+    records that one document contains.
     """
     for line, text in _documents(lines):
         try:
-            for fields in records_in({**_decode(text)}):
+            for fields in unwrap({**_decode(text)}):
                 yield line, fields
         except UnicodeEncodeError:
             yield BadRow(line, NOT_UTF8)

@@ -100,20 +100,29 @@ def read_rows(
 
     What makes the whole file unreadable is raised as ``CommandFailed``.
     """
+    found, lines = detect_format(lines, kind)
+    if found is None:
+        return iter(())
+    if found == "csv":
+        return _joined(_read_csv(lines, columns, doubts))
+    return _read_json(lines, columns, doubts)
+
+
+def detect_format(
+    lines: Iterator[str], kind: FormatName | None
+) -> tuple[FormatName | None, Iterator[str]]:
+    """Return the format of a text, or None if the text is empty, and all of its lines."""
     above = []
     for line in lines:
         above.append(line)
         if line.strip():
             break
     else:
-        return iter(())
+        return None, iter(())
     is_json = BEGINS_JSON.match(above[-1]) is not None
     if kind == "jsonl" and not is_json:
         raise CommandFailed(f"line {len(above)} is not JSON; --format csv reads CSV")
-    lines = chain(above, lines)
-    if kind == "csv" or not is_json:
-        return _joined(_read_csv(lines, columns, doubts))
-    return _read_json(lines, columns, doubts)
+    return "csv" if kind == "csv" or not is_json else "jsonl", chain(above, lines)
 
 
 def _read_json(lines: Iterator[str], columns: Columns, doubts: Doubts) -> Iterator[Row | BadRow]:

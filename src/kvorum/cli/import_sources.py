@@ -51,7 +51,7 @@ def records_in(fields: Fields) -> Iterable[Fields]:
 
 def _record(fields: Any) -> Fields:
     """Return a record without DynamoDB's types, if all of its values have one."""
-    if all(isinstance(field, Raw) and _is_typed(field) for field in fields.values()):
+    if all(isinstance(field, Raw) and is_typed(field) for field in fields.values()):
         return _untyped_all(fields)
     return {**fields}
 
@@ -62,7 +62,8 @@ def _of_request(request: dict[str, Raw]) -> Fields:
     return _untyped_all(_object(_object(request["PutRequest"])["Item"]))
 
 
-def _is_typed(field: Raw) -> bool:
+def is_typed(field: Raw) -> bool:
+    """Return whether JSON is an attribute value of DynamoDB, such as ``{"S": "book"}``."""
     if bytes(field)[:1] != b"{":
         return False
     kind, *others = (named := _object(field)) or [""]

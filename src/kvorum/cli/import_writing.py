@@ -45,7 +45,7 @@ PROBLEMS_SHOWN: Final = 10
 KEYS_KEPT: Final = 2_000_000  # to tell records from rows; about 150 MB
 # What a node says that does not take the moment of an expiry.
 OLDER_NODE: Final = "a time to live of"
-_Refused = tuple[Row, KvorumError]
+RefusedRow = tuple[Row, KvorumError]
 
 
 class Done(msgspec.Struct):
@@ -186,8 +186,8 @@ class Loading:
             if is_over or size >= STEP_BYTES or monotonic() >= ends_at:
                 return
 
-    def _write_once(self, rows: Iterator[Row]) -> list[_Refused]:
-        """Write rows; return those that the cluster had no time for, with what it said."""
+    def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
+        """Write rows; return those to retry, with their errors. ``ItemLoading`` overrides it."""
         single: list[Row] = []
         siblings: dict[tuple[bytes, bytes], Row] = {}
         answers = self._client._run_many(self._puts(rows, single, siblings), True, WINDOW)
@@ -219,7 +219,7 @@ class Loading:
             else:
                 self.done.expired += 1
 
-    def _write_siblings(self, rows: list[Row]) -> list[_Refused]:
+    def _write_siblings(self, rows: list[Row]) -> list[RefusedRow]:
         """Write all values of each row over what a read finds, so that none replaces another."""
         found = self._client._run_many([self._get(row) for row in rows], True)
         now = time_ns() // 1000
@@ -275,9 +275,9 @@ class Loading:
         self._last_put = put
         return put
 
-    def _judge(self, rows: list[Row], answers: list[Any]) -> list[_Refused]:
+    def _judge(self, rows: list[Row], answers: list[Any]) -> list[RefusedRow]:
         """Count the answers; return what may be tried again, and raise what ends all writing."""
-        refused: list[_Refused] = []
+        refused: list[RefusedRow] = []
         with_moments = self._moments
         for row, answer in zip(rows, answers, strict=True):
             if not isinstance(answer, KvorumError):

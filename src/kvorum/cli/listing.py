@@ -1,12 +1,26 @@
 """``kvorum keys``, ``range`` and ``watch``: lists, a line each, while they are made."""
 
+from itertools import islice
 from typing import Annotated
 
+import msgspec
+
+from kvorum.cli import dynamodb_tables
 from kvorum.cli.exporting import record_line
-from kvorum.cli.options import DEFAULT_NODES, KeyArgument, Nodes, Prefix, R, TableName, connect_to
+from kvorum.cli.options import (
+    DEFAULT_NODES,
+    KeyArgument,
+    Nodes,
+    Prefix,
+    R,
+    TableName,
+    connect_to,
+    dynamodb_table,
+)
 from kvorum.cli.output import json_line, out, shown, typed_bytes
 from kvorum.cli.streams import long_output
 from kvorum.cli.talk import elements_text
+from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record
 from kvorum.client.store import oldest_first
 from kvorum.http.schemas import bytes_document
@@ -23,7 +37,11 @@ def keys(
     printable text are escaped; --json has them as they are.
     """
     with connect_to(nodes) as client, long_output() as write:
-        for key in client.table(table).keys(prefix=typed_bytes(prefix)):
+        if (items := dynamodb_table(client, table)) is not None:
+            found = dynamodb_tables.partition_keys(client, items, typed_bytes(prefix))
+        else:
+            found = client.table(table).keys(prefix=typed_bytes(prefix))
+        for key in found:
             text = shown(key, len(key)).encode() + b"\n"
             write(json_line({"key": bytes_document(key)}) if out.as_json else text)
 
@@ -49,16 +67,23 @@ def read_range(
     printable text are escaped; --json has them as export writes them.
     """
     with connect_to(nodes) as client, long_output() as write:
+        first = None if start is None else typed_bytes(start)
+        last = None if end is None else typed_bytes(end)
+        if (items := dynamodb_table(client, table)) is not None:
+            found = dynamodb_tables.query(client, items, typed_bytes(key), (first, last), reverse)
+            for item in islice(found, limit):
+                write(dynamodb_tables.item_line(item) if out.as_json else _item_line(items, item))
+            return
         records = client.table(table).range(
-            typed_bytes(key),
-            start=None if start is None else typed_bytes(start),
-            end=None if end is None else typed_bytes(end),
-            reverse=reverse,
-            limit=limit,
-            r=r,
+            typed_bytes(key), start=first, end=last, reverse=reverse, limit=limit, r=r
         )
         for record in records:
             write(record_line(record) if out.as_json else _lines(record))
+
+
+def _item_line(table: ItemTable, item: Item) -> bytes:
+    sort_key = table.key_bytes(1, item)
+    return b"%b\t%b\n" % (shown(sort_key, len(sort_key)).encode(), msgspec.json.encode(item))
 
 
 def _lines(record: Record[bytes]) -> bytes:

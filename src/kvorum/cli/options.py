@@ -5,6 +5,7 @@ import re
 import warnings
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, Self
 
+from kvorum.cli.outcome import note_cluster_reached
 from kvorum.cli.output import out, quoted, typed_bytes
 from kvorum.client.addresses import COPIED
 from kvorum.client.addresses import DEFAULT_NODES as DEFAULT_NODES
@@ -18,6 +19,7 @@ from kvorum.model.tables import DEFAULT_TABLE
 
 if TYPE_CHECKING:
     from kvorum.client.details import TableDescription
+    from kvorum.client.dynamodb import ItemTable
 
 NODES_VARIABLE: Final = "KVORUM_NODES"
 ZONE_VARIABLE: Final = "KVORUM_ZONE"
@@ -134,6 +136,7 @@ def connect_to(
     ``secure`` is the file with the cluster's CA; by default that of ``KVORUM_SECURE``.
     """
     secure = secure_file() if secure is None else secure
+    note_cluster_reached(False)
     try:
         login = read_login(nodes, secure)
     except BadRequest as error:
@@ -144,6 +147,7 @@ def connect_to(
                 nodes, only_given=only_given, timeout_seconds=timeout_seconds, secure=secure,
                 zone=zone_of_client(),
             )  # fmt: skip
+        note_cluster_reached(True)
         for doubt in doubts:
             out.note(f"{ZONE_VARIABLE}: {doubt.message}")
         return client
@@ -167,6 +171,15 @@ def tables_named(client: Client, name: str) -> "list[TableDescription]":
 def table_named(client: Client, name: str) -> "TableDescription":
     """Return the table of this name, the first one if there are two. Raises ``UnknownTable``."""
     return tables_named(client, name)[0]
+
+
+def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> "ItemTable | None":
+    """Return the DynamoDB table that a name such as ``dynamodb.carts`` means, or else None."""
+    if not name.startswith("dynamodb."):
+        return None
+    from kvorum.cli.dynamodb_tables import find_table  # Here, so that other commands start faster.
+
+    return find_table(client, name, by_storage_name)
 
 
 def zone_of_client() -> str:

@@ -60,6 +60,27 @@ _WORDS: Final = {
 }
 
 
+_NO_CLUSTER_ADVICE: Final = (
+    "kvorum up starts a cluster on this machine; one that runs elsewhere is named with --nodes or "
+    "KVORUM_NODES"
+)
+_REACHED_ADVICE: Final = (
+    "The cluster answered earlier in this command, so nodes or regions that the request needs may "
+    "be unreachable; kvorum status shows which"
+)
+
+
+class _Progress:
+    """The progress of the running command, which decides the advice in an error message."""
+
+    has_reached_cluster = False
+
+
+def note_cluster_reached(reached: bool) -> None:
+    """Record whether the command has been able to connect to a cluster."""
+    _Progress.has_reached_cluster = reached
+
+
 def report(error: KvorumError, as_json: bool) -> int:
     """Print an error to standard error, if somebody is to hear of it; return its exit code."""
     code = error.exit_code
@@ -74,10 +95,7 @@ def report(error: KvorumError, as_json: bool) -> int:
     if isinstance(error, OutcomeUnknown):
         text += "; it may have been done or not, so look before you repeat it"
     if isinstance(error, NoNodeReachable):
-        text += (
-            ". kvorum up starts a cluster on this machine; one that runs elsewhere is named with "
-            "--nodes or KVORUM_NODES"
-        )
+        text += f". {_REACHED_ADVICE if _Progress.has_reached_cluster else _NO_CLUSTER_ADVICE}"
     word = _WORDS[code]
     if isinstance(error, CommandFailed | NodeFailed | NotNow):
         word = "failed"

@@ -3,7 +3,17 @@
 from typing import Annotated
 
 from kvorum.admin.documents import member_name, table_document
-from kvorum.cli.options import DEFAULT_NODES, Limit, Nodes, Yes, connect_to, tables_named, utf8
+from kvorum.cli import dynamodb_tables
+from kvorum.cli.options import (
+    DEFAULT_NODES,
+    Limit,
+    Nodes,
+    Yes,
+    connect_to,
+    dynamodb_table,
+    tables_named,
+    utf8,
+)
 from kvorum.cli.output import out, require_consent, size_text
 from kvorum.client.arguments import table_id_bytes
 from kvorum.client.blocking import Client
@@ -77,7 +87,10 @@ def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
 def show(name: Name, nodes: Nodes = DEFAULT_NODES) -> None:
     """Show one table with all its settings."""
     with connect_to(nodes) as client:
-        _show(client, *tables_named(client, name))
+        if (items := dynamodb_table(client, name)) is not None:
+            _show(client, dynamodb_tables.configure(client, items, {}))
+        else:
+            _show(client, *tables_named(client, name))
 
 
 def set_table(
@@ -85,10 +98,19 @@ def set_table(
 ) -> None:
     """Change settings of a table; what is not given stays as it is.
 
-    The resolution of a table is fixed when it is created.
+    The resolution of a table is fixed when it is created. Of a DynamoDB table (dynamodb.NAME), only
+    --limit can be changed.
     """
     with connect_to(nodes) as client:
-        changed = client.set_table(name, limits=dict(limit or ()), **options)
+        if (items := dynamodb_table(client, name)) is None:
+            changed = client.set_table(name, limits=dict(limit or ()), **options)
+        elif any(value is not None for value in options.values()):
+            raise SettingsInvalid(
+                f"{name} is a DynamoDB table, so only --limit can be set here. Change its other "
+                "settings with UpdateTable or UpdateTimeToLive"
+            )
+        else:
+            changed = dynamodb_tables.configure(client, items, dict(limit or ()))
         _show(client, changed)
 
 
@@ -110,7 +132,11 @@ def drop(
     question = f"Drop the table {name} and all its records, for good?"
     require_consent(question, yes, "nothing was dropped")
     with connect_to(nodes) as client:
-        client.drop_table(name, table_id=wanted)
+        if wanted is None and (items := dynamodb_table(client, name)) is not None:
+            request = {"TableName": items.name}
+            dynamodb_tables.run_operation(client, "DeleteTable", request, writes=True)
+        else:
+            client.drop_table(name, table_id=wanted)
     out.json({"outcome": "ok", "dropped": name})
     out.line(f"dropped {name}")
 

@@ -8,8 +8,8 @@ they are merged by hand.
 import json
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from typing import Annotated, Any, Final, NamedTuple
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from kvorum.admin.documents import context_from_text, found_document, stored_document
 from kvorum.cli.options import (
@@ -24,6 +24,7 @@ from kvorum.cli.options import (
     Via,
     W,
     connect_to,
+    dynamodb_table,
     table_named,
     utf8,
 )
@@ -32,9 +33,12 @@ from kvorum.cli.output import acks_text, out, typed_bytes
 from kvorum.cli.parameters import BadParameter, Verbatim
 from kvorum.client.blocking import Client
 from kvorum.client.store import Found, Sibling, Stored, oldest_first
-from kvorum.errors import QuorumNotMet, SettingsInvalid, SiblingsError, UnknownTable
+from kvorum.errors import KvorumError, QuorumNotMet, SettingsInvalid, SiblingsError, UnknownTable
 from kvorum.model.quorum import Resolution
 from kvorum.model.topology import Topology
+
+if TYPE_CHECKING:
+    from kvorum.client.dynamodb import ItemTable
 
 OptionalValue = Annotated[
     str | None,
@@ -86,6 +90,8 @@ def get(
 ) -> None:
     """Print the value of a key, or all of its siblings, a line each.
 
+    An item of a DynamoDB table (--table dynamodb.NAME) is printed as DynamoDB JSON.
+
     Exit code 3 if the key has no value.
     """
     key, sort_key = record.keys
@@ -93,6 +99,14 @@ def get(
         raise SettingsInvalid("--context goes with --wait SECONDS")
     seen = context_from_text(context) if context is not None else b""
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        if (items := dynamodb_table(client, record.table)) is not None:
+            if any(option is not None for option in (r, sloppy, wait, after)):
+                raise SettingsInvalid(
+                    "--r, --sloppy, --wait and --after are not for DynamoDB tables, whose reads "
+                    "always return the latest write"
+                )
+            _show_item(client, items, record, raw)
+            return
         rows = client.table(record.table)
         found = rows.get(key, sort_key=sort_key, r=r, sloppy=sloppy, after=after)
         if wait is not None and (found.context == seen if seen else not found):
@@ -110,6 +124,21 @@ def get(
         out.raw(found.values[0])
     else:
         _show(found)
+
+
+def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool) -> None:
+    """Print an item of a DynamoDB table. With --json, the output is that of GetItem."""
+    from kvorum.cli.dynamodb_tables import get_item  # Here, so that other gets start faster.
+
+    item = get_item(client, table, *record.keys)
+    out.json({} if item is None else {"Item": item})
+    if item is None:
+        raise NotFound(f"{record} has no item")
+    text = json.dumps(item, ensure_ascii=False, separators=(",", ":")).encode()
+    if raw:
+        out.raw(text)
+    else:
+        out.value(text)
 
 
 def _show(found: Found) -> None:
@@ -192,7 +221,7 @@ def put(
         replaced: tuple[Sibling, ...] = ()
         seen = context_from_text(context) if context is not None else None
         if not blind and context is None and not if_absent:
-            with reading_first("--blind writes without it"):
+            with reading_first(client, record.table, "--blind writes without it"):
                 found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
             seen = found.context
             replaced = tuple(one for one in found.siblings if one.value is not None)
@@ -269,7 +298,7 @@ def delete(
         elif blind:
             seen = b""
         else:
-            with reading_first("--context CONTEXT deletes without it"):
+            with reading_first(client, record.table, "--context CONTEXT deletes without it"):
                 found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
             _comment_reach(found)
             if not found.values:
@@ -368,12 +397,18 @@ def _refuse(constant: str) -> None:
 
 
 @contextmanager
-def reading_first(otherwise: str) -> Iterator[None]:
-    """Name the read before a write in its refusal, which else looks like one of the write."""
+def reading_first(client: Client, table: str, otherwise: str) -> Iterator[None]:
+    """Say that it was the read before a write that failed, and which options avoid that read.
+
+    No option helps with an atomic table, whose reads and writes need the same majority.
+    """
     try:
         yield
     except QuorumNotMet as error:
-        text = f"the read before the write: {error}; --r 1 is content with one answer, {otherwise}"
+        text = f"the read before the write: {error}"
+        with suppress(KvorumError):  # If the kind of table is unknown, give no advice.
+            if table_named(client, table).resolution != "atomic":
+                text += f"; --r 1 needs only one replica to answer, {otherwise}"
         raise QuorumNotMet(text) from None
 
 

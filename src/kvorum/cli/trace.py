@@ -66,7 +66,7 @@ def trace_put(
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         seen = context_from_text(context) if context is not None else None
         if context is None and not blind:
-            with reading_first("--blind writes without it"):
+            with reading_first(client, record.table, "--blind writes without it"):
                 seen = client.table(record.table).get(key, sort_key=sort_key, r=r).context
         answer = client.trace(
             record.table, key, typed_bytes(value), context=seen, sort_key=sort_key, needed=w
