@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from kvorum.client.blocking import _Call
+from kvorum.client.driver import BlockingCall
 from kvorum.client.requests import Get, make_get
 from kvorum.model.tables import TableSettings
 from tests.support.scripted import SECOND, ScriptedShell, only
@@ -105,7 +105,7 @@ def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
 
 def test_a_sleeping_thread_is_woken_once_even_if_that_is_cut_short() -> None:
     """The next one to wake it failed: nobody may release a lock that is free."""
-    call = _Call()
+    call = BlockingCall()
     signal = InterruptedLock()
     call.signal = cast(threading.Lock, signal)
     with pytest.raises(KeyboardInterrupt):
