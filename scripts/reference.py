@@ -57,7 +57,8 @@ CLI_HEAD: Final = """\
 # Command line
 
 `kvorum COMMAND --help` says what the options mean. All commands take `--json`. Those that talk to a
-cluster take `--nodes HOST:PORT,...`, also from `KVORUM_NODES`; one node is enough. Those about one
+cluster take `--nodes HOST:PORT,...`, also from `KVORUM_NODES`; one node is enough. They use the
+region that `KVORUM_REGION` names, or else that of the first address. Those about one
 table take `--table/-t NAME`, and those about one key also `--sort-key KEY`, `--hex-key` and
 `--timeout SECONDS`.
 """

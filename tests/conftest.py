@@ -43,6 +43,7 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 # What a person has set for the command line must not reach the tests of it.
 os.environ.pop("KVORUM_NODES", None)
+os.environ.pop("KVORUM_REGION", None)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -82,6 +82,7 @@ def connect(
     only_given: bool = False,
     secure: str | None = None,
     zone: str | None = None,
+    region: str | None = None,
 ) -> "Client":
     """Connect to a cluster through one or several of its nodes, ``host:port`` each.
 
@@ -96,6 +97,9 @@ def connect(
 
     ``zone`` is where the program runs, else the one that ``KVORUM_ZONE`` names. Gets then go to an
     owner in that zone, if one answers.
+
+    Requests go to ``region``, or to the one that ``KVORUM_REGION`` names, or else to the region of
+    the first address. Other regions are used only while no node of that region responds.
     """
     from kvorum.client.blocking import Client
 
@@ -107,6 +111,7 @@ def connect(
         software=f"kvorum {__version__}",
         secure=_secure_file(secure),
         zone=_zone(zone),
+        region=_region(region),
     )
 
 
@@ -117,8 +122,13 @@ def aconnect(
     only_given: bool = False,
     secure: str | None = None,
     zone: str | None = None,
+    region: str | None = None,
 ) -> "AsyncClient":
-    """Return a client for asyncio, to be used as ``async with kvorum.aconnect(...) as client``."""
+    """Return a client for asyncio. The arguments are those of ``connect``.
+
+    Use it as ``async with kvorum.aconnect() as client``, or as ``client = await kvorum.aconnect()``
+    with a later ``await client.close()``.
+    """
     from kvorum.client.asynchronous import AsyncClient
 
     kind: type[AsyncClient] = made_by.get(AsyncClient, AsyncClient)
@@ -129,6 +139,7 @@ def aconnect(
         software=f"kvorum {__version__}",
         secure=_secure_file(secure),
         zone=_zone(zone),
+        region=_region(region),
     )
 
 
@@ -145,6 +156,14 @@ def _zone(given: str | None) -> str:
         return bare(os.environ.get("KVORUM_ZONE", ""))
     if not isinstance(given, str):
         raise BadRequest(f"zone is the name that nodes give theirs, a text, not {given!r}")
+    return given
+
+
+def _region(given: str | None) -> str:
+    if given is None:
+        return bare(os.environ.get("KVORUM_REGION", ""))
+    if not isinstance(given, str):
+        raise BadRequest(f"region must be the name of a region, as a str, not {given!r}")
     return given
 
 

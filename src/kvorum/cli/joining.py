@@ -76,7 +76,10 @@ def joined_topology(
 
     def enter() -> tuple[bytes, str]:
         file = str(secure or "")
-        with connect_to(join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+        # KVORUM_REGION is ignored: it may name the region that this node is about to found.
+        with connect_to(
+            join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=""
+        ) as client:
             if owner is not None:
                 return _move(name, listen, owner, client)
             return _enter(name, listen, place, client)

@@ -21,7 +21,7 @@ from math import ceil
 from multiprocessing.connection import Connection
 from typing import Any, Final, Literal, NamedTuple
 
-from kvorum.cli.options import secure_file, zone_of_client
+from kvorum.cli.options import region_of_client, secure_file, zone_of_client
 from kvorum.client.asynchronous import AsyncClient, AsyncTable
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import DurabilityName
@@ -164,7 +164,7 @@ class Generator:
             addresses = addresses[number % len(addresses)]
         return AsyncClient(
             addresses, timeout_seconds=PATIENCE_SECONDS, only_given=self.load.through_one,
-            secure=secure_file(), zone=zone_of_client(),
+            secure=secure_file(), zone=zone_of_client(), region=region_of_client(),
         )  # fmt: skip
 
     async def fill(self, table: AsyncTable) -> None:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 NODES_VARIABLE: Final = "KVORUM_NODES"
 ZONE_VARIABLE: Final = "KVORUM_ZONE"
+REGION_VARIABLE: Final = "KVORUM_REGION"
 DEFAULT_TIMEOUT_SECONDS: Final = 10.0
 CHANGE_TIMEOUT_SECONDS: Final = 30.0  # a node says after 8 s that too few voters have answered it
 
@@ -129,14 +130,16 @@ Durability = Annotated[
 
 def connect_to(
     nodes: str, *, only_given: bool = False, timeout_seconds: float = DEFAULT_TIMEOUT_SECONDS,
-    secure: str | None = None,
+    secure: str | None = None, region: str | None = None,
 ) -> Client:  # fmt: skip
     """Return a client of the nodes that ``--nodes`` or ``KVORUM_NODES`` names.
 
     ``secure`` is the file with the cluster's CA; by default that of ``KVORUM_SECURE``.
+    ``region`` is the preferred region; by default that of ``KVORUM_REGION``.
     """
     secure = secure_file() if secure is None else secure
     note_cluster_reached(False)
+    region = region_of_client() if region is None else region
     try:
         login = read_login(nodes, secure)
     except BadRequest as error:
@@ -145,11 +148,12 @@ def connect_to(
         with warnings.catch_warnings(record=True, action="always") as doubts:
             client = Client(
                 nodes, only_given=only_given, timeout_seconds=timeout_seconds, secure=secure,
-                zone=zone_of_client(),
+                zone=zone_of_client(), region=region,
             )  # fmt: skip
         note_cluster_reached(True)
         for doubt in doubts:
-            out.note(f"{ZONE_VARIABLE}: {doubt.message}")
+            is_region = str(doubt.message).startswith("the client's region")
+            out.note(f"{REGION_VARIABLE if is_region else ZONE_VARIABLE}: {doubt.message}")
         return client
     except NoNodeReachable as error:
         if not is_login(nodes) or login.ca or COPIED in str(error):
@@ -180,6 +184,11 @@ def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> 
     from kvorum.cli.dynamodb_tables import find_table  # Here, so that other commands start faster.
 
     return find_table(client, name, by_storage_name)
+
+
+def region_of_client() -> str:
+    """Return the region that ``KVORUM_REGION`` names; empty if there is none."""
+    return bare(os.environ.get(REGION_VARIABLE, ""))
 
 
 def zone_of_client() -> str:

@@ -109,7 +109,10 @@ def _change(
             name, action, rights=rights, limits=dict(limit or ()), serial=serial
         )
         members = {member.id: member.name for member in client.topology.members}
-        addresses = ",".join(member.address for member in client.topology.members)
+        # Clients prefer the region of their first address, so this command's region comes first.
+        near = {member.id for member in client._near.members}
+        in_order = sorted(client.topology.members, key=lambda member: member.id not in near)
+        addresses = ",".join(member.address for member in in_order)
     login = ""
     if changed.key and changed.user is not None:
         user = f"{name}.{changed.user.keys[-1]}"

@@ -89,11 +89,19 @@ class AsyncClient(AsyncStoreCalls):
     _call = _Call
 
     def __init__(
-        self, addresses: str | list[str], *, timeout_seconds: float = 10.0,
-        only_given: bool = False, software: str = "", secure: str = "", zone: str = "",
-    ) -> None:  # fmt: skip
+        self,
+        addresses: str | list[str],
+        *,
+        timeout_seconds: float = 10.0,
+        only_given: bool = False,
+        software: str = "",
+        secure: str = "",
+        zone: str = "",
+        region: str = "",
+    ) -> None:
         """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
         self._zone = zone
+        self._region = region
         login = self._login = read_login(addresses, secure)
         self._trust = login.trust()
         self._only_given = only_given
@@ -133,11 +141,13 @@ class AsyncClient(AsyncStoreCalls):
         session.trust = self._trust
         session.routes.only_given = self._only_given
         session.routes.zone = self._zone
+        session.routes.wanted_region = self._region
         try:
             session.start()
             await self._run(session.updates.make_question())
-            if problem := session.routes.zone_problem():
-                warnings.warn(problem, stacklevel=4)  # the line that connects
+            for problem in (session.routes.region_problem(), session.routes.zone_problem()):
+                if problem:
+                    warnings.warn(problem, stacklevel=4)  # the line that connects
         except BaseException:
             await self.close()
             raise

@@ -84,11 +84,19 @@ class Client(StoreCalls):
     _call = BlockingCall
 
     def __init__(
-        self, addresses: str | list[str], *, timeout_seconds: float = 10.0,
-        only_given: bool = False, software: str = "", secure: str = "", zone: str = "",
-    ) -> None:  # fmt: skip
+        self,
+        addresses: str | list[str],
+        *,
+        timeout_seconds: float = 10.0,
+        only_given: bool = False,
+        software: str = "",
+        secure: str = "",
+        zone: str = "",
+        region: str = "",
+    ) -> None:
         """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
         self._zone = zone
+        self._region = region
         # What may be refused comes first: there is nothing to close then.
         login = self._login = read_login(addresses, secure)
         self._trust = login.trust()
@@ -114,11 +122,13 @@ class Client(StoreCalls):
         session.trust = self._trust
         session.routes.only_given = only_given
         session.routes.zone = self._zone
+        session.routes.wanted_region = self._region
         try:
             session.start()
             self._run(session.updates.make_question())
-            if problem := session.routes.zone_problem():
-                warnings.warn(problem, stacklevel=4)  # the line that connects
+            for problem in (session.routes.region_problem(), session.routes.zone_problem()):
+                if problem:
+                    warnings.warn(problem, stacklevel=4)  # the line that connects
         except BaseException:
             self.close()
             raise

@@ -17,11 +17,11 @@ from kvorum.client.requests import Request
 from kvorum.client.routing import Routes
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
 from kvorum.model.removals import is_active
-from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.model.topology import CLUSTER_ID_BYTES, FOUNDING_FORMAT, REGIONS_FORMAT
+from kvorum.model.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
 from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
-from kvorum.wire.messages import ROLE_CLIENT, Hello, Message, Reject, TableQuery, Welcome
+from kvorum.wire.messages import ROLE_CLIENT, Hello, LocalQuery, Message, Reject, Welcome
+from kvorum.wire.messages.changes import WaitQuery
 
 if TYPE_CHECKING:
     from kvorum.client.tls import TlsStream, Trust
@@ -35,6 +35,7 @@ SPARE_AGAIN: Final = 250_000  # from the end of one second connection to the nex
 LATE_AFTER: Final = 50_000  # a shell that calls ``advance`` later than this has not looked
 LATE_MAX: Final = 2_000_000  # for which that keeps a request from going to another node
 NEVER: Final = 1 << 62
+NO_TABLE: Final = b"\xff" * 8  # a table id that liveness probes ask about
 BARRED: Final = ("tls", "login")  # codes of a ``Reject`` that no other attempt will change
 
 
@@ -99,13 +100,9 @@ class Connections(ABC):
 
     def know(self, other: "Connections") -> None:
         """Belong to the same cluster as another session, and know its members."""
-        self.routes.only_given = other.routes.only_given
-        self.routes.zone = other.routes.zone
         self.user, self.key, self.trust = other.user, other.key, other.trust
         self._cluster_id = other._cluster_id
-        self.routes.region = other.routes.region
-        if other.routes.topology is not None:
-            self.routes.learn(other.routes.topology)
+        self.routes.inherit(other.routes)
 
     # From the shell.
 
@@ -193,7 +190,7 @@ class Connections(ABC):
         self._say(contact, Hello(
             PROTOCOL_VERSION_MIN, PROTOCOL_VERSION, ROLE_CLIENT, target=contact.target,
             software=self._software, topology_epoch=self.routes.epoch, follows=True,
-            topology_format=REGIONS_FORMAT if self.routes.removals else FOUNDING_FORMAT,
+            topology_format=REGIONS_FORMAT,  # so that the Welcome lists the regions declared lost
             user=self.user, key=self.key, resolutions=KNOWN_RESOLUTIONS,
         ))  # fmt: skip
 
@@ -225,6 +222,7 @@ class Connections(ABC):
             self._cluster_id = reply.cluster_id[:CLUSTER_ID_BYTES]
             contact.welcomed(reply, self.shell.now)
             self.routes.leave_others(contact)
+            self.routes.reconsider_region(contact)
             if self.routes.is_double(contact):
                 contact.wanted = False
                 self._drop(contact, "connected to it under another address")
@@ -314,14 +312,21 @@ class Connections(ABC):
     # Connections that may lead nowhere.
 
     def _probe(self, contact: Contact) -> None:
-        """Ask for a sign of life: a question that every node answers at once, in few bytes."""
+        """Send a liveness probe: a request that every node responds to at once, in few bytes.
+
+        It asks about a table that does not exist, which needs no right in any release, so the node
+        does not audit it as a violation. A ``WaitQuery`` also does not count against rate limits.
+        """
         now = self.shell.now
         number = contact.next_number()
         contact.in_flight[number] = None
         contact.probed(number, now)
         contact.owing_since = contact.owing_since or now
         self.wake_by(contact.given_up_at)
-        self._say(contact, TableQuery(number, DEFAULT_TABLE))
+        if contact.waits:
+            self._say(contact, WaitQuery(number, NO_TABLE, b"probe", b""))
+        else:
+            self._say(contact, LocalQuery(number, NO_TABLE, []))
 
     def _note_silence(self, request: Request[Any], contact: Contact, now: int) -> None:
         if contact.heard_at <= request.sent_at and not contact.silent_since:

@@ -8,14 +8,17 @@ from typing import Any, Final
 from kvorum.client.addresses import Address
 from kvorum.client.contact import SHORT_FOR, Contact
 from kvorum.client.requests import MUTE_AGAIN_TIMEOUT, Request
-from kvorum.errors import NoNodeReachable, NotAllowed, Refused
+from kvorum.errors import BadRequest, NoNodeReachable, NotAllowed, Refused
 from kvorum.model.hashing import begin_hash, blake2b, partition_of, partition_shift
-from kvorum.model.regions import entries_of
+from kvorum.model.regions import entries_of, region_from_text, region_name
 from kvorum.model.removals import is_newer, line_of, removals_text
 from kvorum.model.topology import CLUSTER_ID_BYTES, Member, Topology
 
 REFUSED_AGAIN: Final = 50_000  # after so long a node that has refused a request may be asked again
 FAR_AT_ONCE: Final = 2  # nodes of other regions to connect to while nobody near answers
+# How long requests wait for the first connections to the preferred region, instead of going to a
+# node of another region that happened to connect sooner.
+REGION_GRACE: Final = 500_000
 REPEATS_MAX: Final = 64  # late requests that have gone to one more node and are not answered
 LOOK_AGAIN: Final = 10_000  # after which others may have been,
 LOOK_AGAIN_EACH: Final = 20  # and later for each request that is open
@@ -27,8 +30,8 @@ class Routes:
     Contacts are never forgotten while the session lives: those it was given, and one for each
     member of the topology that is not reached by one of the given addresses.
 
-    A client stays in the region of the node that has greeted first, where its own writes are, and
-    asks others only while nobody there answers.
+    A client prefers one region, where its own writes are: the one that it was told to, or else that
+    of its first address. It asks other regions only while no node of that region responds.
     """
 
     def __init__(self, addresses: list[Address]) -> None:
@@ -38,9 +41,14 @@ class Routes:
         # Only the nodes that were given take requests, owners or not; to try one node by itself.
         self.only_given = False
         self.zone = ""  # where the client is: gets go to owners there first; empty: like puts
+        self.wanted_region = ""  # as the program has named it; empty: that of the first address
         self.region: str | None = None  # whose owners are asked; None: no topology is known yet
-        self._far: dict[int, None] = {}  # members of other regions
-        self._first = 0  # the member that has greeted first
+        # The region that each given address led to when that first became known. It is kept, so
+        # that a load balancer in front of several regions does not move the client back and forth.
+        self._region_at: dict[Address, str] = {}
+        # Given addresses of unknown region that would take precedence over the current choice.
+        self._undecided: list[Contact] = []
+        self.far: dict[int, None] = {}  # members of other regions
         self.atomic: dict[bytes, None] = {}  # ids of atomic tables: their leaders answer gets, too
         self._owned_by: list[tuple[int, ...]] = []  # the owners of each partition
         self._nearest: list[tuple[int, ...]] = []  # the same, those in the client's zone first
@@ -67,14 +75,7 @@ class Routes:
         if self.topology is not None and not is_newer(topology, self.topology):
             return
         self.topology = topology
-        region = self.region = self._settle(topology)
-        self._owned_by = [entry.owners for entry in entries_of(topology, region)]
-        if self.zone:
-            near = {member.id for member in topology.members if member.zone == self.zone}
-            self._nearest = [
-                tuple(sorted(owners, key=lambda owner: owner not in near))
-                for owners in self._owned_by
-            ]
+        self._use_region(topology, self._preferred_region(topology))
         self._partition_shift = partition_shift(topology.ring_size)
         self._hashes = {}
         for member in topology.members:
@@ -83,6 +84,16 @@ class Routes:
                 not known.ready and known.address != Address(member.host, member.port)
             ):  # It has moved, perhaps.
                 self._by_member[member.id] = self._contact_of(member)
+
+    def inherit(self, other: Routes) -> None:
+        """Take over the preferences and the topology of another session of the same client."""
+        self.only_given = other.only_given
+        self.zone = other.zone
+        self.wanted_region = other.wanted_region
+        self.region = other.region
+        self._region_at = other._region_at.copy()
+        if other.topology is not None:
+            self.learn(other.topology)
 
     def problem_with(self, line: bytes) -> str:
         """Return why a node is not used that has heard of these removals; empty if it is.
@@ -103,16 +114,101 @@ class Routes:
             f"{removals_text(own)}: these are two clusters now"
         )
 
-    def _settle(self, topology: Topology) -> str:
-        """Return the client's region: the one that it has, if that is still there."""
-        regions, settled = topology.regions, self.region
-        of = {member.id: member.region for member in topology.members}
-        if settled is None or settled not in regions:
-            greeted = [self._first, *[each.member for each in self.contacts if each.ready]]
-            found = [of[member] for member in greeted if of.get(member) in regions]
-            settled = found[0] if found else regions[0]
-        self._far = {member: None for member, region in of.items() if region != settled}
-        return settled
+    # The client's region.
+
+    def _preferred_region(self, topology: Topology) -> str:
+        """Return the wanted region, or else that of the first given address that has a known one.
+
+        Regions that have left the cluster or were declared lost are skipped.
+        """
+        regions = topology.regions
+        self._undecided = []
+        if self.wanted_region and region_from_text(self.wanted_region) in regions:
+            return region_from_text(self.wanted_region)
+        for contact in self.given:
+            region = self._region_of(contact, topology)
+            if region is None:
+                self._undecided.append(contact)
+            elif region in regions:
+                return region
+        current = self.region
+        return current if current is not None and current in regions else regions[0]
+
+    def _region_of(self, contact: Contact, topology: Topology) -> str | None:
+        """Return the region behind a given address, or None if it is not known yet.
+
+        An address that is not in the topology, such as a DNS alias, has to respond first.
+        """
+        address = contact.address
+        known = self._region_at.get(address)
+        if known is not None and known in topology.regions:
+            return known
+        for member in topology.members:
+            is_listed = not contact.member and address == Address(member.host, member.port)
+            if is_listed or member.id == contact.member:
+                self._region_at[address] = member.region
+                return member.region
+        return known
+
+    def _use_region(self, topology: Topology, region: str) -> None:
+        self.region = region
+        self.far = {member.id: None for member in topology.members if member.region != region}
+        self._owned_by = [entry.owners for entry in entries_of(topology, region)]
+        if self.zone:
+            near = {member.id for member in topology.members if member.zone == self.zone}
+            self._nearest = [
+                tuple(sorted(owners, key=lambda owner: owner not in near))
+                for owners in self._owned_by
+            ]
+
+    def reconsider_region(self, contact: Contact) -> None:
+        """Choose the region again if a node has responded at one of the given addresses."""
+        topology = self.topology
+        if topology is not None and contact in self.given:
+            region = self._preferred_region(topology)
+            if region != self.region:
+                self._use_region(topology, region)
+
+    def hold_until(self, request: Request[Any], chosen: Contact) -> int:
+        """Return until when a request should wait instead of going to ``chosen``; 0 if not at all.
+
+        It waits while the first connection to a node of the preferred region is being made, or to
+        an address that may decide the region. Otherwise a race at start-up would send a client's
+        first writes to another region, where its next reads would miss them.
+        """
+        if request.tried or request.target or not request.partition_key:
+            return 0
+        awaited = self._undecided
+        if chosen.member in self.far:
+            near = [each for member, each in self._by_member.items() if member not in self.far]
+            awaited = awaited + near
+        until = 0
+        for contact in awaited:
+            if contact.channel and not contact.ready and not contact.failures:
+                until = max(until, contact.opened_at + REGION_GRACE)
+        # Most of the request's time is left for the other regions.
+        return min(until, request.submitted_at + (request.deadline - request.submitted_at) // 4)
+
+    def region_problem(self) -> str:
+        """Return a warning if the wanted region was declared lost, and otherwise nothing.
+
+        That is not an error, because programs must be able to restart after a failover. Raises
+        ``BadRequest`` if the cluster does not know the region.
+        """
+        wanted = region_from_text(self.wanted_region)
+        topology = self.topology
+        if not self.wanted_region or topology is None or wanted in topology.regions:
+            return ""
+        if wanted in topology.removals:
+            return (
+                f"the client's region {self.wanted_region!r} was declared lost, so requests go to "
+                f"{region_name(self.region or '')}"
+            )
+        names = ", ".join([region_name(region) for region in topology.regions])
+        raise BadRequest(
+            f"the cluster has no region {self.wanted_region!r}: it has {names}. Correct the "
+            "region argument or KVORUM_REGION, or leave it out to use the first address's region"
+        )
 
     def zone_problem(self) -> str:
         """Return what to warn whoever connects of if no node is in the client's zone, else nothing.
@@ -120,11 +216,13 @@ class Routes:
         It is not an error: its nodes may have left, or be yet to come.
         """
         members = self.topology.members if self.topology is not None else ()
-        zones = sorted({each.zone for each in members if each.zone and each.id not in self._far})
+        zones = sorted({each.zone for each in members if each.zone and each.id not in self.far})
         if not self.zone or self.zone in zones:
             return ""
         there_are = f"there are {', '.join(zones)}" if zones else "no node names its zone"
         return f"no node is in the client's zone {self.zone!r}: {there_are}. Gets go to any"
+
+    # Contacts and members.
 
     def _contact_of(self, member: Member) -> Contact:
         """Return the contact at a member's own address, unless somebody else has answered there."""
@@ -154,7 +252,6 @@ class Routes:
     def add_member(self, contact: Contact) -> None:
         """Let a welcomed contact be the way to its member from now on."""
         self._by_member[contact.member] = contact
-        self._first = self._first or contact.member
 
     def is_double(self, contact: Contact) -> bool:
         """Return whether the contact's member is already connected under another address."""
@@ -255,7 +352,7 @@ class Routes:
             contact = contacts[(self._turn + offset) % count]
             if not contact.ready:
                 continue
-            if contact.member in self._far:
+            if contact.member in self.far:
                 far = far or (None if contact.is_doubtful(now) else contact)
             elif contact.is_doubtful(now) or contact.stands_still:
                 doubtful = doubtful or contact
@@ -269,7 +366,7 @@ class Routes:
 
     def _want_far(self, contacts: list[Contact], now: int) -> None:
         """Have connections to some nodes of other regions opened."""
-        absent = [each for each in contacts if each.member in self._far and not each.channel]
+        absent = [each for each in contacts if each.member in self.far and not each.channel]
         for contact in absent[:FAR_AT_ONCE]:
             self._want(contact, now)
 
@@ -279,7 +376,7 @@ class Routes:
         best: Contact | None = None
         best_rank = (False, False, False, False, -1)
         may_return = now - request.refused_at >= REFUSED_AGAIN
-        others = self._far if self._is_answered_near(now) else {}
+        others = self.far if self._is_answered_near(now) else {}
         for contact in self.candidates(request):
             if not contact.ready or contact.member in others:
                 continue
@@ -303,7 +400,7 @@ class Routes:
     def _is_answered_near(self, now: int) -> bool:
         """Return whether any node of the client's own region serves, be it with a refusal."""
         return any(
-            contact.ready and contact.member not in self._far
+            contact.ready and contact.member not in self.far
             and not (contact.is_doubtful(now) or contact.stands_still)
             for contact in self.contacts
         )  # fmt: skip

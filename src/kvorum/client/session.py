@@ -188,10 +188,19 @@ class Session(OpenRequests):
             contact = self.routes.choose(request, self.shell.now)
         if self.routes.to_open:
             self._open_wanted()
-        if contact is not None:
-            self._send(request, contact)
-        else:
+        if contact is None:
             self._wait(request)
+        elif not self.routes.far or not self._holds_for_region(request, contact):
+            self._send(request, contact)
+
+    def _holds_for_region(self, request: Request[Any], contact: Contact) -> bool:
+        """Let a request wait if the client's own region is about to connect; True if it waits."""
+        until = self.routes.hold_until(request, contact)
+        if until <= self.shell.now:
+            return False
+        self._waiting[request.sequence] = request
+        self._look_by(request, until)
+        return True
 
     def _send(self, request: Request[Any], contact: Contact) -> None:
         now = self.shell.now

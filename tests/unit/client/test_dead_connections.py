@@ -8,7 +8,7 @@ from kvorum.client.contact import IDLE_AFTER, PROBE_PATIENCE, UPLOAD_PATIENCE
 from kvorum.client.questions import ask_status
 from kvorum.client.requests import MUTE_TIMEOUT, Put
 from kvorum.errors import NoNodeReachable
-from kvorum.wire.messages import StatusQuery, TableAnswer, TableQuery
+from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
 from tests.support.scripted import ScriptedShell, error_of, everywhere
 
 GIVEN_UP = PROBE_PATIENCE + 100 * UPLOAD_PATIENCE  # after a probe, with little on its way
@@ -30,7 +30,7 @@ def put_after_a_pause(world: ScriptedShell) -> Put:
 def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedShell) -> None:
     first, second = put_after_a_pause(alone), alone.put()
     (probe,) = alone.questions(1)
-    assert isinstance(probe, TableQuery)
+    assert isinstance(probe, LocalQuery)
     assert alone.asked(1) == []
     alone.reply(1, TableAnswer(probe.request, []))
     for asked in alone.asked(1):

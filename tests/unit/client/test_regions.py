@@ -1,14 +1,19 @@
 """Clients stay in their region, and leave it only while nobody there answers."""
 
+import pytest
+
+from kvorum.client.addresses import Address
 from kvorum.client.questions import ask_topology
-from kvorum.client.requests import MUTE_TIMEOUT
-from kvorum.errors import QUORUM_NOT_MET, QuorumNotMet
+from kvorum.client.requests import MUTE_TIMEOUT, make_get
+from kvorum.client.routing import REGION_GRACE
+from kvorum.client.session import Session
+from kvorum.errors import QUORUM_NOT_MET, UNKNOWN_TABLE, BadRequest, QuorumNotMet
 from kvorum.model.ring import Ring
 from kvorum.model.topology import encode_topology
 from kvorum.wire.codec import encode
-from kvorum.wire.messages import TopologyAnswer
+from kvorum.wire.messages import ControlRefused, TopologyAnswer
 from tests.support.members import next_epoch, some_topology
-from tests.support.scripted import SECOND, ScriptedShell, error_of, only
+from tests.support.scripted import CLIENT_ID, SECOND, ScriptedShell, error_of, everywhere, only
 
 KEYS = "abcdefgh"
 NEAR, FAR = (1, 3), 2  # Members are in eu and us in turn.
@@ -28,17 +33,93 @@ def in_two_regions(first: int = 1, given: int = 3) -> ScriptedShell:
     return world
 
 
-def test_requests_go_to_owners_in_the_region_of_the_node_that_greeted_first() -> None:
-    world = in_two_regions(first=1)
+def started(addresses: list[Address], first: int, region: str = "") -> ScriptedShell:
+    """A client of these addresses that only member ``first`` has greeted so far."""
+    world = ScriptedShell()
+    world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
+    world.session = Session(world, addresses, CLIENT_ID)
+    world.session.routes.wanted_region = region
+    world.session.start()
+    world.welcome(first)
+    world.tell_topology(first)
+    return world
+
+
+def listed(member: int) -> Address:
+    return Address("127.0.0.1", 7400 + member)
+
+
+def alias(member: int) -> Address:
+    """An address of a member that the topology does not have."""
+    return Address("db.example", 7400 + member)
+
+
+@pytest.mark.parametrize("first", [1, FAR])
+def test_requests_go_to_the_region_of_the_first_address_whoever_greets_first(first: int) -> None:
+    world = in_two_regions(first)
+    world.ring = Ring(world.topology, 1)
     for key in KEYS:
         world.get(key)
         assert only(world)[0] == world.owners_of(key.encode())[0]
         world.put(key)
         assert only(world)[0] in NEAR
-    other = in_two_regions(first=FAR)
-    for key in KEYS:
-        other.get(key)
-        assert only(other)[0] == FAR
+
+
+@pytest.mark.parametrize("address", [listed(1), alias(1)])
+def test_the_first_write_waits_briefly_for_the_first_address(address: Address) -> None:
+    world = started([address, listed(FAR)], first=FAR)
+    world.put()
+    world.pass_time(REGION_GRACE // 2)
+    assert everywhere(world) == []
+    world.welcome(1)
+    assert only(world)[0] == 1
+
+
+@pytest.mark.parametrize("address", [listed(1), alias(1)])
+def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address: Address) -> None:
+    world = started([address, listed(FAR)], first=FAR)
+    put = world.put()
+    world.pass_time(REGION_GRACE)
+    (probe,) = world.questions(FAR)  # The connection has been idle meanwhile.
+    world.reply(FAR, ControlRefused(probe.request, UNKNOWN_TABLE, "no such table"))
+    world.confirm(FAR, world.one_asked(FAR))
+    assert put.outcome()
+    world.welcome(1)
+    assert world.session.routes.region == "eu"
+    world.get()
+    assert only(world)[0] == 1
+
+
+def test_waiting_for_the_region_leaves_time_for_a_short_timeout() -> None:
+    world = started([listed(1), listed(FAR)], first=FAR)
+    get = make_get("default", "alice", b"", None, None)
+    get.timeout = REGION_GRACE // 2
+    world.session.submit(get)
+    world.pass_time(get.timeout // 4)
+    assert only(world)[0] == FAR
+
+
+def test_a_named_region_is_used_although_no_given_address_is_in_it() -> None:
+    world = started([listed(1)], first=1, region="us")
+    assert world.session.routes.region_problem() == ""
+    world.put()
+    assert everywhere(world) == []
+    world.welcome(FAR)
+    assert only(world)[0] == FAR
+
+
+def test_an_unknown_region_is_refused_with_the_known_ones() -> None:
+    world = started([listed(1)], first=1, region="asia")
+    with pytest.raises(BadRequest, match="no region 'asia': it has eu, us"):
+        world.session.routes.region_problem()
+
+
+def test_the_session_of_a_forked_process_keeps_the_region_of_an_alias() -> None:
+    addresses = [alias(FAR), listed(1)]
+    parent = started(addresses, first=FAR)
+    child = Session(ScriptedShell(), addresses, b"client-2")
+    child.know(parent.session)
+    assert child.routes.region == "us"
 
 
 def test_a_client_stays_where_nodes_answer_though_with_refusals() -> None:
@@ -60,11 +141,8 @@ def test_a_client_leaves_its_region_while_nobody_there_is_reached() -> None:
         if world.is_open(member):
             world.lose(member)
     get = world.get()
-    while not world.is_open(FAR):
-        for member in NEAR:
-            if world.is_open(member):
-                world.refuse(member)
-        world.pass_time(SECOND // 10)
+    for member in NEAR:
+        world.refuse(member)
     world.welcome(FAR)
     world.show(FAR, world.one_asked(FAR), [b"x"])
     assert get.outcome().value == b"x"

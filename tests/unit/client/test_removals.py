@@ -5,8 +5,9 @@ import msgspec
 from kvorum.client.questions import ask_topology
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.model.removals import GIVEN_UP, line_of
-from kvorum.model.topology import Topology, encode_topology
+from kvorum.model.topology import REGIONS_FORMAT, Topology, encode_topology
 from kvorum.parts.moves.succession import recovered, succeed
+from kvorum.wire.codec import decode_hello
 from kvorum.wire.messages import TopologyAnswer
 from tests.support.members import some_topology
 from tests.support.scripted import CLUSTER_ID, SECOND, ScriptedShell, only
@@ -47,6 +48,31 @@ def test_a_client_leaves_a_region_that_was_given_up() -> None:
     for member, line in ((1, b"us/"), (2, b""), (3, b"us/")):
         world.welcome(member, cluster_id=CLUSTER_ID + line)
     assert [each.member for each in world.session.routes.contacts if each.ready] == [1, 3]
+
+
+def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated() -> None:
+    """The client's Hello left before the client knew that a region was declared lost."""
+    world = ScriptedShell(3)
+    world.topology = without("us")
+    world.session.start()
+    world.session.on_opened(world.channel(3))
+    hello = decode_hello(world.unread[world.channel(3)][0])
+    # Nodes list the lost regions only for a client that says it knows regions.
+    line = CLUSTER_ID + (b"us/" if hello.topology_format >= REGIONS_FORMAT else b"")
+    world.welcome(1, cluster_id=line)
+    world.tell_topology(1)
+    world.pass_time(0)
+    world.welcome(3, cluster_id=line)
+    assert [each.member for each in world.session.routes.contacts if each.ready] == [1, 3]
+
+
+def test_a_wanted_region_that_was_declared_lost_gives_a_warning_and_no_error() -> None:
+    world = connected()
+    routes = world.session.routes
+    routes.wanted_region = "us"
+    hear(world, without("us"))
+    assert routes.region == "eu"
+    assert "'us' was declared lost, so requests go to eu" in routes.region_problem()
 
 
 def test_what_is_open_at_nodes_that_go_on_is_not_disturbed() -> None:
