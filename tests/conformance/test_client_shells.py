@@ -347,6 +347,38 @@ def test_an_asyncio_client_must_be_entered(node: FakeNode) -> None:
     asyncio.run(story())
 
 
+def test_aconnect_can_be_awaited_and_then_entered(node: FakeNode) -> None:
+    async def story() -> None:
+        client = await kvorum.aconnect(node.address)
+        await client.table("default").put("alice", b"book")
+        async with client:
+            assert await client.table("default")["alice"] == b"book"
+        with pytest.raises(kvorum.Refused, match="connects once"):
+            await client
+
+    asyncio.run(story())
+    assert node.connections == 1
+
+
+def test_asyncio_client_says_that_it_needs_an_asyncio_loop(node: FakeNode) -> None:
+    """Trio and other libraries run coroutines like this, without an asyncio event loop."""
+    with pytest.raises(kvorum.Refused, match=r"needs a running asyncio event loop.*trio"):
+        kvorum.aconnect(node.address).connect().send(None)
+
+
+@each_client
+def test_region_comes_from_the_argument_or_else_the_environment(
+    node: FakeNode, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVORUM_REGION", "'asia' ")
+    unknown = pytest.raises(kvorum.BadRequest, match="no region 'asia': it has home")
+    with unknown, connected(kind, node.address):
+        pass
+    for region in ("home", ""):
+        with connected(kind, node.address, region=region) as client:
+            assert not client.table("default").get("alice")
+
+
 def test_an_asyncio_client_is_no_use_in_another_event_loop(node: FakeNode) -> None:
     async def elsewhere(client: kvorum.AsyncClient) -> None:
         with pytest.raises(kvorum.Refused, match="connect in this one too"):

@@ -1,0 +1,336 @@
+"""Clients in forked processes, in signal handlers and finalizers, and in patched interpreters.
+
+Each program runs in its own interpreter, because it forks, closes descriptors or patches modules.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+import kvorum
+from kvorum.client import sockets
+from kvorum.client.blocking import NESTING_MAX
+from kvorum.client.session import Session
+from kvorum.client.sockets import Sockets
+from kvorum.wire.framing import PUT
+from tests.support.fake_node import FakeNode
+
+PRELUDE = """
+import asyncio, ctypes, gc, os, signal, sys, time
+import kvorum
+
+address = sys.argv[1]
+fork_in_c = ctypes.PyDLL(None).fork  # as uWSGI forks: Python's hooks do not run
+
+def in_child(fork, work):
+    child = fork()
+    if not child:
+        signal.alarm(60)
+        try:
+            work()
+        except BaseException:
+            sys.excepthook(*sys.exc_info())
+            os._exit(1)
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+"""
+each_fork = pytest.mark.parametrize("fork", ["os.fork", "fork_in_c"])
+
+
+@pytest.fixture
+def node() -> Iterator[FakeNode]:
+    with FakeNode() as node:
+        yield node
+
+
+def run(node: FakeNode, program: str) -> None:
+    command = [sys.executable, "-c", PRELUDE + textwrap.dedent(program), node.address]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def writers(node: FakeNode) -> list[bytes]:
+    """The client id in the put id of each write."""
+    return [asked.client for asked in node.asked if asked.kind == PUT]
+
+
+# Forks.
+
+
+@each_fork
+def test_each_child_has_its_own_put_ids_and_leaves_the_parent_connected(node, fork):
+    run(
+        node,
+        f"""
+        client = kvorum.connect(address)
+        table = client.table("default")
+        table.put("parent", b"1")
+        in_child({fork}, lambda: (table.put("child", b"1"), client.close()))
+        in_child({fork}, lambda: table.put_many([("child", b"2")]))
+        in_child({fork}, client.close)
+        table.put("parent", b"2")
+        """,
+    )
+    before, first, second, after = writers(node)
+    assert before == after
+    assert len({before, first, second}) == 3
+    assert node.connections == 3
+
+
+@each_fork
+def test_asyncio_client_moves_to_the_event_loop_of_a_child(node, fork):
+    run(
+        node,
+        f"""
+        loop = asyncio.new_event_loop()
+        client = loop.run_until_complete(kvorum.aconnect(address).connect())
+        table = client.table("default")
+
+        async def write_and_close():
+            await table.put("child", b"1")
+            await client.close()
+
+        loop.run_until_complete(table.put("parent", b"1"))
+        in_child({fork}, lambda: asyncio.run(write_and_close()))
+        in_child({fork}, lambda: asyncio.run(client.close()))
+        loop.run_until_complete(table.put("parent", b"2"))
+        """,
+    )
+    before, child, after = writers(node)
+    assert before == after != child
+    assert node.connections == 2
+
+
+@each_fork
+def test_daemon_keeps_the_files_that_reuse_the_numbers_of_inherited_descriptors(node, fork):
+    run(
+        node,
+        f"""
+        client = kvorum.connect(address)
+
+        def daemon():
+            os.closerange(3, 256)
+            pipes = [os.pipe() for _ in range(8)]
+            client.table("default").put("child", b"1")
+            client.close()
+            gc.collect()
+            for reading, writing in pipes:
+                os.write(writing, b"mine")
+                assert os.read(reading, 100) == b"mine"
+
+        in_child({fork}, daemon)
+        """,
+    )
+    assert node.values == {b"child": b"1"}
+
+
+def test_closed_client_stays_closed_in_a_child(node):
+    run(
+        node,
+        """
+        client = kvorum.connect(address)
+        client.close()
+
+        def use():
+            try:
+                client.table("default").put("child", b"1")
+            except kvorum.Refused as error:
+                assert "closed" in str(error)
+
+        in_child(os.fork, use)
+        """,
+    )
+    assert node.values == {}
+
+
+def test_child_of_a_signal_handler_does_not_take_the_parents_response(node):
+    forked = threading.Event()
+
+    def answer_after_the_fork(asked):
+        if asked.key == b"slow":
+            os.kill(int(asked.value), signal.SIGUSR1)
+            forked.wait(60)
+        forked.set()
+        return node.honest(asked)
+
+    node.answer = answer_after_the_fork
+    run(
+        node,
+        """
+        table = kvorum.connect(address, timeout_seconds=60).table("default")
+        parent = os.getpid()
+
+        def fork_and_wait(*_):
+            if child := os.fork():
+                assert os.waitpid(child, 0)[1] == 0
+                table.put("forked", b"")
+
+        signal.signal(signal.SIGUSR1, fork_and_wait)
+        try:
+            table.put("slow", b"%d" % parent)
+        except kvorum.OutcomeUnknown as error:
+            assert os.getpid() != parent and "forked" in str(error)
+        else:
+            assert os.getpid() == parent
+        """,
+    )
+
+
+# gevent.
+
+
+@pytest.mark.parametrize("patches", ["", "thread=False"])
+def test_greenlets_share_a_client_that_was_used_before_gevent_patched(node, patches):
+    run(
+        node,
+        f"""
+        import warnings
+        warnings.simplefilter("ignore")  # gevent warns that asyncio has imported ssl already.
+        table = kvorum.connect(address).table("default")
+        table.put("before", b"1")
+        import gevent, gevent.monkey
+        gevent.monkey.patch_all({patches})
+
+        def work(key):
+            for _ in range(10):
+                table.put(key, key)
+                assert table.get(key).value == key
+
+        gevent.joinall([gevent.spawn(work, b"%d" % each) for each in range(8)], raise_error=True)
+        """,
+    )
+    assert len(writers(node)) == 81
+
+
+# Nested calls. They are made directly where a signal handler or finalizer could run.
+
+INTERRUPTED = pytest.mark.parametrize(
+    ("place", "name", "is_direct"),
+    [
+        (Session, "submit", True),  # with the lock
+        (Sockets, "exchange", True),
+        (Session, "on_received", True),
+        (Session, "submit", False),
+        (Session, "on_received", False),
+        (Sockets, "watch", False),  # as the leader, without the lock
+    ],
+)
+
+
+def interrupt_once(monkeypatch, place, name, handler):
+    original = getattr(place, name)
+
+    def interrupted(*given):
+        if name != "watch" or given[1] != 0:
+            monkeypatch.setattr(place, name, original)
+            handler()
+        return original(*given)
+
+    monkeypatch.setattr(place, name, interrupted)
+
+
+def connect(node, is_direct):
+    client = kvorum.connect(node.address, timeout_seconds=60)
+    client._driver.sockets.is_direct = is_direct
+    client._driver.session.is_calm = lambda: True  # so that the first request takes the shortcut
+    return client
+
+
+@INTERRUPTED
+def test_nested_call_works_and_the_interrupted_one_completes(
+    node, monkeypatch, place, name, is_direct
+):
+    node.values |= {b"outer": b"1", b"inner": b"2"}
+    with connect(node, is_direct) as client:
+        table = client.table("default")
+        interrupt_once(
+            monkeypatch, place, name, lambda: table.update("inner", lambda old: old[0] + b"3")
+        )
+        assert table.get("outer").value == b"1"
+        assert node.values[b"inner"] == b"23"
+
+
+@INTERRUPTED
+def test_close_in_a_handler_ends_the_interrupted_call(node, monkeypatch, place, name, is_direct):
+    client = connect(node, is_direct)
+    node.answer = node.honest if name == "on_received" else lambda asked: None
+    interrupt_once(monkeypatch, place, name, client.close)
+    if name == "on_received":
+        client.table("default").put("alice", b"book")
+    else:
+        with pytest.raises(kvorum.OutcomeUnknown, match="the client was closed"):
+            client.table("default").put("alice", b"book")
+    with pytest.raises(kvorum.Refused, match="the client is closed"):
+        client.table("default").get("alice")
+
+
+def test_endless_nesting_is_refused(node, monkeypatch):
+    submit = Session.submit
+    with kvorum.connect(node.address) as client:
+
+        def nest(session, request):
+            client.table("default").get("alice")
+
+        monkeypatch.setattr(Session, "submit", nest)
+        with pytest.raises(kvorum.Refused, match=f"{NESTING_MAX} calls of this client"):
+            client.table("default").get("alice")
+        monkeypatch.setattr(Session, "submit", submit)
+        assert not client.table("default").get("alice")
+
+
+def test_real_signal_handlers_and_threads_all_get_their_own_responses(node):
+    node.values |= {key: key for key in (b"main", b"handler", b"thread")}
+    run(
+        node,
+        """
+        from concurrent.futures import ThreadPoolExecutor
+        table = kvorum.connect(address, timeout_seconds=60).table("default")
+        handled = 0
+
+        def handle(*_):
+            global handled
+            assert table["handler"] == b"handler"
+            handled += 1
+            if handled < 200:
+                signal.setitimer(signal.ITIMER_REAL, 0.001)
+
+        def work(key, until):
+            while handled < until:
+                assert table[key] == key
+
+        signal.signal(signal.SIGALRM, handle)
+        with ThreadPoolExecutor(1) as pool:
+            other = pool.submit(work, b"thread", 100)
+            signal.setitimer(signal.ITIMER_REAL, 0.001)
+            work(b"main", 200)
+            other.result()
+        """,
+    )
+
+
+def test_timeout_holds_under_frequent_signals(node):
+    """The direct wait is made far longer than the signals' interval, so luck cannot end it."""
+    node.answer = lambda asked: None
+    run(
+        node,
+        f"""
+        import {sockets.__name__} as sockets
+        sockets.EXCHANGE_MILLISECONDS = 500
+        table = kvorum.connect(address, timeout_seconds=60).table("default")
+        table._client._driver.session._request_timeout = 200_000
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+        try:
+            table.get("alice")
+        except kvorum.NoNodeReachable:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+        else:
+            sys.exit("the silent node has responded")
+        """,
+    )

@@ -1,0 +1,90 @@
+"""Both clients with the socket behavior of Windows, imitated on this system."""
+
+import asyncio
+import errno
+import select
+import selectors
+import socket
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import kvorum
+from kvorum.client.addresses import Address
+from kvorum.client.sockets import Sockets
+from tests.support.clients import CLIENTS, connected
+from tests.support.fake_node import FakeNode
+from tests.support.waiting import wait_until
+
+
+class Winsock(socket.socket):
+    def connect_ex(self, address):
+        code = super().connect_ex(address)
+        return errno.EWOULDBLOCK if code == errno.EINPROGRESS else code
+
+
+def no_add_reader(*given):
+    raise NotImplementedError
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
+    monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
+    monkeypatch.delattr(select, "poll")
+    monkeypatch.setattr(socket, "socket", Winsock)
+    monkeypatch.setattr(asyncio.SelectorEventLoop, "add_reader", no_add_reader)
+    with FakeNode() as node:
+        yield node
+
+
+@pytest.mark.parametrize("kind", CLIENTS)
+def test_large_values_reconnects_and_refused_connections_work(node, kind):
+    value = b"x" * (8 << 20)
+    with connected(kind, f"localhost:{node.port}", timeout_seconds=60) as client:
+        table = client.table("default")
+        table.put("alice", value)
+        node.break_connections()
+        assert table.get("alice").value == value
+    node.stop_listening()
+    with pytest.raises(kvorum.NoNodeReachable, match="refused"), connected(kind, node.address):
+        pass
+
+
+def test_threads_survive_connections_that_close_during_select(node):
+    def break_often(asked):
+        if len(node.asked) % 25 == 0:
+            node.break_connections()
+        return node.honest(asked)
+
+    keys = [b"%d" % number for number in range(300)]
+    node.values |= zip(keys, keys, strict=True)
+    node.answer = break_often
+    with kvorum.connect(node.address, timeout_seconds=60) as client, ThreadPoolExecutor(6) as pool:
+        assert list(pool.map(client.table("default").__getitem__, keys)) == keys
+
+
+def test_select_is_woken_when_another_thread_opens_a_connection(node, monkeypatch):
+    sockets = Sockets()
+    is_selecting = threading.Event()
+
+    def select_on_a_copy(selector, reading, writing, *rest):
+        copied = set(reading), set(writing)
+        is_selecting.set()
+        return select.select(*copied, *rest)
+
+    monkeypatch.setattr(selectors.SelectSelector, "_select", select_on_a_copy)
+    leader = threading.Thread(target=sockets.watch, args=(None,), daemon=True)
+    leader.start()
+    is_selecting.wait()
+    sockets.open(1, Address("127.0.0.1", node.port), 0)
+    wait_until(lambda: not leader.is_alive(), "select() does not notice the new socket")
+    sockets.shut()
+
+
+def test_asyncio_client_needs_no_add_reader_even_with_epoll(monkeypatch):
+    monkeypatch.setattr(asyncio.SelectorEventLoop, "add_reader", no_add_reader)
+    with FakeNode() as node, connected("asyncio", node.address) as client:
+        client.table("default").put("alice", b"book")
+        assert node.values == {b"alice": b"book"}
