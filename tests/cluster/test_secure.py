@@ -21,6 +21,7 @@ import pytest
 
 import kvorum
 from kvorum.cli import main
+from kvorum.client.contact import IDLE_AFTER
 from kvorum.client.logins import login_url, pem_of, read_ca
 from kvorum.client.users import Right, UserChanged
 from kvorum.model.users import OWNER, key_of
@@ -87,6 +88,23 @@ def test_a_login_gives_what_its_user_may_do(secure: RunningCluster, shop: str, k
             owner.change_user("shop", "set", rights={"def*": "read"})
         with pytest.raises(kvorum.NotAllowed, match="may read def"):
             client.table("default").put(kind, value)
+
+
+@pytest.mark.parametrize("node_has_waits", [True, False])
+def test_liveness_probe_needs_no_right(secure: RunningCluster, node_has_waits: bool) -> None:
+    with secure.connect() as owner:
+        owner.create_table("probed")
+        login = login_of(secure, owner.change_user("prober", "add", rights={"probed": "write"}))
+        with kvorum.connect(login) as client:
+            client.table("probed").set("alice", b"book")
+            for contact in client._entered().routes.contacts:
+                contact.waits = node_has_waits
+            time.sleep(IDLE_AFTER / 1_000_000)  # The next write waits for the response to a probe.
+            client.table("probed").set("alice", b"pen")
+        owner.change_user("prober", "remove")
+        owner.drop_table("probed")
+    refusals = [line for line in secure.logs().splitlines() if "not_allowed" in line]
+    assert [line for line in refusals if "prober" in line] == []
 
 
 @pytest.mark.parametrize("kind", CLIENTS)

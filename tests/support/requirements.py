@@ -93,6 +93,16 @@ def _check_mariadb() -> str:
     return _try(shutil.which("mariadbd") or "/usr/sbin/mariadbd", "--version")
 
 
+def _check_uwsgi() -> str:
+    """Its plugin loads this environment's packages, so it must be built for the same Python."""
+    command = ("uwsgi", "--plugin", "python3", "--python-version")
+    if problem := _try(*command):
+        return problem
+    version = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    is_same = version.startswith(f"{sys.version_info.major}.{sys.version_info.minor}.")
+    return "" if is_same else f"its plugin is for Python {version}, not for this one"
+
+
 def _runs(*commands: str) -> Check:
     """Return a check that tries commands, one after the other until one fails."""
     return lambda: next(filter(None, (_try(*each.split()) for each in commands)), "")
@@ -108,6 +118,7 @@ CHECKS: dict[str, Check] = {
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
     "mariadb": _check_mariadb,
+    "uwsgi": _check_uwsgi,
     "bdb": lambda: "" if find_spec("berkeleydb") else "the package berkeleydb is not installed",
     # It has no option that does nothing and succeeds.
     "wrk": lambda: "" if shutil.which("wrk") else "wrk is not installed",
