@@ -1,6 +1,7 @@
 """A client that was connected at import time is safe in the workers of real web servers."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -19,7 +20,7 @@ from kvorum.server.certificates import new_cluster
 from tests.support.cluster import RunningCluster, running_cluster
 from tests.support.requirements import requires
 
-APP_FOLDER = Path(__file__).resolve().parent.parent / "support"
+APP = Path(__file__).resolve().parent.parent / "support" / "web_app.py"
 USERS = [f"user{number}" for number in range(8)]
 
 
@@ -39,7 +40,7 @@ def node() -> Iterator[RunningCluster]:
 
 
 def uwsgi(descriptor: int, *options: str) -> list[str]:
-    paths = (APP_FOLDER, Path(kvorum.__file__).parent.parent, sysconfig.get_path("platlib"))
+    paths = (".", Path(kvorum.__file__).parent.parent, sysconfig.get_path("platlib"))
     return [
         *("uwsgi", "--plugin", "python3", "--master", "--processes", "4", "--disable-logging"),
         *("--http-socket", f"fd://{descriptor}", "--module", "web_app:wsgi", "--need-app"),
@@ -51,7 +52,7 @@ def uwsgi(descriptor: int, *options: str) -> list[str]:
 def gunicorn(descriptor: int, *options: str) -> list[str]:
     return [
         *(sys.executable, "-m", "gunicorn", "--workers", "2", "--timeout", "120"),
-        *("--bind", f"fd://{descriptor}", "--pythonpath", str(APP_FOLDER)),
+        *("--bind", f"fd://{descriptor}"),
         *options,
     ]
 
@@ -59,6 +60,7 @@ def gunicorn(descriptor: int, *options: str) -> list[str]:
 @contextmanager
 def serving(cluster: RunningCluster, folder: Path, server, *options: str, **variables: str):
     """Run a web server, and yield its port. Requests wait in the backlog until it has started."""
+    shutil.copy(APP, folder)
     environment = os.environ | variables
     environment |= {"KVORUM_NODES": cluster.addresses[0], "KVORUM_SECURE": cluster.secure}
     environment |= {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)}  # for gunicorn's sockets
