@@ -22,6 +22,7 @@ from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.record import Value, split_values
 from kvorum.protocol.copies import minting
 from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.simulator.checks.outcomes import OutcomeWitness
 from kvorum.simulator.draw import draw_plan
 from kvorum.simulator.faults import strike
 from kvorum.simulator.plan import FIRST_CLIENT, SECOND, Plan, PlannedFault, TablePlan
@@ -96,6 +97,7 @@ class Run:
         self.random = Random(f"{seed}/changes")
         self.plan = plan_of(seed)
         self.world = World(self.plan, Trace(False), is_judged=False)
+        self.world.witness = self.outcomes = OutcomeWitness(self.world)
         self.shells: list[SimulatedShell] = []
         self.changes: list[tuple[str, str, Answered]] = []  # table, key
         self.mints: dict[bytes, list[Mint]] = {}  # by put id
@@ -114,6 +116,7 @@ class Run:
                     world, FIRST_CLIENT + number, addresses, b"client %d" % number,
                     self.plan.client_timeout,
                 )  # fmt: skip
+                shell.session.routes.only_given = self.plan.only_given
                 self.shells.append(shell)
                 shell.call_session(lambda session: session.start())
             for resolution in ("set", "map", "counter"):
@@ -132,6 +135,9 @@ class Run:
                 lambda: all(each.ended_at >= 0 for _, _, each in self.changes),
             )
             world.schedule.run_until(world.network.all_arrived_at + 10 * SECOND)
+            for _, _, change in self.changes:
+                self.outcomes.refused_writes.on_outcome(change.request)
+            self.outcomes.request_counts.check()
             return [*world.failures, *self.wrong()]
 
     @contextmanager

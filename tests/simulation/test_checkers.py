@@ -17,6 +17,7 @@ from tests.simulation import (
     access_mistakes,
     atomic_mistakes,
     cut_mistakes,
+    outcome_mistakes,
     test_region_expiry,
     test_regions,
 )
@@ -33,7 +34,7 @@ from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
 from tests.support.seeds import assert_convicted
 
 # Each module adds its own to the proofs.
-assert all((access_mistakes, atomic_mistakes, cut_mistakes))
+assert all((access_mistakes, atomic_mistakes, cut_mistakes, outcome_mistakes))
 CONVICTED_SOON = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
 

@@ -17,13 +17,14 @@ from tests.simulation.element_mistakes import (
     writes_fields_without_reading_them,
 )
 from tests.simulation.elements import Run
-from tests.simulation.mistakes import Break, Patch
+from tests.simulation.mistakes import Break, Patch, refuses_what_it_has_begun
 
 MISTAKES = (
     (drops_the_other_elements, "is lost"),
     (claims_to_have_replaced_all_that_it_read, "is lost"),
     (continues_every_slot, "counter"),
     (repeats_changes_elsewhere, "counter"),
+    (refuses_what_it_has_begun, "refused visible"),
 )
 
 

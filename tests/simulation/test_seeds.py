@@ -11,6 +11,7 @@ from tests.simulation.mistakes import Draw
 from tests.support.plans import (
     draw_afters,
     draw_atomic,
+    draw_busy_home,
     draw_cuts,
     draw_home,
     draw_ranges,
@@ -72,6 +73,7 @@ def test_every_promise_holds_in_many_seeds() -> None:
         (draw_atomic, 8),
         (draw_cuts, 12),
         (draw_home, 10),
+        (draw_busy_home, 3),
         (draw_ranges, 8),
         (draw_users, 6),
         (draw_regions, 20),

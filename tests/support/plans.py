@@ -83,6 +83,32 @@ def draw_home(seed: int) -> Plan:
     return plan
 
 
+def draw_busy_home(seed: int) -> Plan:
+    """Draw a plan in which the primary region moves while many writes are being forwarded.
+
+    There are no other faults, so that the moves finish while the clients are still at work.
+    """
+    plan = draw_home(seed)
+    random = Random(f"{seed}/busy home")
+    plan.only_given, plan.clients, plan.points = True, 4, ()
+    plan.duration = 12 * SECOND
+    plan.faults = tuple(
+        PlannedFault(at, "move_home", node) for at, node in ((0, 2), (plan.duration // 2, 1))
+    )
+    plan.work = tuple(
+        PlannedWork(
+            at,
+            random.randint(1, plan.clients),
+            random.choice(("blind", "blind", "update")),
+            "seats",
+            random.randrange(6),
+            random.randrange(DICE),
+        )
+        for at in range(0, plan.duration, WORK_INTERVAL)
+    )
+    return plan
+
+
 def draw_ranges(seed: int) -> Plan:
     """Draw a plan in which clients read whole keys, three records each, instead of single ones."""
     plan = draw_plan(seed)

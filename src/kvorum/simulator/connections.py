@@ -223,6 +223,8 @@ class Accepted(Connection):
 
     def note(self, payload: bytes) -> None:
         super().note(payload)
+        if self.accepted.is_greeted and not self.accepted.is_member:
+            self.process.world.witness.on_client_frame(self, payload)
         if payload[0] == PUT:
             self.process.world.witness.on_put_comes(self, payload)
 
@@ -242,6 +244,8 @@ class Accepted(Connection):
         return self.accepted.weigh(frame)
 
     def flush(self) -> None:
+        if not self.gone:
+            self.process.world.witness.on_frames_leave(self, self.output)
         if self.puts and not self.gone:
             witness = self.process.world.witness
             for frame in self.output:

@@ -31,6 +31,7 @@ MOVING_SHARE: Final = 0.25  # of the seeds in which members come and go
 DISTANT_SHARE: Final = 0.1  # of the seeds in which they are in zones, which are far apart
 ZONES: Final = ("north", "south", "west")
 CROWDED_SHARE: Final = 0.05  # of the seeds with so many members that some are not connected
+ONLY_GIVEN_SHARE: Final = 0.25  # of the seeds in which clients use only their given nodes
 CROWDS: Final = (11, 13, 16)
 DICE: Final = 1 << 32
 MILLISECOND: Final = 1_000
@@ -97,6 +98,7 @@ def draw_plan(seed: int) -> Plan:
     plan.points = tuple(
         name for name in POINTS if Random(f"{seed}/point/{name}").random() < LIVE_SHARE
     )
+    plan.only_given = Random(f"{seed}/only given").random() < ONLY_GIVEN_SHARE
     distances = Random(f"{seed}/distances")
     if distances.random() < DISTANT_SHARE:
         draw_distances(plan, distances)

@@ -99,6 +99,7 @@ class Plan:
     inside: bool = True  # only faults that break no promise
     users: int = 0  # whose rights change (``users.py``); 0: the cluster is not secure
     prompt: bool = False  # entitled operations must end soon (``checks/promptness.py``)
+    only_given: bool = False  # working clients use only their given nodes, which must forward
     points: tuple[str, ...] = ()  # fault points that are live
     faults: tuple[PlannedFault, ...] = ()
     work: tuple[PlannedWork, ...] = ()
@@ -150,6 +151,7 @@ class Plan:
             f"clients, {self.keys} keys, {len(self.work)} operations; {tables}; faults: "
             f"{len(self.faults)} of {kinds or 'none'}"
             + (f"; points: {' '.join(self.points)}" if self.points else "")
+            + ("; clients use only given nodes" if self.only_given else "")
             + (f"; {self.users} users" if self.users else "")
             + (f"; zones {' '.join(self.zones)}" if self.zones else "")
             + (f"; regions {' '.join(self.regions)}" if self.regions else "")

@@ -27,6 +27,12 @@ class Witness:
     def on_answer_leaves(self, process: "Process", port: "Accepted", frame: bytes) -> None:
         """Called before an answer is sent to a client that has put something."""
 
+    def on_client_frame(self, port: "Accepted", payload: bytes) -> None:
+        """Called when a frame arrives from a client, as opposed to a node that forwards."""
+
+    def on_frames_leave(self, port: "Accepted", frames: list[bytes]) -> None:
+        """Called before the output of a turn is sent on an accepted connection."""
+
     def on_start(self, machine: "Machine") -> None:
         """Called when a machine's store is open, before its process begins."""
 

@@ -326,6 +326,7 @@ class SimulatedClient(SimulatedShell):
         write = operation.write
         assert write is not None
         world = self.world
+        world.history.refused_writes.on_outcome(put)
         error = put.error
         if error is None:
             write.outcome = OK

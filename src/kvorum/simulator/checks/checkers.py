@@ -50,6 +50,10 @@ Other modules judge what only some plans have: ``given up`` (``given_up.py``) an
 (``renewal.py``) with several regions; ``not atomic``, ``split log`` (``atomic.py``) and
 ``feed`` (``feed.py``) in atomic tables; ``let in`` (``users.py``) and ``impostor`` with users;
 ``unseen`` (``after.py``) in gets that must have seen a write.
+
+For every kind of table, ``refused visible`` (``refused_writes.py``) reports a stored write that its
+client saw refused, and ``miscounted`` (``request_counts.py``) reports request counters that differ
+from the responses that clients were sent.
 """
 
 from collections.abc import Iterator
@@ -473,6 +477,7 @@ class Checks:
 
     def judge_end(self) -> int:
         """Check the healed world; return how many writes were lost outside the promise."""
+        self._history.request_counts.check()
         outside = 0
         for key in sorted(self._history.keys):
             history = self._history.keys[key]

@@ -19,8 +19,8 @@ from kvorum.protocol.copies.partition import Part
 from kvorum.simulator.checks.hint_bounds import judge_hint_bounds
 from kvorum.simulator.checks.key_history import REFUSED, Copy, KeyHistory, Mint, Write
 from kvorum.simulator.checks.merge_laws import MergeLaws
+from kvorum.simulator.checks.outcomes import OutcomeWitness
 from kvorum.simulator.checks.turns import judge_bounds, judge_stuck
-from kvorum.simulator.witness import Witness
 from kvorum.wire.requests import PutRequest
 
 if TYPE_CHECKING:
@@ -30,10 +30,11 @@ if TYPE_CHECKING:
     from kvorum.simulator.world import World
 
 
-class History(Witness):
+class History(OutcomeWitness):
     """The history of one world."""
 
     def __init__(self, world: "World") -> None:
+        super().__init__(world)
         self._world = world
         self.writes: dict[bytes, Write] = {}
         self.keys: dict[bytes, KeyHistory] = {}
@@ -63,6 +64,7 @@ class History(Witness):
 
     def watch(self, process: "Process") -> None:
         """Watch every record that this process writes from now on."""
+        super().watch(process)
         store = process.store
         put, delete = store.put, store.delete
         atomic = self._world.atomic

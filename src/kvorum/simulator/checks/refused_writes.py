@@ -1,0 +1,78 @@
+"""Checks that a write which was reported as refused never becomes visible.
+
+Every stored value carries the id of the put that wrote it, in every kind of table. The checker
+compares the ids in all records and hints of all nodes with the ids of the puts that clients saw
+refused. It makes no difference which of the two comes first. Uncommitted entries of an atomic
+table's log are not records, so they do not count.
+"""
+
+from typing import TYPE_CHECKING, Any
+
+from kvorum.client.requests import Request
+from kvorum.errors import Conflict, Refused
+from kvorum.model.copy import record_of
+from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.hint import hinted_copy
+from kvorum.model.record import Value, split_values
+
+if TYPE_CHECKING:
+    from kvorum.simulator.process import Process
+    from kvorum.simulator.world import World
+
+
+class RefusedWrites:
+    """The refused and the stored puts of one simulated cluster."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._refused: dict[bytes, Request[Any]] = {}  # by put id
+        self._stored_by: dict[bytes, str] = {}  # put id -> the first node that stored it
+
+    def watch(self, process: "Process") -> None:
+        """Inspect every record and hint that a process stores from now on."""
+        store = process.store
+        put = store.put
+
+        def watched(key: bytes, stored: bytes) -> None:
+            put(key, stored)
+            if key.startswith(SPACE_RECORDS):
+                self._on_record(process, record_of(stored))
+            elif key.startswith(SPACE_HINTS):
+                self._on_record(process, record_of(hinted_copy(stored)))
+
+        store.put = watched
+
+    def on_outcome(self, request: Request[Any]) -> None:
+        """Note the outcome of a client's request."""
+        put_id = request.put_id
+        if put_id is not None and isinstance(request.error, Refused):
+            self._refused[put_id] = request
+            self._world.count("refused writes")
+            self._check(put_id)
+
+    def _on_record(self, process: "Process", record: bytes) -> None:
+        for encoded in split_values(record):
+            put_id = Value(encoded).put_id
+            if put_id not in self._stored_by:
+                self._stored_by[put_id] = process.machine.name
+                self._check(put_id)
+
+    def _check(self, put_id: bytes) -> None:
+        request, node = self._refused.get(put_id), self._stored_by.get(put_id)
+        if request is None or node is None:
+            return
+        if isinstance(request.error, Conflict) and self._may_have_lost_commits():
+            return
+        self._world.fail(
+            f"refused visible: {node} stores a write to {request.table}/"
+            f"{request.partition_key.decode()} that its client saw refused: {request.error}"
+        )
+
+    def _may_have_lost_commits(self) -> bool:
+        """Return whether a leader may lack committed log entries because of data loss.
+
+        Such a leader can report a conflict for the retry of a put that had been committed.
+        """
+        world = self._world
+        has_failed_over = bool(world.ring.topology.removals)
+        return has_failed_over or (world.atomic is not None and world.atomic.is_excused)

@@ -1,0 +1,133 @@
+"""Checks that the counters behind ``kvorum_requests_total`` match what clients saw.
+
+The checker reads the frames on every connection between a client and a node, and counts the
+responses by table, operation and outcome. Each process must have counted exactly these. It may
+have counted more only for requests whose response was never sent, because the connection or the
+process had ended.
+"""
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from kvorum.errors import CONFLICT, NOT_ALLOWED, THROTTLED, UNKNOWN_TABLE
+from kvorum.wire.codec import decode_answer, decode_control
+from kvorum.wire.framing import CONTROL, GET, GET_OK, LENGTH_BYTES, PUT, PUT_OK, REFUSED, UNKNOWN
+from kvorum.wire.messages import ControlRefused
+from kvorum.wire.messages.after import AfterQuery
+from kvorum.wire.messages.ranges import RangeQuery
+from kvorum.wire.requests import (
+    REQUEST_NUMBER_OFFSET,
+    TOMBSTONE,
+    PutRequest,
+    unpack_get,
+    unpack_request_number,
+)
+
+if TYPE_CHECKING:
+    from kvorum.simulator.connections import Accepted
+    from kvorum.simulator.process import Process
+    from kvorum.simulator.world import World
+
+Series = tuple[bytes, str]  # table id and operation
+
+# The outcome of a refusal by its code; any other code is "refused". A request for an unknown table
+# is counted only if the node that received it knows the table, so it has no certain outcome.
+OUTCOME_OF_CODE: Final = {
+    CONFLICT: "conflict",
+    NOT_ALLOWED: "denied",
+    THROTTLED: "denied",
+    UNKNOWN_TABLE: "",
+}
+
+
+class Traffic:
+    """The requests that clients have sent to one process, and the responses that they were sent."""
+
+    def __init__(self) -> None:
+        self.requests: Counter[Series] = Counter()
+        self.responses: Counter[tuple[Series, str]] = Counter()
+
+
+class RequestCounts:
+    """The client traffic of all processes of one simulated cluster."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._traffic: dict[Process, Traffic] = {}
+        self._open: dict[Accepted, dict[int, Series]] = {}  # by connection and request number
+
+    def watch(self, process: "Process") -> None:
+        """Include a new process, which must count nothing if no client talks to it."""
+        self._traffic[process] = Traffic()
+
+    def on_request(self, port: "Accepted", payload: bytes) -> None:
+        """Note a frame that a client has sent."""
+        request = _parse_request(payload)
+        if request is not None:
+            number, series = request
+            self._open.setdefault(port, {})[number] = series
+            self._traffic[port.process].requests[series] += 1
+
+    def on_responses(self, port: "Accepted", frames: list[bytes]) -> None:
+        """Note the frames that are sent to a client."""
+        waiting = self._open.get(port)
+        if not waiting:
+            return
+        for frame in frames:
+            number, outcome = _parse_response(frame[LENGTH_BYTES:])
+            series = waiting.pop(number, None)
+            if series is not None and outcome:
+                self._traffic[port.process].responses[series, outcome] += 1
+
+    def check(self) -> None:
+        """Compare the counters of every process, past or present, with its traffic."""
+        for process, traffic in self._traffic.items():
+            if not hasattr(process, "node"):
+                continue  # It failed to start.
+            for table in process.node.registry.tables():
+                by_operation = process.env.counters.tables[table.id].by_operation()
+                for operation, counts in by_operation.items():
+                    series = table.id, operation
+                    counted = counts.by_outcome()
+                    seen = {outcome: traffic.responses[series, outcome] for outcome in counted}
+                    self._world.counts["responses compared with counters"] += sum(seen.values())
+                    is_missing = any(counted[outcome] < seen[outcome] for outcome in counted)
+                    if is_missing or sum(counted.values()) > traffic.requests[series]:
+                        self._world.fail(
+                            f"miscounted: {process.machine.name} counts {counted} for {operation} "
+                            f"on {table.name}, but clients sent {traffic.requests[series]} "
+                            f"requests and saw {seen}"
+                        )
+
+
+def _parse_request(payload: bytes) -> tuple[int, Series] | None:
+    """Return the number and series of a request; None if metrics do not count such requests."""
+    if payload[0] == GET:
+        head = unpack_get(payload, 0)
+        return head[3], (head[7], "get")
+    if payload[0] == PUT:
+        put = PutRequest(payload)
+        is_delete = put.flags & TOMBSTONE and not put.value_bytes
+        return put.number, (put.table_id, "delete" if is_delete else "put")
+    query = decode_control(payload) if payload[0] == CONTROL else None
+    if isinstance(query, AfterQuery):
+        return query.request, (query.table_id, "get")
+    if isinstance(query, RangeQuery):
+        return query.request, (query.table_id, "range")
+    return None
+
+
+def _parse_response(payload: bytes) -> tuple[int, str]:
+    """Return the request number and outcome of a response; -1 for any other frame."""
+    kind = payload[0]
+    if kind == CONTROL:
+        message = decode_answer(payload)
+        if isinstance(message, ControlRefused):
+            return message.request, OUTCOME_OF_CODE.get(message.code, "refused")
+        return getattr(message, "request", -1), "ok"
+    if kind not in (GET_OK, PUT_OK, REFUSED, UNKNOWN):
+        return -1, ""
+    number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
+    if kind == REFUSED:
+        return number, OUTCOME_OF_CODE.get(payload[1], "refused")
+    return number, "unknown" if kind == UNKNOWN else "ok"
