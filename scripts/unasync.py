@@ -10,12 +10,20 @@ from pathlib import Path
 from typing import Final
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "src" / "kvorum" / "client"
-MADE: Final = {"calls.py": "async_calls.py", "cluster_calls.py": "async_cluster_calls.py"}
+MADE: Final = {
+    "calls.py": "async_calls.py",
+    "cluster_calls.py": "async_cluster_calls.py",
+    "feed.py": "async_feed.py",
+}
 RULES: Final = (
     (r"\basync def\b", "def"),
     (r"\bawait ", ""),
     (r"\bfor (\w+) in (.+):\n +yield \1\n", r"yield from \2\n"),  # as no coroutine can
     (r"\bAsync(\w+)", r"\1"),
+    (r"\bStopAsyncIteration\b", "StopIteration"),
+    (r"\b__a(next|enter|exit)__\b", r"__\1__"),
+    (r"\ba(close|send|throw)\(", r"\1("),
+    (r"\bGenerator\[(.+), None\]", r"Generator[\1, None, None]"),
     (r"\basync_(\w+ import)\b", r"\1"),
 )
 SORT_IMPORTS: Final = (sys.executable, "-m", "ruff", "check", "--select=I", "--fix", "--quiet")

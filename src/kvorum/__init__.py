@@ -38,10 +38,12 @@ from kvorum.errors import (
 
 if TYPE_CHECKING:
     from kvorum.client.arguments import JSON, TEXT, Codec
+    from kvorum.client.async_feed import AsyncChangeFeed
     from kvorum.client.asynchronous import AsyncClient, AsyncTable
     from kvorum.client.blocking import Client, Table
     from kvorum.client.changes import Change
     from kvorum.client.details import AsideCopy, LocalCopy, TableDescription
+    from kvorum.client.feed import ChangeFeed
     from kvorum.client.listing import Record
     from kvorum.client.store import Ack, Found, Sibling, Stored
 
@@ -53,6 +55,8 @@ _PLACES: Final = {
     "Client": "kvorum.client.blocking",
     "Table": "kvorum.client.blocking",
     "Change": "kvorum.client.changes",
+    "ChangeFeed": "kvorum.client.feed",
+    "AsyncChangeFeed": "kvorum.client.async_feed",
     "Record": "kvorum.client.listing",
     **dict.fromkeys(("JSON", "TEXT", "Codec"), "kvorum.client.arguments"),
     **dict.fromkeys(("Ack", "Found", "Sibling", "Stored"), "kvorum.client.store"),
@@ -176,11 +180,13 @@ __all__ = [
     "TEXT",
     "Ack",
     "AsideCopy",
+    "AsyncChangeFeed",
     "AsyncClient",
     "AsyncTable",
     "BadContext",
     "BadRequest",
     "Change",
+    "ChangeFeed",
     "Client",
     "Codec",
     "Conflict",

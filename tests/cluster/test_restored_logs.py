@@ -34,7 +34,7 @@ def test_a_restored_cluster_tells_programs_to_begin_anew(partitions: int, tmp_pa
         assert command(new, "restore", str(tmp_path)).returncode == 0
         refused = command(new, "watch", "--table", "seats", "--name", "billing")
         assert refused.returncode == kvorum.BadRequest.exit_code
-        (advice,) = re.findall(r"kvorum (delete \S+ --table consumers)", refused.stderr)
+        (advice,) = re.findall(r"kvorum (delete \S+ --table kvorum\.consumers)", refused.stderr)
         seats = client.table("seats", values=kvorum.TEXT)
         assert seats.put("lock", "ben").index > before
         for is_anew in (True, False):

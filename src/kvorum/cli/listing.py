@@ -1,5 +1,10 @@
 """``kvorum keys``, ``range`` and ``watch``: lists, a line each, while they are made."""
 
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import Annotated
 
@@ -94,25 +99,52 @@ def _lines(record: Record[bytes]) -> bytes:
     return "".join(f"{sort_key}\t{shown(value, len(value))}\n" for value in values).encode()
 
 
+@contextmanager
+def _unwinding_on_sigterm() -> Iterator[None]:
+    """Let SIGTERM run the cleanup of ``with`` blocks before it ends the process as usual."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    previous = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+    try:
+        yield
+    except SystemExit:
+        signal.signal(signal.SIGTERM, previous)
+        signal.raise_signal(signal.SIGTERM)
+        raise
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
 def watch(
     table: TableName = DEFAULT_TABLE,
-    name: Annotated[str, "--name TEXT", "Go on where the last watch of this name was ended."] = "",
-    anew: Annotated[bool, "--anew", "Begin with the oldest change that there is."] = False,
+    name: Annotated[str, "--name TEXT", "Resume from the position saved under this name."] = "",
+    anew: Annotated[bool, "--anew", "Start with the oldest stored change."] = False,
+    timeout: Annotated[
+        float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."
+    ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Print the changes of an atomic table as they come, a line each, until Ctrl-C.
+    """Print the changes of an atomic table as they happen, one per line, until Ctrl-C.
 
-    Those of one key come in their order. They are kept for a day: if the last watch of a name was
-    ended before that, or in another cluster, --anew begins again.
+    The changes of one key are in order. During an outage the command waits and retries. With
+    --name it saves its position, also on Ctrl-C and SIGTERM. Changes are kept for a day: if the
+    saved position is older, or is from another cluster, start again with --anew.
     """
-    with connect_to(nodes) as client, long_output() as write:
-        for change in client.table(table).changes(name, anew=anew):
+    with (
+        _unwinding_on_sigterm(),
+        connect_to(nodes) as client,
+        long_output() as write,
+        client.table(table).changes(name, anew=anew, timeout_seconds=timeout) as changes,
+    ):
+        for change in changes:
             document = {
                 "key": bytes_document(change.key),
                 "sort_key": bytes_document(change.sort_key),
                 "value": None if change.value is None else bytes_document(change.value),
                 "index": change.index,
                 "expired": change.expired,
+                "deleted": change.deleted,
             }
             key = shown(change.key) + (f" {shown(change.sort_key)}" if change.sort_key else "")
             gone = "(expired)" if change.expired else "(deleted)"

@@ -5,7 +5,6 @@ The blocking ones in ``cluster_calls.py`` are made of them, as ``async_calls.py`
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -13,7 +12,6 @@ from kvorum.client import questions
 from kvorum.client.arguments import JSON, Codec, Key, MemberAction, V
 from kvorum.client.async_calls import AsyncCalls
 from kvorum.client.details import decode_aside, decode_copies, describe_tables
-from kvorum.client.session import Session
 from kvorum.client.store import Store
 from kvorum.client.users import (
     User,
@@ -50,14 +48,6 @@ class AsyncStoreCalls(Store, AsyncCalls):
     def _near(self) -> Topology:
         """The topology as it would be if there was only the region that this client is in."""
         return view_of(self.topology, self._entered().routes.region or "")
-
-    @abstractmethod
-    def _entered(self) -> Session:
-        """Return the session of a client that is connected."""
-
-    @abstractmethod
-    def _draw_id(self) -> bytes:
-        """Return eight random bytes."""
 
     def sets(self, name: str, *, values: Codec[V] = JSON) -> ElementTable[AsyncSet[V]]:
         """Return a table that was created with ``resolution="set"``; ``sets(name)[key]`` is a set.

@@ -100,6 +100,7 @@ class AsyncClient(AsyncStoreCalls):
         region: str = "",
     ) -> None:
         """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
+        super().__init__()
         self._zone = zone
         self._region = region
         login = self._login = read_login(addresses, secure)
@@ -188,6 +189,12 @@ class AsyncClient(AsyncStoreCalls):
 
         In a forked process, this does not affect the parent's connections.
         """
+        try:
+            await self._save_positions()
+        finally:
+            self._disconnect()
+
+    def _disconnect(self) -> None:
         if self._session is None or self._is_closed:
             return
         if self._pid != getpid():

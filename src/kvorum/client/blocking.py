@@ -95,6 +95,7 @@ class Client(StoreCalls):
         region: str = "",
     ) -> None:
         """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
+        super().__init__()
         self._zone = zone
         self._region = region
         # What may be refused comes first: there is nothing to close then.
@@ -217,10 +218,13 @@ class Client(StoreCalls):
 
         In a forked process, this does not affect the parent's connections.
         """
-        self._is_closed = True
-        self._drop_inherited()
-        for driver in self._drivers.copy().values():
-            driver.close(threading.get_ident())
+        try:
+            self._save_positions()
+        finally:
+            self._is_closed = True
+            self._drop_inherited()
+            for driver in self._drivers.copy().values():
+                driver.close(threading.get_ident())
 
     def __enter__(self) -> Self:
         return self

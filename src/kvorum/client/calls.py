@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from kvorum.client import operations, questions, requests
 from kvorum.client.arguments import (
+    DEFAULT_ATTEMPTS,
     Codec,
     Context,
     Items,
@@ -25,18 +26,19 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.listing import KeyWalk, RangeWalk, Record, RecordWalk, range_query
 from kvorum.client.requests import Call, Request
+from kvorum.client.runtime import Runtime
 from kvorum.client.store import AnyTable, Found, Stored
-from kvorum.errors import BadRequest, KvorumError, UnknownTable
+from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.quorum import DurabilityName
 from kvorum.wire.requests import READ_FIRST
 
 if TYPE_CHECKING:
-    from kvorum.client.changes import Change
+    from kvorum.client.feed import ChangeFeed
 
 T = TypeVar("T")
 
 
-class Calls(ABC):
+class Calls(Runtime):
     """Runs the requests of one client."""
 
     _call: type[Call]  # who waits for requests
@@ -53,7 +55,14 @@ class Calls(ABC):
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         """Forget puts that are not sent again."""
 
+    def _save_positions(self) -> None:
+        """Save the positions of all change feeds. Called before the client is closed."""
+        for reader in list(self._readers):
+            reader.save_or_warn()
+
     def _run(self, request: Request[T]) -> T:
+        if self._starting_feeds:
+            self._wait_for_feeds()
         call = self._call()
         self._submit([request], call)
         self._wait(call, [request])
@@ -64,6 +73,8 @@ class Calls(ABC):
         window: int = operations.WINDOW,
     ) -> list[Any]:  # fmt: skip
         """Return the results in order; errors among them, or else the first one is raised."""
+        if self._starting_feeds:
+            self._wait_for_feeds()
         pipeline = operations.Pipeline(made, window)
         call = self._call()
         while not pipeline.finished:
@@ -75,13 +86,19 @@ class Calls(ABC):
         return results if return_exceptions else operations.all_succeeded(results)
 
     def _run_update(self, update: operations.Update[V]) -> Stored[V]:
+        if self._starting_feeds:
+            self._wait_for_feeds()
+        deadline = self._now() + self._timeout
         try:
             while True:
                 call = self._call()
                 self._submit([update.request], call)
                 self._wait(call, [update.request])
-                if not update.advance():
+                if not update.advance(is_in_time=self._now() < deadline):
                     return update.outcome()
+                if update.backoff:
+                    left = max(0, deadline - self._now())
+                    self._sleep(min(self._random_below(update.backoff), left))
         finally:
             self._release(update.puts)
 
@@ -217,12 +234,18 @@ class TableCalls(AnyTable[V]):
         self, key: Key, merge: Merge[V], *, sort_key: Key = b"",
         ttl_seconds: Lifetime | None = None, r: int | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", attempts: int = 5, **unknown: Never,
+        content_type: str = "", attempts: int = DEFAULT_ATTEMPTS, **unknown: Never,
     ) -> Stored[V]:  # fmt: skip
-        """Get, give the tuple of values to ``merge``, put what it returns; None deletes.
+        """Read the key, pass the tuple of its values to ``merge``, and write the result.
 
-        If the outcome of the put stays in doubt the key is read again. ``merge`` is called
-        again only where that write is not found, at most ``attempts`` times in all.
+        A result of None deletes the key. ``merge`` may be called more than once:
+
+        - In an atomic table, if another write comes first, the update is retried after a random
+          pause. ``Conflict`` is raised when the client's timeout has passed.
+        - If the outcome of the write is unknown and a read does not find it, the update is
+          retried, up to five times in all.
+
+        An explicit ``attempts`` replaces both limits with a maximum number of calls of ``merge``.
         """
         if unknown:
             raise no_such_argument(self.update, unknown)
@@ -409,24 +432,23 @@ class TableCalls(AnyTable[V]):
         while not walk.done:
             yield from walk.read_page(self._client._run(walk.next_page()))
 
-    def changes(self, name: str = "", *, anew: bool = False) -> Iterator[Change[V]]:
-        """Yield every change of an atomic table from now on, those of one key in their order.
+    def changes(
+        self, name: str = "", *, anew: bool = False, timeout_seconds: Lifetime | None = None
+    ) -> ChangeFeed[V]:
+        """Return an iterator over the changes of an atomic table, in order for each key.
 
-        It waits for the next one, for ever. With a ``name`` it begins with the oldest change there
-        is, and later goes on where the last program of that name was. After a crash some changes
-        come twice, but none is missed. They are kept for a day. Whoever comes later, or from
-        another cluster, gets a ``BadRequest``: with ``anew`` it begins with the oldest change
-        again.
+        Without a ``name`` it starts at this call. With a ``name`` it resumes from the position that
+        was saved under that name, or starts with the oldest stored change; ``anew`` starts there in
+        any case. Changes can be delivered twice, but none is skipped. Consumers with the same name
+        each receive every change: they do not share the work.
+
+        The iterator retries during an outage. With ``timeout_seconds`` the iteration ends when no
+        change has arrived for that long, and can be resumed. If an outage lasts that long, its
+        error is raised. Changes are kept for a day; an older position raises ``BadRequest``.
         """
-        from kvorum.client.changes import Follower  # Here, as few programs follow any.
+        # Imported here because few programs need them.
+        from kvorum.client.changes import Consumer
+        from kvorum.client.feed import ChangeFeed
 
-        follower = Follower(self.name, name, self._values, anew)
-        if name:
-            try:
-                follower.go_on(self._client._run(follower.find()))
-            except UnknownTable:
-                self._client._run(follower.create())
-        while True:
-            yield from follower.read_answer(self._client._run(follower.next_changes()))
-            if (position := follower.save()) is not None:
-                self._client._run(position)
+        timeout = None if timeout_seconds is None else timeout_microseconds(timeout_seconds)
+        return ChangeFeed(self._client, Consumer(self.name, name, self._values, anew), timeout)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from kvorum.client.arguments import (
     AS_THE_TABLE,
     BYTES,
+    DEFAULT_ATTEMPTS,
     Codec,
     Merge,
     PutOptions,
@@ -30,6 +31,9 @@ WINDOW: Final = 256  # requests in flight at once
 PARTS: Final = 16  # a window is so many times the smallest part
 WINDOW_BYTES: Final = 8 << 20  # and the keys and values in them, and in their answers
 ANSWER_BYTES: Final = 512 << 10  # what is expected of the first gets, until one is answered
+# Limits of the random pause after a conflict, in microseconds. The limit doubles each time.
+FIRST_BACKOFF: Final = 4_000
+LONGEST_BACKOFF: Final = 500_000
 
 T = TypeVar("T")
 
@@ -43,26 +47,40 @@ class Update(Generic[V]):
     """
 
     def __init__(self, get: Get[V], merge: Merge[V], options: PutOptions, attempts: Given) -> None:
+        # Without an explicit limit, conflicts are retried until the client's timeout.
+        self._retries_conflicts = attempts is DEFAULT_ATTEMPTS
         if number("attempts", attempts) < 1:
             raise BadRequest(f"attempts={attempts}: must be at least 1")
         self._options = options
         self._merge = merge
         self._attempts = attempts
+        self._conflicts = 0
+        self.backoff = 0  # in microseconds
         self.puts: list[Put[Any]] = []  # every one made; released when all is over
         self._doubted: Put[V] | None = None  # the last one whose outcome was unknown
         self._get = get  # the first one
         self.request: Get[V] | Put[V] = get
 
-    def advance(self) -> bool:
-        """Take note that ``request`` is done; False if that was the last one."""
+    def advance(self, is_in_time: bool = True) -> bool:
+        """Take note that ``request`` is done; return False if it was the last one.
+
+        If ``backoff`` is not 0 afterwards, the caller pauses for a random time below it.
+        """
         request = self.request
+        self.backoff = 0
         if isinstance(request, Get):
             if request.error is not None:
                 return False
             self._go_on_from(request)
             return True
-        if isinstance(request.error, Conflict) and self._attempts:
-            self.request = self._get.anew()  # Somebody was faster, in an atomic table.
+        if isinstance(request.error, Conflict):
+            self._conflicts += 1
+            if self._retries_conflicts:
+                self._attempts += 1  # Only the time limits these retries.
+            if not self._attempts or (self._retries_conflicts and not is_in_time):
+                return False
+            self.backoff = min(FIRST_BACKOFF << min(self._conflicts - 1, 16), LONGEST_BACKOFF)
+            self.request = self._get.anew()
             return True
         if isinstance(request.error, OutcomeUnknown):
             self._doubted = request
@@ -102,6 +120,13 @@ class Update(Generic[V]):
         request = self.request
         if request.error is not None:
             self._check_doubt(request.error)
+        if isinstance(request.error, Conflict):
+            limit = "timeout_seconds of the client" if self._retries_conflicts else "attempts"
+            raise Conflict(
+                f"{request.error}. update() gave up after {self._conflicts} conflicting write(s): "
+                f"try again, raise {limit}, or use add() for a number",
+                request.error.found,
+            )
         if isinstance(request, Get):
             request.outcome()
             raise AssertionError("a get that succeeds is followed by a put")

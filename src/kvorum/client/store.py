@@ -215,8 +215,10 @@ class Found(Generic[V]):
             key = self._key.decode("utf-8", "backslashreplace")
             raise UndecodableValue(
                 f"the value of key {key!r} cannot be read: {error}; .data has its bytes",
-                data, self.context,
-            ) from error  # fmt: skip
+                data,
+                self.context,
+                key if key.encode() == self._key else self._key,
+            ) from error
         return value
 
     def __bool__(self) -> bool:

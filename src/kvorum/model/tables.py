@@ -38,7 +38,9 @@ from kvorum.model.quorum import (
 
 DEFAULT_TABLE: Final = "default"
 DEFAULT_TABLE_ID: Final = b"default\0"
-CONSUMERS: Final = "consumers"  # where programs that follow a table note how far they are
+# The tables in which consumers of change feeds store their positions (``client/changes.py``).
+CONSUMERS: Final = "kvorum.consumers"
+LEGACY_CONSUMERS: Final = "consumers"
 
 MAX_SIBLINGS: Final = 100
 MAX_ELEMENTS: Final = 1000  # ``max_siblings`` of a new table of sets or maps

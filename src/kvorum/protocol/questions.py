@@ -8,7 +8,7 @@ users and tables count it, and whether the log names who asked. The rows of the 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from kvorum.model.tables import CONSUMERS
+from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
 from kvorum.model.users import EVERYTHING, MONITOR, Level
 from kvorum.protocol.environment import ClientPort
 
@@ -66,7 +66,7 @@ def need_to_create(core: "Core", name: str) -> Need:
     """
     if core.registry.by_name(name) is not None:
         return Need(Level.READ, name)
-    return Need(Level.WRITE if name == CONSUMERS else Level.ADMIN, name)
+    return Need(Level.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else Level.ADMIN, name)
 
 
 class Question(NamedTuple):

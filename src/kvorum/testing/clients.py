@@ -8,11 +8,13 @@ from kvorum.client.addresses import Address
 from kvorum.client.blocking import Client
 from kvorum.client.calls import Calls
 from kvorum.client.logins import is_login
+from kvorum.client.questions import Ask
 from kvorum.client.requests import Call, Request
 from kvorum.client.session import Session
 from kvorum.errors import BadRequest, Refused
 from kvorum.simulator.plan import FIRST_CLIENT
 from kvorum.simulator.shell import SimulatedShell
+from kvorum.wire.messages.changes import ChangesQuery, WaitQuery
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
@@ -23,6 +25,9 @@ OVER: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each test, "
     "and import anew there what connects when it is imported"
 )
+# The virtual time, in microseconds, that may pass at once while there are only long polls:
+POLL_ALLOWANCE: Final = 10_000  # after a poll is sent, in case that it is answered immediately
+DELIVERY_ALLOWANCE: Final = 120_000  # after a write to a polled table, until nodes report it
 
 
 def refuse_tls(addresses: str | list[str], secure: str) -> None:
@@ -56,6 +61,7 @@ class SimulatedClient(Client):
 
     def close(self) -> None:
         if not self.cluster.is_over:
+            self._save_positions()
             with self.cluster.turns:
                 self._shell.call_session(lambda session: session.close())
 
@@ -68,12 +74,26 @@ class SimulatedClient(Client):
     def _draw_id(self) -> bytes:
         return self.cluster.draw(8)
 
+    def _now(self) -> int:
+        return self.cluster.now
+
+    def _sleep(self, duration: int) -> None:
+        self._pause(duration, is_idle=False)
+
+    def _idle(self, duration: int) -> None:
+        self._pause(duration, is_idle=True)
+
+    def _pause(self, duration: int, is_idle: bool) -> None:
+        call = Call()
+        start_timer(self.cluster, self._shell, duration, call)
+        self.cluster.turns.wait_until(lambda: not call.open, is_idle)
+
     def _submit(self, made: list[Any], call: Call) -> None:
         submit(self.cluster, self._shell, made, call)
 
     def _wait(self, call: Call, made: list[Any]) -> None:
         try:
-            self.cluster.turns.wait_until(lambda: call.open <= call.enough)
+            self.cluster.turns.wait_until(lambda: call.open <= call.enough, are_long_polls(made))
         except BaseException:
             abandon(self._session, made)
             raise
@@ -98,11 +118,35 @@ def submit(cluster: "Cluster", shell: SimulatedShell, made: list[Any], call: Cal
         raise Refused(OVER)
     with cluster.turns:
         shell.call_session(send)
+        if are_long_polls(made):
+            cluster.polled_tables.update(request.table for request in made)
+            cluster.turns.allow_idle(POLL_ALLOWANCE)
+
+
+def are_long_polls(made: list[Any]) -> bool:
+    """Return whether all requests wait for a change, as those of ``changes`` and ``wait`` do."""
+    return bool(made) and all(
+        isinstance(request, Ask)
+        and isinstance(request.question, ChangesQuery | WaitQuery)
+        and request.question.wait_ms > 0
+        for request in made
+    )
+
+
+def start_timer(cluster: "Cluster", shell: SimulatedShell, duration: int, call: Call) -> None:
+    """Keep a call open for so many microseconds of virtual time."""
+    if cluster.is_over:
+        raise Refused(OVER)
+    call.open += 1
+    with cluster.turns:
+        shell.world.schedule.after(duration, call.settled)
 
 
 def tell(cluster: "Cluster", shell: SimulatedShell, made: list[Any]) -> None:
     """Add to the trace what has become of requests for keys."""
     for request in made:
+        if isinstance(request, requests.Put) and request.table in cluster.polled_tables:
+            cluster.turns.allow_idle(DELIVERY_ALLOWANCE)
         if request.done and request.partition_key:
             kind = type(request).__name__.lower()
             key = request.partition_key.decode("utf-8", "backslashreplace")

@@ -5,6 +5,10 @@ in the kernel, for a lock or for another thread. Those that wait for the cluster
 time, the oldest thread first. So a run depends on its seed, and not on what a machine is busy with.
 New threads wait for a turn before they begin, since they may take their work from one queue.
 
+A long poll, such as that of a background worker in ``changes()``, is an *idle* wait. While there
+are only idle waits and some other thread or task could still act, virtual time advances no faster
+than real time. Otherwise a lock would expire while the test sleeps for a millisecond.
+
 Linux says which thread sleeps. Elsewhere threads work all the same, in an order of their own.
 """
 
@@ -12,7 +16,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from time import sleep  # A test may replace time.sleep.
+from time import monotonic, sleep  # A test may replace those of the module.
 from types import FrameType
 from typing import Any, Final, Self
 
@@ -22,6 +26,10 @@ GLANCE_SECONDS: Final = 0.00005  # between two looks at threads that may fall as
 PATIENCE_SECONDS: Final = 1.0  # of processor time, for a thread that never sleeps
 TICKS_A_SECOND: Final = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
 FOR_EVER: Final = 1 << 62
+# During idle waits, virtual time advances in steps of this length, each after as much real time.
+# Shorter pauses of a test move no time at all, so that they do not make its runs differ.
+IDLE_STEP_SECONDS: Final = 0.25
+IDLE_CHECK_SECONDS: Final = 0.01
 TASKS: Final = "/proc/self/task"
 Condition = Callable[[], bool]
 
@@ -38,10 +46,11 @@ def _read(path: str) -> bytes:
 class _Turn:
     """A thread that waits for its turn: for a condition, and then for all others to be quiet."""
 
-    __slots__ = ("condition", "is_given", "signal")
+    __slots__ = ("condition", "is_given", "is_idle", "signal")
 
-    def __init__(self, condition: Condition) -> None:
+    def __init__(self, condition: Condition, is_idle: bool) -> None:
         self.condition = condition
+        self.is_idle = is_idle
         self.is_given = False
         self.signal = threading.Lock()  # held while the thread sleeps
         self.signal.acquire()
@@ -62,8 +71,13 @@ class Turns:
         self._asleep: dict[str, bytes] = {}  # by thread, what the last look has found
         self._busy: dict[str, float] = {}  # its processor time when first seen so
         self._profiler: Any = None
+        self._bystanders: set[threading.Thread] = set()  # threads that are older than the cluster
+        self._arrival = threading.Event()  # set when a thread begins to wait
+        self._idle_limit = 0  # the virtual time up to which idle waits may advance the clock
+        self._standstill = (-1, 0.0)  # a virtual time, and the real time when it was first seen
 
     def watch_new_threads(self) -> None:
+        self._bystanders = set(threading.enumerate()) - {threading.current_thread()}
         self._profiler = threading.getprofile()
         threading.setprofile(self._on_first_call)
 
@@ -82,14 +96,46 @@ class Turns:
     def __exit__(self, *error: object) -> None:
         self._world.release()
 
-    def wait_until(self, condition: Condition) -> None:
+    def allow_idle(self, duration: int) -> None:
+        """Let idle waits advance the clock by so many microseconds without delay."""
+        self._idle_limit = max(self._idle_limit, self._schedule.now + duration)
+
+    def idle_limit(self) -> int | None:
+        """Return the time up to which idle waits may advance the clock now; None if not at all."""
+        now = self._schedule.now
+        if now >= self._idle_limit:
+            if now != self._standstill[0]:
+                self._standstill = (now, monotonic())
+            if monotonic() - self._standstill[1] < IDLE_STEP_SECONDS:
+                return None
+            self.allow_idle(round(IDLE_STEP_SECONDS * 1_000_000))
+        return self._idle_limit
+
+    def has_free_threads(self) -> bool:
+        """Return whether another thread of the test is not waiting for the cluster."""
+        return any(
+            thread not in self._waiting and thread not in self._bystanders
+            for thread in threading.enumerate()
+            if thread is not threading.current_thread()
+        )
+
+    def wait_for_time(self, time: int, condition: Condition) -> None:
+        """Return at a virtual time, or earlier if the condition holds."""
+        schedule = self._schedule
+        with self:
+            schedule.at(max(time, schedule.now), lambda: None)  # Conditions are checked per event.
+        self.wait_until(lambda: schedule.now >= time or condition())
+
+    def wait_until(self, condition: Condition, is_idle: bool = False) -> None:
         """Return when the condition holds and it is this thread's turn; time passes meanwhile."""
-        turn = _Turn(condition)
+        turn = _Turn(condition, is_idle)
         thread = threading.current_thread()
         with self._guard:
             self._waiting[thread] = turn
             if self._driver is None:
                 self._driver = turn
+            else:
+                self._arrival.set()
         try:
             if self._driver is not turn:
                 turn.signal.acquire()
@@ -121,10 +167,16 @@ class Turns:
                     del self._waiting[thread]
                     turn.is_given = True
                     turn.signal.release()
-            if turn is None:
-                enough = own.condition if len(self._waiting) == 1 else self._is_anybody_due
-                with self._world:
-                    self._schedule.run_until(FOR_EVER, enough)
+                    continue
+                all_are_idle = all(each.is_idle for each in self._waiting.values())
+                self._arrival.clear()
+            limit = self.idle_limit() if all_are_idle and self.has_free_threads() else FOR_EVER
+            if limit is None:
+                self._arrival.wait(IDLE_CHECK_SECONDS)
+                continue
+            enough = own.condition if len(self._waiting) == 1 else self._is_anybody_due
+            with self._world:
+                self._schedule.run_until(limit, enough)
 
     def _is_anybody_due(self) -> bool:
         return any(turn.condition() for turn in list(self._waiting.values()))

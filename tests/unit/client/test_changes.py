@@ -58,7 +58,7 @@ def test_who_comes_too_late_is_told_so() -> None:
         cluster.sleep(150)  # until its puts cannot be repeated any more
         with pytest.raises(kvorum.BadRequest, match="kept for a day"):
             list(islice(seats.changes("billing"), 3))
-        client.table("consumers").delete("seats/billing")
+        client.table("kvorum.consumers").delete("seats/billing")
         assert "12A" not in caught_up(seats, "billing"), "it begins with what there is"
 
 
@@ -114,7 +114,7 @@ def test_a_place_of_another_cluster_is_refused_until_the_program_begins_anew(ahe
         client.create_table("seats", resolution="atomic")
         cluster.later(3600 * ahead)
         assert caught_up(client.table("seats", values=kvorum.JSON), "billing")
-        place = client.table("consumers").get("seats/billing").value
+        place = client.table("kvorum.consumers").get("seats/billing").value
     assert place is not None
     with Cluster() as cluster, kvorum.connect() as client:
         cluster.later(3600 * (not ahead))

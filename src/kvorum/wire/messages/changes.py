@@ -12,8 +12,9 @@ NOW: Final = -1  # in place of a row: follow the log from here on
 NO_ANSWER: Final = -2  # this node is not asked for the partition, or cannot answer for it
 OLDEST: Final = -3  # in place of a row: follow the log from its first row on disk
 GONE: Final = -4  # the node no longer has the rows that follow
+UNKNOWN_ROW: Final = 0  # the row of a change that an older node has read
 
-# In refusals: the key of the table ``consumers`` that has the program's place. Clients know it.
+# A placeholder in refusals, which clients replace with the key of the consumer's stored position.
 PLACE_KEY: Final = "TABLE/NAME"
 
 # Partition, index, when, whether the value has expired, engine key, copy.
@@ -39,6 +40,16 @@ class ChangesAnswer(Message, tag=153):
     position: list[int]  # behind these changes
     changes: list[Change]
     ahead: list[int] = []  # partitions whose log has not come to the position at this owner
+    # For each change, the number of its log row, and the previous copy if the row has it.
+    details: list[tuple[int, bytes]] = []
+    # Partitions whose log was not read to its end, because of a size limit or an absent owner.
+    unread: list[int] = []
+
+    def all_details(self) -> list[tuple[int, bytes]]:
+        """Return ``details``, or placeholders if the response is from an older node."""
+        if len(self.details) == len(self.changes):
+            return self.details
+        return [(UNKNOWN_ROW, b"")] * len(self.changes)
 
 
 class WaitQuery(Message, tag=150):

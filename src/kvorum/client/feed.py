@@ -1,0 +1,347 @@
+"""The blocking form of ``async_feed.py``, made by scripts/unasync.py."""
+
+from __future__ import annotations
+
+import copy
+import logging
+import os
+from collections.abc import Generator
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+
+from kvorum.client import questions, requests
+from kvorum.client.arguments import V
+from kvorum.client.changes import Change, Consumer
+from kvorum.client.feed_lifecycle import Lifecycle
+from kvorum.client.questions import WAIT_PATIENCE
+from kvorum.client.requests import Request
+from kvorum.errors import (
+    PASSING,
+    BadRequest,
+    KvorumError,
+    NotAllowed,
+    QuorumNotMet,
+    Throttled,
+    UnknownTable,
+)
+from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
+
+if TYPE_CHECKING:
+    from kvorum.client.calls import Calls
+
+# Durations are in microseconds.
+SAVE_INTERVAL: Final = 1_000_000  # between saves while a batch is being handled
+SAVE_TIMEOUT: Final = 3_000_000  # so that an outage does not hold up deliveries or a shutdown
+SAVE_RETRY_INTERVAL: Final = 5_000_000
+FIRST_RETRY_PAUSE: Final = 50_000
+LONGEST_RETRY_PAUSE: Final = 1_000_000
+LONGEST_POLL: Final = 5_000_000  # Nodes respond after this time even if nothing has changed.
+
+T = TypeVar("T")
+logger: Final = logging.getLogger("kvorum.changes")
+
+
+class Reader(Generic[V]):
+    """Fetches the changes of one consumer and saves its position.
+
+    It is separate from the iterator so that it can still save after the iterator is discarded.
+    """
+
+    def __init__(self, client: Calls, consumer: Consumer[V], timeout: int | None) -> None:
+        self.client = client
+        self.consumer = consumer
+        self.is_closed = False
+        self._timeout = timeout
+        self._process = os.getpid()
+        self._needs_position = bool(consumer.key)
+        self._start_error: KvorumError | None = None
+        self._save_due_at = 0
+        self._save_postponed_until = 0
+        self._abandoned_position: list[int] | None = None  # whose last save has failed
+        self._retry_pause = 0  # 0 unless the last request for changes has failed
+
+    def start(self, retry: bool) -> None:
+        """Fix the point from which an unnamed consumer receives changes.
+
+        An error is kept for the first ``next``, where programs expect it. Without ``retry`` a
+        temporary error only delays the start until then.
+        """
+        deadline = self._deadline()
+        try:
+            while True:
+                try:
+                    self._fetch(0)
+                    return
+                except PASSING as error:
+                    if not retry:
+                        self._note_outage(error)
+                        return
+                    self._pause_or_raise(error, deadline)
+        except KvorumError as error:
+            self._start_error = error
+
+    @property
+    def has_started(self) -> bool:
+        """Whether ``start`` has succeeded, or has failed for good."""
+        return self._start_error is not None or min(self.consumer.batch.position()) >= 0
+
+    def raise_start_error(self) -> None:
+        error, self._start_error = self._start_error, None
+        if error is not None:
+            raise error
+
+    def next_change(self) -> Change[V] | None:
+        """Return the next change; None after the timeout, or if the feed was closed."""
+        self.raise_start_error()
+        self._process = os.getpid()
+        self.acknowledge()
+        deadline = self._deadline()
+        while not self.is_closed:
+            batch = self.consumer.batch
+            is_exhausted = batch.delivered == len(batch.changes)
+            if is_exhausted or self.client._now() >= self._save_due_at:
+                self._save_or_postpone()
+            if not is_exhausted:
+                batch.delivered += 1
+                return batch.changes[batch.delivered - 1]
+            try:
+                if not self._poll(deadline):
+                    self._save_or_postpone()
+                    break
+            except PASSING as error:
+                self._pause_or_raise(error, deadline)
+        return None
+
+    def acknowledge(self) -> None:
+        """Count every delivered change as handled."""
+        batch = self.consumer.batch
+        batch.handled = batch.delivered
+
+    def _deadline(self) -> int | None:
+        return None if self._timeout is None else self.client._now() + self._timeout
+
+    def _run(self, request: Request[T]) -> T:
+        """Run a request. Unlike the client's ``_run``, this does not wait for feeds to start."""
+        call = self.client._call()
+        self.client._submit([request], call)
+        self.client._wait(call, [request])
+        if request.error is not None:
+            # The traceback of the original would form a reference cycle with the request. That
+            # would keep the iterator alive after a ``break``, and delay saving its position.
+            raise copy.copy(request.error)
+        return request.outcome()
+
+    # Fetching changes.
+
+    def _poll(self, deadline: int | None) -> bool:
+        """Fetch a batch; return False if the deadline has passed and no change is left to read."""
+        if self._needs_position:
+            self._load_position()
+        wait = LONGEST_POLL if deadline is None else max(0, deadline - self.client._now())
+        has_advanced, is_complete = self._fetch(min(wait, LONGEST_POLL))
+        if self.consumer.batch.changes or deadline is None or self.client._now() < deadline:
+            return True
+        if not is_complete and not has_advanced:
+            raise QuorumNotMet(
+                f"some partitions of table {self.consumer.table!r} have no reachable replica, so "
+                "there may be more changes; try again later"
+            )
+        return not is_complete
+
+    def _fetch(self, wait: int) -> tuple[bool, bool]:
+        """Return whether the position has advanced, and whether all logs were read to the end."""
+        request = self.consumer.changes_request(wait)
+        request.patience = WAIT_PATIENCE - LONGEST_POLL + wait
+        request.timeout = wait + self.client._timeout
+        try:
+            answer = self._run(request)
+        except BadRequest as error:
+            raise self.consumer.explain(error) from None
+        if self._retry_pause:
+            self._retry_pause = 0
+            logger.info("the changes of table %r can be read again", self.consumer.table)
+        return self.consumer.receive(answer), not answer.unread
+
+    def _note_outage(self, error: KvorumError) -> None:
+        if not self._retry_pause:
+            logger.warning(
+                "cannot read the changes of table %r, retrying: %s", self.consumer.table, error
+            )
+        self._retry_pause = min(2 * self._retry_pause or FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE)
+
+    def _pause_or_raise(self, error: KvorumError, deadline: int | None) -> None:
+        """Pause after a temporary error. At the deadline raise it: the feed may not be drained."""
+        left = None if deadline is None else deadline - self.client._now()
+        if left is not None and left <= 0:
+            raise error
+        self._note_outage(error)
+        pause = self._retry_pause // 2 + self.client._random_below(self._retry_pause // 2)
+        if isinstance(error, Throttled):
+            pause = max(pause, error.wait_ms * 1000)
+        self.client._idle(pause if left is None else min(pause, left))
+
+    # The stored position.
+
+    def _load_position(self) -> None:
+        """Find the stored position, after earlier feeds of this name have saved theirs."""
+        consumer = self.consumer
+        for other in list(self.client._readers):
+            if other.is_closed and other.consumer.key == consumer.key:
+                other.close()
+        refusals: list[str] = []
+        for table in (CONSUMERS, LEGACY_CONSUMERS):
+            try:
+                found = self._run(requests.make_get(table, consumer.key, b"", None, None))
+            except UnknownTable:
+                continue
+            except NotAllowed as error:
+                refusals.append(str(error))
+                continue
+            if consumer.resume(table, found):
+                break
+        if len(refusals) == 2:
+            raise NotAllowed(refusals[0])
+        self._needs_position = False
+        self.client._readers[self] = None
+
+    def _save_or_postpone(self) -> None:
+        now = self.client._now()
+        if now < self._save_postponed_until:
+            return
+        # Set first, so that a caller who keeps cancelling a slow save still gets changes.
+        self._save_postponed_until = now + SAVE_RETRY_INTERVAL
+        try:
+            self.save(min(SAVE_TIMEOUT, self.client._timeout))
+        except PASSING as error:
+            self._save_postponed_until = self.client._now() + SAVE_RETRY_INTERVAL
+            logger.warning(
+                "cannot save the position of consumer %r, will retry: %s", self.consumer.key, error
+            )
+        else:
+            self._save_postponed_until = 0
+            self._save_due_at = self.client._now() + SAVE_INTERVAL
+
+    def save(self, timeout: int) -> None:
+        """Store the position if it has changed."""
+        consumer = self.consumer
+        position = consumer.unsaved_position()
+        if position is None or self._needs_position:
+            return
+        try:
+            self._write(consumer.position_table or CONSUMERS, position, timeout)
+        except NotAllowed as refusal:
+            if consumer.position_table:
+                raise
+            # Users that were set up for earlier releases may only write to the old table.
+            try:
+                self._write(LEGACY_CONSUMERS, position, timeout)
+            except (NotAllowed, BadRequest):
+                raise refusal from None
+
+    def _write(self, table: str, position: list[int], timeout: int) -> None:
+        put = self.consumer.save_request(table, position)
+        put.timeout = timeout
+        try:
+            self._run(put)
+        except UnknownTable:
+            create = questions.ask_create(table, TableOptions())
+            put = self.consumer.save_request(table, position)
+            create.timeout = put.timeout = timeout
+            self._run(create)
+            self._run(put)
+        self.consumer.position_table = table
+        self.consumer.saved = position
+
+    def save_or_warn(self) -> None:
+        """Save for the last time. A failure is only logged, because it merely causes repeats."""
+        # A forked child must not overwrite the parent's progress with the state that it inherited.
+        if self._needs_position or self._process != os.getpid():
+            return
+        position = self.consumer.unsaved_position()
+        if position is None or position == self._abandoned_position:
+            return
+        try:
+            self.save(min(SAVE_TIMEOUT, self.client._timeout))
+        except KvorumError as error:
+            self._abandoned_position = position
+            logger.warning(
+                "cannot save the position of consumer %r, so its last changes will be delivered "
+                "again: %s",
+                self.consumer.key,
+                error,
+            )
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.save_or_warn()
+        self.client._readers.pop(self, None)
+
+
+class ChangeFeed(Lifecycle, Generator[Change[V], None, None]):
+    """An iterator over the changes of an atomic table, as returned by ``table.changes()``.
+
+    Use it as a context manager: leaving the block normally, also by ``break``, saves the position
+    after the last delivered change. If the block raises, that change is delivered again next time.
+    """
+
+    def __init__(self, client: Calls, consumer: Consumer[V], timeout: int | None) -> None:
+        self._reader = Reader(client, consumer, timeout)
+        self._is_running = False
+        self._begin(self._reader)
+
+    def __repr__(self) -> str:
+        consumer = self._reader.consumer
+        return f"{type(self).__name__}({consumer.key or consumer.table!r})"
+
+    def __next__(self) -> Change[V]:
+        if self._is_running:
+            raise RuntimeError("this feed is already waiting for a change; it allows one reader")
+        self._is_running = True
+        try:
+            self._started()
+            change = self._reader.next_change()
+        finally:
+            self._is_running = False
+        if change is None:
+            raise StopIteration
+        return change
+
+    def commit(self) -> None:
+        """Count every delivered change as handled, and save the position now or raise."""
+        reader = self._reader
+        reader.acknowledge()
+        reader.save(reader.client._timeout)
+
+    def close(self) -> None:
+        """End the feed, and save the position of the handled changes.
+
+        The last delivered change does not count as handled unless ``commit()`` was called, because
+        programs also close a feed in ``finally``, after they have failed to handle that change.
+        """
+        self._reader.close()
+
+    def __enter__(self) -> Self:
+        self._started()
+        self._reader.raise_start_error()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if kind is None:
+            self._reader.acknowledge()
+        self.close()
+
+    # Earlier releases returned a generator, so its other methods remain.
+
+    def send(self, value: None) -> Change[V]:
+        """Return the next change."""
+        return self.__next__()
+
+    def throw(self, kind: Any, value: Any = None, trace: Any = None) -> Change[V]:
+        """Close the feed and raise the given exception."""
+        self.close()
+        return super().throw(kind, value, trace)

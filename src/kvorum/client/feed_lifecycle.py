@@ -1,0 +1,108 @@
+"""How a change feed starts, and what happens when a program discards it without closing it.
+
+This is the only part of the feed that differs between the blocking client and the asyncio client.
+"""
+
+from __future__ import annotations
+
+import gc
+import threading
+import weakref
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Self
+
+from kvorum.errors import Refused
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from kvorum.client.async_feed import AsyncReader
+    from kvorum.client.feed import Reader
+
+_collector = threading.local()  # ``is_running``: this thread is collecting reference cycles
+
+
+def _note_collection(phase: str, details: dict[str, int]) -> None:
+    _collector.is_running = phase == "start"
+
+
+class Lifecycle:
+    """A blocking feed starts in its constructor, and saves as soon as it is discarded."""
+
+    def _begin(self, reader: Reader[Any]) -> None:
+        if not reader.consumer.key:
+            reader.start(retry=True)
+            return
+        if _note_collection not in gc.callbacks:
+            gc.callbacks.append(_note_collection)
+        weakref.finalize(self, _close_discarded, reader)  # It also runs when the program exits.
+
+    def _started(self) -> None:
+        """Do nothing, because the constructor has waited for the start."""
+
+
+def _close_discarded(reader: Reader[Any]) -> None:
+    # The cycle collector can interrupt any code, including the client's own, so it must not send a
+    # request. The client then saves when it is closed, or when the name is used again.
+    reader.is_closed = True
+    if not getattr(_collector, "is_running", False):
+        reader.close()
+
+
+class AsyncLifecycle:
+    """An asyncio feed starts and saves in tasks, because neither moment can be awaited.
+
+    The client holds back later requests until the start has been answered. So a write that follows
+    ``changes()`` in the program is delivered, even if the program does not wait for the start.
+    """
+
+    _starting: asyncio.Task[None] | None = None
+
+    def _begin(self, reader: AsyncReader[Any]) -> None:
+        import asyncio  # Imported here so that the blocking client does not load it.
+
+        self._unstarted = None if reader.consumer.key else reader
+        self._loop: list[asyncio.AbstractEventLoop] = []  # set when the feed is first used
+        if reader.consumer.key:
+            weakref.finalize(self, _schedule_close, self._loop, reader).atexit = False
+            return
+        try:
+            loop = asyncio.get_running_loop()
+            reader.client._entered()
+        except (RuntimeError, Refused):
+            return  # The client is not running yet, so the feed starts when it is first used.
+        self._starting = loop.create_task(reader.start(retry=False))
+        reader.client._starting_feeds[self._starting] = None
+        self._starting.add_done_callback(reader.client._starting_feeds.pop)
+
+    async def _started(self) -> None:
+        import asyncio
+
+        if not self._loop:
+            self._loop.append(asyncio.get_running_loop())
+        if self._starting is not None:
+            await asyncio.shield(self._starting)
+            self._starting = None
+        if self._unstarted is not None:
+            if not self._unstarted.has_started:
+                await self._unstarted.start(retry=True)
+            self._unstarted = None
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Wait until the feed has started, for ``feed = await table.changes()``."""
+        yield from self._started().__await__()
+        return self
+
+
+_closing: set[asyncio.Task[None]] = set()  # Event loops keep only weak references to tasks.
+
+
+def _schedule_close(loops: list[asyncio.AbstractEventLoop], reader: AsyncReader[Any]) -> None:
+    def close() -> None:
+        task = loops[0].create_task(reader.close())
+        _closing.add(task)
+        task.add_done_callback(_closing.discard)
+
+    reader.is_closed = True
+    if loops and not loops[0].is_closed():
+        loops[0].call_soon_threadsafe(close)
