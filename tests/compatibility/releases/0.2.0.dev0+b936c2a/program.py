@@ -36,7 +36,7 @@ async def expect_bad_request(request: Any) -> None:
 
 
 async def use_keys(client: Any, name: str) -> None:
-    assert (await result_of(client.create_table(name))).about == ""
+    assert not (await result_of(client.create_table(name))).about
     table = client.table(name, values=kvorum.JSON)
     stored = await result_of(table.set("alice", 1, ttl_seconds=3600))
     found = await result_of(table.get("alice", after=stored.context_text))
