@@ -12,6 +12,7 @@ from kvorum.parts.atomic.lead import Lead
 from kvorum.parts.deletes.reaping import Reaping
 from kvorum.parts.moves import decree, homes, planner, succession
 from kvorum.parts.moves.planning import Planning
+from kvorum.parts.ranges.ranges import SliceRead
 from kvorum.protocol.clocks import PeerClocks
 from kvorum.protocol.copies.generations import Generations
 from kvorum.protocol.copies.partition import ANYBODY, Partition, Partitions
@@ -194,3 +195,8 @@ def waits_for_a_region_that_is_gone(patch: Patch) -> None:
 def streams_to_the_owners_at_its_election(patch: Patch) -> None:
     """A Raft leader never notices that a region was added, or that its owners have changed."""
     patch.setattr(Lead, "regions", property(lambda self: self.replicas.regions))
+
+
+def reads_ranges_in_one_region_only(patch: Patch) -> None:
+    """A range read never falls back to another region, although a get does."""
+    patch.setattr(SliceRead, "ask_far", lambda self, link, epoch, handler: False)

@@ -12,9 +12,11 @@ from typing import Any
 import pytest
 
 from kvorum.client.requests import Get
+from kvorum.model.quorum import Durability
 from kvorum.parts.moves.moves import Moves
+from kvorum.simulator.draw_regions import REGIONS, draw_regions
 from kvorum.simulator.moves import give_up, let_go, let_in
-from kvorum.simulator.plan import PlannedFault
+from kvorum.simulator.plan import Plan, PlannedFault, TablePlan
 from kvorum.simulator.regions import leave_region, move_home, wiped_region
 from kvorum.wire.link import Link
 from tests.simulation.mistakes import Break, Patch
@@ -27,6 +29,7 @@ from tests.simulation.region_mistakes import (
     counts_owners_of_all_regions,
     follows_the_higher_epoch,
     never_compares_regions,
+    reads_ranges_in_one_region_only,
     reaps_in_one_region,
     reaps_without_a_region_that_is_away,
     replaces_whom_a_cut_hides,
@@ -40,6 +43,7 @@ from tests.simulation.region_mistakes import (
 )
 from tests.simulation.test_moves import Mover, nobody_plans
 from tests.support.scripts import Stage, ends_as
+from tests.support.seeds import assert_convicted
 
 SIX = "cluster a b c d e f n=3 r=2 w=2 regions=eu,us"
 CUT = ("cut a b d f", "cut c b d f", "cut e b d f")  # the sea
@@ -373,3 +377,18 @@ def test_a_region_with_new_disks_begins_with_the_topology_of_today() -> None:
     world.heal()
     epochs = [each.node.ring.epoch for each in world.running if each.machine.name in wiped]
     assert epochs == [world.ring.epoch] * 3
+
+
+def test_checker_catches_a_range_that_ignores_other_regions(monkeypatch: Patch) -> None:
+    reads_ranges_in_one_region_only(monkeypatch)
+    assert_convicted(draw_spare_nodes, "range differs")
+
+
+def draw_spare_nodes(seed: int) -> Plan:
+    """Draw a short plan without faults, whose regions have more nodes than a key has owners."""
+    plan = draw_regions(seed)
+    plan.members, plan.n, plan.regions, plan.founds_region = 8, 2, REGIONS, False
+    plan.tables = (TablePlan("default", 1, 1, Durability.ONE),)
+    plan.distances, plan.faults = (), ()
+    plan.work = tuple(work for work in plan.work if work.table == "default")[:20]
+    return plan

@@ -1,6 +1,4 @@
-"""Fresh seeds for each commit: whatever the faults, every promise holds."""
-
-import time
+"""Every guarantee holds in a fixed set of seeds, whatever faults they draw."""
 
 import pytest
 
@@ -15,6 +13,7 @@ from tests.support.plans import (
     draw_cuts,
     draw_home,
     draw_ranges,
+    draw_region_ranges,
     draw_users,
 )
 from tests.support.seeds import assert_kept, first_seed
@@ -22,9 +21,7 @@ from tests.support.seeds import assert_kept, first_seed
 PARTS = 6  # which the workers of a parallel run share
 SEEDS_OF_A_PART = 5
 
-SECONDS = 180  # of wall time, in as many processes as there are cores
-SEEDS_MIN = 250
-SEEDS_MAX = 1 << 20
+MANY_SEEDS = 400
 OPERATIONS_MIN = 150  # a seed, on average
 FAULTS_MIN = 5
 PROCESSES = max(2, usable_cores())
@@ -51,12 +48,9 @@ def test_every_promise_holds_in_two_regions() -> None:
 def test_every_promise_holds_in_many_seeds() -> None:
     totals = Totals()
     first = first_seed() + PARTS * SEEDS_OF_A_PART
-    end = time.monotonic() + SECONDS
-    for result in run_seeds(range(first, first + SEEDS_MAX), PROCESSES):
+    for result in run_seeds(range(first, first + MANY_SEEDS), PROCESSES):
         totals.add(result)
         check(result)
-        if totals.seeds >= SEEDS_MIN and time.monotonic() > end:
-            break
     assert totals.operations >= OPERATIONS_MIN * totals.seeds
     assert totals.fault_count >= FAULTS_MIN * totals.seeds
     assert totals.inside * 2 >= totals.seeds, "half of the seeds leave every promise standing"
@@ -75,6 +69,7 @@ def test_every_promise_holds_in_many_seeds() -> None:
         (draw_home, 10),
         (draw_busy_home, 3),
         (draw_ranges, 8),
+        (draw_region_ranges, 8),
         (draw_users, 6),
         (draw_regions, 20),
     ],

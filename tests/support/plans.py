@@ -6,7 +6,7 @@ from typing import Final
 
 from kvorum.model.quorum import Durability
 from kvorum.simulator.draw import CUTS, DICE, MILLISECOND, draw_fault, draw_plan
-from kvorum.simulator.draw_regions import REGIONS, SEA
+from kvorum.simulator.draw_regions import REGIONS, SEA, draw_regions
 from kvorum.simulator.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
 WORK_INTERVAL: Final = 25 * MILLISECOND  # between two operations of a client in cuts
@@ -21,6 +21,7 @@ def draw_cuts(seed: int) -> Plan:
         delay=300, jitter=500, disk_delay=1_000, clients=5, keys=60, value_bytes=20,
         duration=8 * SECOND, client_timeout=5 * SECOND, prompt=True, points=("connection.goes_on",),
     )  # fmt: skip
+    plan.started_by_hand = seed % 2 == 0
     plan.work = tuple(
         PlannedWork(
             at, client, random.choice(("get", "put")), "default", random.randrange(plan.keys),
@@ -111,7 +112,15 @@ def draw_busy_home(seed: int) -> Plan:
 
 def draw_ranges(seed: int) -> Plan:
     """Draw a plan in which clients read whole keys, three records each, instead of single ones."""
-    plan = draw_plan(seed)
+    return _with_ranges(draw_plan(seed))
+
+
+def draw_region_ranges(seed: int) -> Plan:
+    """Draw a plan of two regions in which clients read ranges instead of single records."""
+    return _with_ranges(draw_regions(seed))
+
+
+def _with_ranges(plan: Plan) -> Plan:
     plan.keys = 9
     plan.work = tuple(
         replace(each, kind="range") if each.kind in ("get", "reread") else each

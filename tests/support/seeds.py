@@ -1,18 +1,20 @@
-"""Which seeds a commit tries: each commit other ones, and the same again when asked again."""
+"""The seeds that the tests run.
+
+They are fixed, so that no commit fails by chance. ``make sim`` explores fresh seeds, and
+``make torture`` sets ``KVORUM_FIRST_SEED`` to run these tests on fresh seeds too.
+"""
 
 import os
 import subprocess
 import sys
 from collections.abc import Callable
-from functools import cache
-from pathlib import Path
 
 import pytest
 
 from kvorum.simulator.plan import Plan
 from kvorum.simulator.run import run_plan
 
-SEED_WITHOUT_GIT = 1_000_000
+FIRST_FIXED_SEED = 1_000_000
 SEEDS_TRIED = 60  # that may pass by a mistake when the simulator draws anew
 PROGRAM = """
 import sys
@@ -23,25 +25,12 @@ for seed in range(int(sys.argv[1]), int(sys.argv[1]) + int(sys.argv[2])):
 """
 
 
-@cache
 def first_seed() -> int:
-    """The first of the seeds that belong to the checked-out commit; a fixed one outside git."""
-    try:
-        done = subprocess.run(
-            ["git", "rev-parse", "HEAD"],
-            cwd=Path(__file__).parent,
-            capture_output=True,
-            text=True,
-            check=True,
-        )
-    except (OSError, subprocess.SubprocessError):
-        return SEED_WITHOUT_GIT
-    # Thirty-two bits leave room to count upwards and are short enough to type.
-    return int(done.stdout[:8], 16)
+    return int(os.environ.get("KVORUM_FIRST_SEED", FIRST_FIXED_SEED))
 
 
 def assert_kept(draw: Callable[[int], Plan], seeds: int) -> None:
-    """Every promise holds in so many plans of this commit."""
+    """Every promise holds in the plans of this many seeds."""
     for seed in range(first_seed(), first_seed() + seeds):
         result = run_plan(draw(seed))
         assert not result.failures, "\n".join([*result.failures, f"{draw.__name__}({seed})"])

@@ -32,6 +32,7 @@ DISTANT_SHARE: Final = 0.1  # of the seeds in which they are in zones, which are
 ZONES: Final = ("north", "south", "west")
 CROWDED_SHARE: Final = 0.05  # of the seeds with so many members that some are not connected
 ONLY_GIVEN_SHARE: Final = 0.25  # of the seeds in which clients use only their given nodes
+STARTED_BY_HAND_SHARE: Final = 0.5  # of the seeds; see ``Plan.started_by_hand``
 CROWDS: Final = (11, 13, 16)
 DICE: Final = 1 << 32
 MILLISECOND: Final = 1_000
@@ -86,6 +87,7 @@ def draw_plan(seed: int) -> Plan:
         timer_slack=random.choice((0, 5_000, 20_000, 20_000)),
         gather=random.choice((50, 500, 3_000)),
     )
+    plan.started_by_hand = Random(f"{seed}/start").random() < STARTED_BY_HAND_SHARE
     if is_crowded:
         plan.partitions = crowd.choice((2, 4))
         plan.config = structs.replace(plan.config, mesh_members_max=1)

@@ -85,6 +85,9 @@ class Plan:
     distances: tuple[Distance, ...] = ()  # between them; other zones are as near as one's own
     regions: tuple[str, ...] = ()  # in which members and clients are, in turn; empty: there is one
     founds_region: bool = False  # the last of them has no members until some have joined
+    # The nodes start as with ``kvorum init`` and ``kvorum serve``: one after another, and without
+    # knowing that the cluster is new. Otherwise they start together and know it (``kvorum up``).
+    started_by_hand: bool = False
     disk_delay: int = 5_000
     clients: int = 0
     keys: int = 1

@@ -47,6 +47,7 @@ NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27
 HOSTS: Final = {  # by name
     name: f"10.0.{number >> 8}.{number & 255}" for number, name in enumerate(NAMES, start=1)
 }
+MANUAL_START_SPREAD_US: Final = 500_000  # from the first node's start to the last one's
 FAILURES_KEPT: Final = 3  # of each checker
 
 
@@ -111,7 +112,7 @@ class World:
             self.everybody[member.id] = Machine(
                 self, member.id, member.id in plan.volatile, self.founding
             )
-            self.everybody[member.id].founding = True
+            self.everybody[member.id].founding = not plan.started_by_hand
         self.machines = dict(self.everybody)  # the present members
         self.wishes: list[Wish] = []  # changes of the members that were asked for
         # By partition: when its next owners were named last, and when they took over.
@@ -313,8 +314,13 @@ class World:
         return client
 
     def start(self) -> None:
+        """Start all nodes: together, or one after another if a person starts them."""
+        random = self.schedule.random_for("start")
         for machine in self.machines.values():
-            machine.start()
+            if self.plan.started_by_hand:
+                self.schedule.after(random.randrange(MANUAL_START_SPREAD_US), machine.start)
+            else:
+                machine.start()
 
     # Notes.
 

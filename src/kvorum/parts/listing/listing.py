@@ -1,9 +1,15 @@
 """Lists the keys of a table, page by page, in the order of the ring.
 
-Each part of the ring is read from one of its owners, this node if it is one. So a listing shows
-what single replicas hold, not the result of a quorum. Partitions that this node does not serve are
-read from other owners, and so are, if possible, those in which it may lack acknowledged writes. A
-page ends when it is full, or when many records were read for it, so that the client sees progress.
+Each part of the ring is read from one replica, so a listing is not the result of a quorum. The
+replica is chosen in this order:
+
+1. an owner in this region that has caught up, preferably this node;
+2. an owner in another region that has caught up;
+3. an owner in this region that is still catching up, unless it has never been complete and another
+   region may have more. In that case the listing fails, because it could omit any number of keys.
+
+A page ends when it is full, or when many records were read for it, so that the client sees
+progress.
 
 Reading is background work and shares its budget.
 
@@ -21,6 +27,7 @@ from kvorum.model.copy import partition_key_of, record_offset
 from kvorum.model.hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.record import holds_value
 from kvorum.protocol.background import RECORD_READ, Task
+from kvorum.protocol.copies.partition import ANYBODY
 from kvorum.protocol.copies.table_walk import TableWalk
 from kvorum.protocol.copies.walk import ROWS_MAX
 from kvorum.protocol.core import Core
@@ -30,13 +37,21 @@ from kvorum.protocol.questions import Question, readers
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.listing import KeyPair, KeysAnswer, KeysQuery, LocalKeys, LocalKeysAnswer
+from kvorum.wire.messages.listing import (
+    CATCHING_UP,
+    KeyPair,
+    KeysAnswer,
+    KeysQuery,
+    LocalKeys,
+    LocalKeysAnswer,
+)
 
 PAGE_KEYS_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 256 << 10  # keys on one page
 EXAMINED_MAX: Final = 4096  # records, about, that one owner reads for one page
 PATIENCE: Final = 3_000_000  # for an owner's answer
 LISTINGS_MAX: Final = 64  # of clients, and as many of other members, at a time
+NOT_SERVED: Final = "not served here"
 
 
 class _Scan:
@@ -65,7 +80,7 @@ class _Scan:
 class _Page:
     """One query of a client, until its page is complete."""
 
-    __slots__ = ("client", "end", "keys", "query", "size", "start", "tried")
+    __slots__ = ("catching_up", "client", "end", "keys", "query", "size", "start", "tried")
 
     def __init__(self, client: ClientPort, query: KeysQuery) -> None:
         self.client = client
@@ -75,6 +90,7 @@ class _Page:
         self.start = query.start or SPACE_RECORDS
         self.end = b""  # of the range that the present owner is asked for
         self.tried: dict[int, None] = {}  # owners already asked for this range
+        self.catching_up: list[int] = []  # those of them that refused because they are catching up
 
 
 class Listing(Task, NodePart):
@@ -116,51 +132,44 @@ class Listing(Task, NodePart):
             self.open -= 1
             return
         partition = core.ring.partition_of_engine_key(page.start.ljust(3, b"\0"))
-        owners = core.ring.owners(partition)
-        mine_last = bool(core.partitions.behind[partition])
-        order = sorted(owners, key=lambda owner: (owner == core.me) is mine_last)
-        for owner in order:
-            if owner not in page.tried and (
-                owner != core.me or core.partitions.owned[partition] >= 0
-            ):
+        near = sorted(core.ring.owners(partition), key=lambda owner: owner != core.me)
+        far = [owner for owner in core.ring.all_owners(partition) if owner not in near]
+        for owner in near + far:
+            if owner not in page.tried:
                 page.tried[owner] = None
-                page.end = self._range_end(partition, owner)
-                if self._ask_for_page(page, owner):
+                if self._ask_for_page(page, partition, owner, caught_up_only=True):
                     return
-        self._finish(page, page.start, f"no owner of partition {partition} answers")
+        while page.catching_up:
+            owner = page.catching_up.pop(0)
+            if owner in near and self._ask_for_page(page, partition, owner, caught_up_only=False):
+                return
+        self._finish(page, page.start, f"no owner of partition {partition} can list its keys")
 
     def _range_end(self, partition: int, owner: int) -> bytes:
-        """Return the end of the longest range from ``partition`` on that ``owner`` can list."""
-        core = self._core
-        ring, first = core.ring, partition
-        while (
-            partition + 1 < ring.partitions
-            and ring.is_owner(owner, partition + 1)
-            and (
-                owner != core.me
-                or (
-                    core.partitions.owned[partition + 1] >= 0
-                    and core.partitions.behind[partition + 1] == core.partitions.behind[first]
-                )
-            )
-        ):
+        """Return the end of the consecutive partitions from ``partition`` on that a member owns."""
+        ring = self._core.ring
+        while partition + 1 < ring.partitions and owner in ring.all_owners(partition + 1):
             partition += 1
         return ring.partition_range(partition)[1]
 
-    def _ask_for_page(self, page: _Page, owner: int) -> bool:
-        """Ask an owner for the page's range; return False if it is not connected."""
+    def _ask_for_page(self, page: _Page, partition: int, owner: int, caught_up_only: bool) -> bool:
+        """Ask an owner for the page's next range; return False if it is not connected."""
         core = self._core
         query = page.query
         limit = query.limit - len(page.keys)
+        page.end = self._range_end(partition, owner)
         self._number += 1
-        asked = LocalKeys(self._number, query.table_id, query.prefix, page.start, page.end, limit)
+        asked = LocalKeys(
+            self._number, query.table_id, query.prefix, page.start, page.end, limit, caught_up_only
+        )
         if owner == core.me:
-            self._scan(owner, asked, page.start, page.end)
-        elif core.env.send(owner, asked):
-            core.timers.at(core.env.now + PATIENCE, partial(self._on_silence, asked.request))
-        else:
+            self._asked[asked.request] = page
+            self._serve(owner, asked)
+            return True
+        if not core.env.send(owner, asked):
             return False
         self._asked[asked.request] = page
+        core.timers.at(core.env.now + PATIENCE, partial(self._on_silence, asked.request))
         return True
 
     def _on_silence(self, request: int) -> None:
@@ -169,11 +178,13 @@ class Listing(Task, NodePart):
         if page is not None:
             self._go_on(page)
 
-    def on_local_answer(self, _: int, answer: LocalKeysAnswer) -> None:
+    def on_local_answer(self, member: int, answer: LocalKeysAnswer) -> None:
         """Take an owner's keys."""
         page = self._asked.pop(answer.request, None)
         if page is None:
             return
+        if answer.text == CATCHING_UP:
+            page.catching_up.append(member)
         if not page.start < answer.start <= page.end:
             self._go_on(page)  # The owner could not read its records.
         else:
@@ -182,12 +193,13 @@ class Listing(Task, NodePart):
     def _take(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
         """Add keys to a page; answer the client if that completes it."""
         page.tried.clear()
+        page.catching_up.clear()
         page.keys += keys
         page.size += sum(len(key) + len(sort_key) for key, sort_key in keys)
         at_end = start == SPACE_HINTS
         if (
             at_end
-            or start < page.end  # The owner has read all that it may read for one page.
+            or start < page.end  # The owner has stopped early; the next page continues there.
             or len(page.keys) >= page.query.limit
             or page.size > PAGE_BYTES_MAX
         ):
@@ -205,24 +217,41 @@ class Listing(Task, NodePart):
 
     def on_local_keys(self, member: int, message: LocalKeys) -> None:
         """Start a scan for another member, or refuse it."""
-        core = self._core
-        start = max(message.start, SPACE_RECORDS)
-        end = min(message.end, SPACE_HINTS)
-        partition = core.ring.partition_of_engine_key(start.ljust(3, b"\0"))
-        if (
-            len(self._scans) >= LISTINGS_MAX
-            or not 1 <= message.limit <= PAGE_KEYS_MAX
-            or core.partitions.owned[partition] < 0
-        ):
-            refusal = LocalKeysAnswer(message.request, [], message.start, "not served here")
-            core.env.send(member, refusal)
+        if len(self._scans) >= LISTINGS_MAX or not 1 <= message.limit <= PAGE_KEYS_MAX:
+            self._respond(member, LocalKeysAnswer(message.request, [], message.start, NOT_SERVED))
+        else:
+            self._serve(member, message)
+
+    def _serve(self, member: int, query: LocalKeys) -> None:
+        """Scan as much of the requested range as this node may list, or refuse."""
+        ring = self._core.ring
+        start = max(query.start, SPACE_RECORDS)
+        end = min(query.end, SPACE_HINTS)
+        partition = ring.partition_of_engine_key(start.ljust(3, b"\0"))
+        refusal = self._refusal(partition, query.caught_up_only)
+        if refusal:
+            self._respond(member, LocalKeysAnswer(query.request, [], query.start, refusal))
             return
-        # The other member has chosen this node, even for partitions that are behind. The range may
-        # end earlier than asked for.
-        while partition + 1 < core.ring.partitions and core.partitions.owned[partition + 1] >= 0:
+        while (
+            ring.partition_range(partition)[1] < end
+            and partition + 1 < ring.partitions
+            and not self._refusal(partition + 1, query.caught_up_only)
+        ):
             partition += 1
-        end = min(end, core.ring.partition_range(partition)[1])
-        self._scan(member, message, start, end)
+        self._scan(member, query, start, min(end, ring.partition_range(partition)[1]))
+
+    def _refusal(self, partition: int, caught_up_only: bool) -> str:
+        """Return why this node does not list a partition, or an empty string if it does."""
+        partitions = self._core.partitions
+        if partitions.owned[partition] < 0 or ANYBODY in partitions.get(partition).awaited:
+            return NOT_SERVED
+        return CATCHING_UP if caught_up_only and partitions.behind[partition] else ""
+
+    def _respond(self, member: int, answer: LocalKeysAnswer) -> None:
+        if member == self._core.me:
+            self.on_local_answer(member, answer)
+        else:
+            self._core.env.send(member, answer)
 
     # Scanning.
 
@@ -272,7 +301,4 @@ class Listing(Task, NodePart):
         answer = LocalKeysAnswer(query.request, scan.keys, scan.walk.at)
         if problem:
             answer = LocalKeysAnswer(query.request, [], query.start, problem)
-        if scan.member == self._core.me:
-            self.on_local_answer(scan.member, answer)
-        else:
-            self._core.env.send(scan.member, answer)
+        self._respond(scan.member, answer)

@@ -7,7 +7,6 @@ count for ``r``, so the answer to the client says that it may miss acknowledged 
 
 from typing import TYPE_CHECKING
 
-from kvorum.model.record import RecordInvalid, check_layout
 from kvorum.protocol.requests.replica_set import Owner
 from kvorum.wire.link import ELSEWHERE, STALE_GENERATION, ReplyHandler
 
@@ -38,24 +37,28 @@ class FarRead(ReplyHandler):
         self.get.on_no_help()
 
     def on_ok(self, peer: int) -> None:
-        self._end(b"")
+        self._end()
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        try:
-            if record:
-                check_layout(record, 0)
-        except RecordInvalid:
-            self._fail(peer)
+        if self.get.answered:
             return
-        if generation == self.get.generation:
-            self._end(record)
+        if not record or self.get.merge_remote(generation, record):
+            self._end()
         else:
             self._fail(peer)
 
-    def _end(self, record: bytes) -> None:
+    def _end(self) -> None:
         self._owner = None
         self._left = []
-        self.get.on_help(record)
+        self.get.on_help()
+
+    def on_later(self, peer: int) -> None:
+        """Ask a busy owner again. Giving up would let the read return without its records."""
+        owner = self._owner
+        if owner is None or owner.member != peer or self.get.answered:
+            return
+        if not self.get.ask_far(owner.link, self._epoch, self):
+            self.ask_next()
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         owner = self._owner

@@ -24,6 +24,7 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.quorum import disk_acks_needed
+from kvorum.model.ring import Ring
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.plan import FIRST_CLIENT, SECOND, TablePlan
 from kvorum.simulator.workload import Operation, SimulatedClient
@@ -139,37 +140,37 @@ class Writability:
         entitled: dict[str, list[Write]] = {}
         for key in sorted(history.keys):
             write = history.keys[key].mints[0].write
-            if self._may_be_put(key, write.table, gone):
+            if self._may_be_put(self._world.ring, key, write.table, gone):
                 entitled.setdefault(write.table.name, []).append(write)
         chosen: list[Write] = []
         for writes in entitled.values():
             chosen += self._random.sample(writes, min(KEYS, len(writes)))
         return chosen
 
-    def _may_be_put(self, key: bytes, table: TablePlan, gone: list[int]) -> bool:
+    def _may_be_put(self, ring: Ring, key: bytes, table: TablePlan, gone: list[int]) -> bool:
         world = self._world
         if table.doomed or (table.lww and "clock_far_off" in world.faults):
             return False  # A later put must have a later time, and that may be hours ahead.
-        partition = world.ring.partition_of_engine_key(key)
-        listed = world.ring.preference_list(partition)
+        partition = ring.partition_of_engine_key(key)
+        listed = ring.preference_list(partition)
         present = [each for each in listed if self._comes_back(each, gone)]
         if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
             return False  # A new store needs another holder, to learn the reap generation.
         if all(self._is_new(each, partition) for each in present) and (
             world.given_up.machines
             or any(
-                not any(self._comes_back(owner, gone) for owner in ring.owners(partition))
-                for ring in world.far_rings
+                not any(self._comes_back(owner, gone) for owner in far.owners(partition))
+                for far in world.far_rings
             )
         ):
             return False  # So does a region, as only others may know it then.
-        owners = world.ring.owners(partition)
+        owners = ring.owners(partition)
         counting = [member for member in present if member in owners]
         bounds = world.plan.config
         if table.sloppy and bounds.hint_bytes_max == HINT_BYTES_MAX:
             missing = len(owners) - len(counting)
             counting += [member for member in present if member not in owners][:missing]
-        second = world.ring.others(partition)
+        second = ring.others(partition)
         if second and not table.sloppy:
             there = [each for each in second if each in present]
             if not self._are_enough(there, table, len(second)):
@@ -242,10 +243,27 @@ class Writability:
             isinstance(error, UnknownTable) and self._world.may_forget_tables
         )
 
+    def _rings_in_use(self, gone: list[int]) -> list[Ring]:
+        """Return the rings of the available nodes, if none of them knows the newest topology.
+
+        The newest topology may exist only on a node that is unavailable. The other nodes then
+        rightly use the preference lists that they know.
+        """
+        newest = self._world.ring
+        rings = [
+            machine.process.node.partitions.ring
+            for machine in self._world.machines.values()
+            if machine.process is not None and machine.member not in gone
+        ]
+        if any(ring.epoch >= newest.epoch for ring in rings):
+            return []
+        return [ring for ring in rings if ring.region == newest.region]
+
     def _fail(self, write: Write, error: KvorumError) -> None:
         gone = [machine.member for machine in self._away]
-        if not self._may_be_put(write.key, write.table, gone):
-            return  # Its owners have changed meanwhile, as somebody was leaving.
+        rings = [self._world.ring, *self._rings_in_use(gone)]
+        if not all(self._may_be_put(ring, write.key, write.table, gone) for ring in rings):
+            return  # The key's owners have changed, or not all nodes can know of the change.
         names = ", ".join(machine.name for machine in self._away)
         who = f"{names} is {self._manner} and all else is healed" if names else "all is healed"
         self._world.fail(f"unavailable: {write.name} takes no put though {who}: {error}")

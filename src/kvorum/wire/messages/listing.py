@@ -5,8 +5,11 @@ continue from the position of any answer, at any node and at any later time, wit
 or seeing one twice. A field ``request`` numbers a query, and its answer repeats the number.
 """
 
+from typing import Final
+
 from kvorum.wire.messages import Message
 
+CATCHING_UP: Final = "catching up"  # the text of a ``LocalKeysAnswer`` that refuses for this reason
 KeyPair = tuple[bytes, bytes]  # partition key, sort key
 
 
@@ -48,6 +51,8 @@ class LocalKeys(Message, tag=86):
     start: bytes  # first engine key of the range
     end: bytes  # end of the range, excluded
     limit: int  # the most keys in the answer
+    # Refuse with ``CATCHING_UP`` instead of listing a replica that may lack acknowledged writes.
+    caught_up_only: bool = False
 
 
 class LocalKeysAnswer(Message, tag=87):

@@ -138,7 +138,7 @@ def test_where_nobody_answers_the_page_says_so() -> None:
     one.question(query())
     one.advance(PATIENCE * 2)
     answer = one.client.message(KeysAnswer)
-    assert answer.text == f"no owner of partition {first_other} answers"
+    assert answer.text == f"no owner of partition {first_other} can list its keys"
     assert one.ring.partition_of_engine_key(answer.start.ljust(3, b"\0")) == first_other
 
 

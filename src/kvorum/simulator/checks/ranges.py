@@ -1,0 +1,120 @@
+"""Checks that a range read agrees with the gets of its records.
+
+The check runs last, when all replicas are equal and no client writes, so any difference between the
+two kinds of read is a fault. It compares them on the healthy cluster first. If there are several
+regions, it then kills the key's owners in one region and compares them again in that region, where
+both reads must fall back to another region.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.arguments import BYTES
+from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
+from kvorum.client.requests import Request, decode_found, make_get
+from kvorum.simulator.checks.key_history import Write
+from kvorum.simulator.plan import SECOND
+from kvorum.simulator.workload import SimulatedClient
+
+if TYPE_CHECKING:
+    from kvorum.simulator.world import World
+
+# A single read may time out or be served by fallback nodes because of a slow network. Only a
+# difference that persists through all attempts is a failure.
+ATTEMPTS: Final = 4
+FAILURE_DETECTION_US: Final = 5 * SECOND
+
+Values = dict[bytes, list[bytes]]  # by sort key; records without a value are left out
+Send = Callable[[SimulatedClient, Request[Any]], bool]  # returns whether the request succeeded
+
+
+class RangeAgreement:
+    """Compares a range with gets for one partition key that clients have written."""
+
+    def __init__(self, world: "World", send: Send) -> None:
+        self._world = world
+        self._send = send
+        self._random = world.schedule.random_for("range agreement")
+
+    def judge(self) -> None:
+        world = self._world
+        writes = [
+            history.mints[0].write
+            for _, history in sorted(world.history.keys.items())
+            if history.mints
+        ]
+        writes = [write for write in writes if not (write.table.doomed or write.table.ttl_seconds)]
+        if not writes:
+            return
+        chosen = self._random.choice(writes)
+        records = [write for write in writes if _names(write)[:2] == _names(chosen)[:2]]
+        ring = self._random.choice([world.ring, *world.far_rings])
+        members = [each.id for each in ring.topology.members if each.region == ring.region]
+        members = [member for member in members if member in world.machines]
+        self._compare(records, members, "on a healthy cluster")
+
+        owners = ring.owners_of_engine_key(chosen.key)
+        survivors = [member for member in members if member not in owners]
+        if not world.far_rings or not survivors:
+            return
+        for owner in owners:
+            world.everybody[owner].wanted = False
+            world.everybody[owner].kill()
+        world.schedule.run_until(world.schedule.now + FAILURE_DETECTION_US)
+        self._compare(records, survivors, "while its owners in this region are down")
+
+    def _compare(self, records: list[Write], members: list[int], situation: str) -> None:
+        world = self._world
+        if not members:
+            return
+        member = self._random.choice(members)
+        client = world.add_client(only=member, region=world.everybody[member].region)
+        for _ in range(ATTEMPTS):
+            by_gets = self._read_by_gets(client, records)
+            if by_gets is None:
+                return  # A range promises nothing that a get cannot do.
+            by_range = self._read_by_range(client, records[0])
+            if by_range == by_gets:
+                world.count(f"ranges compared with gets {situation}")
+                return
+            world.schedule.run_until(world.schedule.now + SECOND)
+        table, key, _ = _names(records[0])
+        world.fail(
+            f"range differs: {situation}, the range of {table}/{key} at {world.name_of(member)} "
+            f"returns {_describe(by_range)}, and gets return {_describe(by_gets)}"
+        )
+
+    def _read_by_gets(self, client: SimulatedClient, records: list[Write]) -> Values | None:
+        values: Values = {}
+        for record in records:
+            table, key, sort_key = _names(record)
+            get = make_get(table, key, sort_key, None, None)
+            if not self._send(client, get):
+                return None
+            if get.outcome().values:
+                values[sort_key.encode()] = sorted(get.outcome().values)
+        return values
+
+    def _read_by_range(self, client: SimulatedClient, record: Write) -> Values | None:
+        table, key, _ = _names(record)
+        query = range_query(key, None, None, False, None, None)
+        page = RangeWalk(table, query, PAGE_ROWS, BYTES).next_page()
+        if not self._send(client, page):
+            return None
+        return {
+            sort_key: sorted(decode_found(payload).values)
+            for sort_key, payload in page.outcome().rows
+        }
+
+
+def _names(write: Write) -> tuple[str, str, str]:
+    """Return the table, the partition key and the sort key of a write."""
+    table, _, rest = write.name.partition("/")
+    key, _, sort_key = rest.partition("/")
+    return table, key, sort_key
+
+
+def _describe(values: Values | None) -> str:
+    if values is None:
+        return "an error"
+    return str({key: [value[:16] for value in siblings] for key, siblings in values.items()})

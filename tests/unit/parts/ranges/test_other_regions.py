@@ -1,0 +1,63 @@
+"""Range reads and key listings fall back to another region, as gets do."""
+
+import pytest
+
+import kvorum
+from kvorum.testing import Cluster
+
+RECORDS = {f"{number:03}": b"book %d" % number for number in range(150)}  # more than two slices
+
+
+def fill(cluster: Cluster) -> list[str]:
+    """Write the records, and return the names of their owners in the first region."""
+    client = cluster.client("a")
+    for sort_key, value in RECORDS.items():
+        client.table("default").put("cart", value, sort_key=sort_key)
+    cluster.sleep(10)
+    owners = client.explain("default", "cart").owners
+    return [member.name for member in client.topology.members if member.id in owners]
+
+
+def table_at(cluster: Cluster, node: str) -> kvorum.Table:
+    return kvorum.connect(cluster.address(node), only_given=True).table("default")
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_range_reads_another_region_when_all_local_owners_are_down(reverse: bool) -> None:
+    with Cluster(nodes=5, regions=("eu", "us")) as cluster:
+        owners = fill(cluster)
+        cluster.kill("".join(owners))
+        for survivor in sorted(set("abcde") - set(owners)):
+            records = table_at(cluster, survivor).range("cart", reverse=reverse)
+            expected = sorted(RECORDS.items(), reverse=reverse)
+            assert [(record.sort_key.decode(), record.value) for record in records] == expected
+
+
+def test_listing_reads_another_region_when_all_local_owners_are_down() -> None:
+    with Cluster(nodes=5, regions=("eu", "us")) as cluster:
+        owners = fill(cluster)
+        cluster.kill("".join(owners))
+        survivor = min(set("abcde") - set(owners))
+        assert list(table_at(cluster, survivor).keys()) == [b"cart"]
+
+
+def test_first_range_of_a_region_with_empty_stores_is_complete() -> None:
+    with Cluster(regions=("eu", "us"), engine="memory") as cluster:
+        fill(cluster)
+        cluster.kill("def")
+        cluster.start("def", at_once=True)
+        assert [record.value for record in table_at(cluster, "d").range("cart")] == [
+            *RECORDS.values()
+        ]
+
+
+def test_listing_fails_instead_of_omitting_keys_that_only_another_region_has() -> None:
+    with Cluster(regions=("eu", "us"), engine="memory") as cluster:
+        fill(cluster)
+        cluster.kill("def")
+        cluster.cut("us")
+        cluster.start("def")
+        with pytest.raises(kvorum.QuorumNotMet, match="can list its keys"):
+            list(table_at(cluster, "d").keys())
+        cluster.heal()
+        assert list(table_at(cluster, "d").keys()) == [b"cart"]
