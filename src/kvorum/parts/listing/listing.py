@@ -118,7 +118,7 @@ class Listing(Task, NodePart):
         self._core.tables.live(query.table_id)
         if not 1 <= query.limit <= PAGE_KEYS_MAX:
             raise BadRequest(f"limit {query.limit}: must lie between 1 and {PAGE_KEYS_MAX}")
-        if query.start and not SPACE_RECORDS < query.start < SPACE_HINTS:
+        if query.start and not SPACE_RECORDS <= query.start < SPACE_HINTS:
             raise BadRequest("start: must be where an earlier page ended, or empty")
         if self.open >= LISTINGS_MAX:
             raise Overloaded(f"{self.open} listings are under way here, which is the limit")
