@@ -118,7 +118,7 @@ class Listing(Task, NodePart):
         self._core.tables.live(query.table_id)
         if not 1 <= query.limit <= PAGE_KEYS_MAX:
             raise BadRequest(f"limit {query.limit}: must lie between 1 and {PAGE_KEYS_MAX}")
-        if query.start and not SPACE_RECORDS <= query.start < SPACE_HINTS:
+        if query.start and not SPACE_RECORDS < query.start < SPACE_HINTS:
             raise BadRequest("start: must be where an earlier page ended, or empty")
         if self.open >= LISTINGS_MAX:
             raise Overloaded(f"{self.open} listings are under way here, which is the limit")
@@ -143,7 +143,9 @@ class Listing(Task, NodePart):
             owner = page.catching_up.pop(0)
             if owner in near and self._ask_for_page(page, partition, owner, caught_up_only=False):
                 return
-        self._finish(page, page.start, f"no owner of partition {partition} can list its keys")
+        # The client continues at this position, which must be a valid one for the first page too.
+        position = max(page.start, SPACE_RECORDS + b"\0")
+        self._finish(page, position, f"no owner of partition {partition} can list its keys")
 
     def _range_end(self, partition: int, owner: int) -> bytes:
         """Return the end of the consecutive partitions from ``partition`` on that a member owns."""
