@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.errors import SettingsInvalid
 
 if TYPE_CHECKING:
+    import socket
     from asyncio import AbstractEventLoop
 
 IS_POSIX: Final = hasattr(os, "fork")
@@ -39,6 +40,21 @@ def require_posix(action: str) -> None:
             "The clients and commands such as kvorum get work on Windows, and can connect to "
             "nodes that run there."
         )
+
+
+def enable_terminal_styles() -> None:
+    """Make a Windows console interpret the escape sequences for colors and progress lines."""
+    if sys.platform == "win32":
+        import ctypes
+        import msvcrt
+        from ctypes import wintypes
+
+        virtual_terminal_processing = 4
+        kernel, mode = ctypes.WinDLL("kernel32"), wintypes.DWORD()
+        for descriptor in filter(os.isatty, (1, 2)):
+            handle = wintypes.HANDLE(msvcrt.get_osfhandle(descriptor))
+            if kernel.GetConsoleMode(handle, ctypes.byref(mode)):
+                kernel.SetConsoleMode(handle, mode.value | virtual_terminal_processing)
 
 
 # Files
@@ -206,14 +222,18 @@ def raise_open_files_limit() -> int:
 # Sockets and event loops
 
 
-def keepalive_idle_option() -> int:
-    """Return the TCP option that sets the idle time before the first keepalive probe."""
+def enable_keepalive(connection: "socket.socket") -> None:
+    """Have the kernel close a connection after a minute of silence and four unanswered probes."""
     import socket
 
     if sys.platform == "darwin":
-        return socket.TCP_KEEPALIVE
+        idle_option = socket.TCP_KEEPALIVE
     else:
-        return socket.TCP_KEEPIDLE
+        idle_option = socket.TCP_KEEPIDLE
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, idle_option, 60)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 15)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 4)
 
 
 def new_event_loop() -> "AbstractEventLoop":

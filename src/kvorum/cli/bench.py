@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 from kvorum.cli.load import Histogram, Load, Measured, generate, together
 from kvorum.cli.options import DEFAULT_NODES, Durability, Nodes, TableName, connect_to, table_named
@@ -79,6 +79,7 @@ def run_load(load: Load) -> list[Measured]:
     started: list[tuple[BaseProcess, Connection]] = []
     try:
         for number in range(load.processes):
+            ours: Any  # Windows has its own class for the ends of a pipe.
             ours, theirs = context.Pipe()
             process: BaseProcess = context.Process(
                 target=generate, args=(load, number, theirs), daemon=True

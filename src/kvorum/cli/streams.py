@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, TextIO
 
 from kvorum.errors import KvorumError
+from kvorum.operating_system import enable_terminal_styles
 
 COLUMNS: Final = 80  # where there is no terminal
 
@@ -109,6 +110,7 @@ def open_standard_streams() -> None:
         sys.stdout = _nowhere()
     if sys.stderr is None:
         sys.stderr = _nowhere()
+    enable_terminal_styles()
     # What the locale cannot encode is escaped instead.
     if hasattr(sys.stdout, "reconfigure"):
         sys.stdout.reconfigure(errors="backslashreplace")

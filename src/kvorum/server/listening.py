@@ -17,17 +17,10 @@ from kvorum.client.addresses import Address
 from kvorum.errors import InUse, NotNow, SettingsInvalid
 from kvorum.model.hosts import is_loopback, is_wildcard
 from kvorum.model.topology import Member
-from kvorum.operating_system import keepalive_idle_option
+from kvorum.operating_system import enable_keepalive
 from kvorum.server.open_files import OpenFiles
 
 BACKLOG: Final = 1024
-# Of what is accepted: a minute of silence, then four questions of the kernel's, and it is over.
-KEEPALIVE: Final = (
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, keepalive_idle_option(), 60),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 15),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 4),
-)
 # An address that an interface is yet to get, or of a family that this machine does not use.
 MISSING: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 UNRESOLVED: Final = (socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_NODATA)
@@ -134,8 +127,7 @@ def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
     listening = socket.socket(family, socket.SOCK_STREAM)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        for level, option, setting in KEEPALIVE:
-            listening.setsockopt(level, option, setting)  # Whatever is accepted inherits it.
+        enable_keepalive(listening)  # Accepted connections inherit it.
         listening.bind(address)
         listening.listen(BACKLOG)
     except OSError:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import socket
+import sys
 from collections.abc import Iterator
 from typing import cast
 
@@ -13,7 +14,6 @@ from kvorum.cli.processes import free_ports, port_problem
 from kvorum.client.addresses import Address
 from kvorum.errors import InUse, NotNow, SettingsInvalid
 from kvorum.model.topology import Member
-from kvorum.operating_system import keepalive_idle_option
 from kvorum.server.listening import check_reachable, listen, stop_listening
 from tests.support.requirements import requires
 
@@ -151,7 +151,8 @@ def test_who_vanishes_without_a_word_is_found_out(wanted: Address) -> None:
         accepted, _ = one.accept()
         with accepted:
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-            assert accepted.getsockopt(socket.IPPROTO_TCP, keepalive_idle_option()) == 60
+            idle = socket.TCP_KEEPALIVE if sys.platform == "darwin" else socket.TCP_KEEPIDLE
+            assert accepted.getsockopt(socket.IPPROTO_TCP, idle) == 60
 
 
 def test_loopback_is_for_members_that_are_all_on_this_machine(
