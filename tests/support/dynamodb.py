@@ -1,5 +1,6 @@
 """DynamoDB's API over one node without a network, and boto3 in front of it."""
 
+import json
 import os
 import re
 from collections import deque
@@ -14,6 +15,7 @@ from botocore.awsrequest import AWSResponse
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from kvorum.dynamodb import exchange
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.exchange import Call
 from kvorum.dynamodb.functions import register_functions
@@ -122,7 +124,7 @@ class DynamoNode(HttpNode):
         self.open_port()
 
     def open_port(self) -> None:
-        self.api = cast(Any, DynamoApi(cast(Turns, self.turns), self.one.config, True))
+        self.api: Any = cast(Any, DynamoApi(cast(Turns, self.turns), self.one.config, True))
         self.api._threads = cast(Any, SimpleNamespace(submit=_Work))
 
     def call(self, operation: str, body: bytes, **headers: str) -> Answer:
@@ -178,6 +180,14 @@ class DynamoNode(HttpNode):
                 call()
             self.turns.end()
 
+    def run_in_background(self, seconds: int) -> None:
+        """Let some seconds pass, in each of which a round of background work can finish."""
+        for _ in range(seconds):
+            self.pass_time(1_000_000)
+            self.run_for(0.001)
+            while self.api.maintenance._is_in_round:
+                self.run_for(0.001)
+
     def boto3(self, service: str = "dynamodb", *, checked: bool = True) -> Any:
         """Return a client of boto3 whose requests this node answers.
 
@@ -200,3 +210,22 @@ class DynamoNode(HttpNode):
         }
         reply = self.call("", request.body, **headers)
         return AWSResponse(request.url, reply.status, reply.headers, cast(Any, _Raw(reply.body)))
+
+
+def suspended(
+    node: DynamoNode, steps: int, operation: str, body: dict[str, Any], **headers: str
+) -> tuple[Client, list[Call]]:
+    """Run a request for some steps. Return its connection, and its call unless that has ended."""
+    go_on, waiting = Call._go_on, list[Call]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+        # A call pauses after slow work, which would make its steps depend on the machine.
+        patch.setattr(exchange, "perf_counter", lambda: 0.0)
+        client = node.sent(operation, json.dumps(body).encode(), **headers)
+        for _ in range(steps):
+            if waiting:
+                go_on(waiting.pop())
+            node.turns.end()
+            if not waiting:
+                node.step()  # The call has paused, and its timer must not resume it later.
+    return client, waiting

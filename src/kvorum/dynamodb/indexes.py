@@ -33,6 +33,7 @@ FIVE_YEARS: Final = 5 * 366 * 86_400
 SECONDS_DIGITS: Final = 12
 LATE_SECONDS: Final = 5  # for which an item can be read that is written after its time
 DAY: Final = 86_400_000_000  # for which claims stay after an item, as its time is often moved
+LEFT_AFTER: Final = 300_000_000  # Microseconds after which no write comes back to use its claim.
 
 Place = tuple[bytes, bytes]  # the partition key and sort key of an entry or item
 Tokens = dict[int, str]  # by the number of the index

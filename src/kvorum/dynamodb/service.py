@@ -25,6 +25,7 @@ from kvorum.dynamodb.catalog import Catalog
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.exchange import Call, Operation, Steps, failure_of
 from kvorum.dynamodb.functions import encode
+from kvorum.dynamodb.maintenance import Maintenance
 from kvorum.dynamodb.stalls import StallDetector
 from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
@@ -116,6 +117,7 @@ class DynamoApi(HttpServer):
     def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
         super().__init__(turns, config, loopback)
         self.catalog = Catalog(turns)
+        self.maintenance = Maintenance(self)
         self.stalls = StallDetector(turns)
         self.uninterruptible_calls = 0  # Calls that continue even if their clients disconnect.
         self.access = turns.accepted.access  # None: there are no users
@@ -138,6 +140,7 @@ class DynamoApi(HttpServer):
         await super().open(node, address, listening)
         self.turns.begin()
         self.stalls.start()
+        self.maintenance.start()
 
     @property
     def busy(self) -> bool:

@@ -163,6 +163,8 @@ def _select(
         try:
             index = yield from index_of(call, table, statement.index_name)
         except Failure as failure:
+            if failure.status >= 500:
+                raise
             raise invalid(failure.message.removesuffix(f": {statement.index_name}")) from None
     schema = table.schema if index is None else index.schema
     partitions = _partitions(statement, schema)

@@ -10,11 +10,12 @@ from uuid import UUID
 import msgspec
 
 from kvorum.dynamodb import deleted, requests
-from kvorum.dynamodb.catalog import IndexRecord, TableRecord, not_found
+from kvorum.dynamodb.catalog import UPDATE_ATTEMPTS, IndexRecord, TableRecord, not_found
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
 from kvorum.dynamodb.exchange import Call, Steps
-from kvorum.dynamodb.filling import check_updates, fill, with_updates, write_again
-from kvorum.dynamodb.functions import encode
+from kvorum.dynamodb.filling import fill_if_small
+from kvorum.dynamodb.functions import TABLE_CHANGED, encode
+from kvorum.dynamodb.index_updates import check_updates, with_updates
 from kvorum.dynamodb.index_wishes import (
     check_defined,
     described_index,
@@ -255,7 +256,7 @@ def create_table(call: Call) -> Steps[bytes]:
     catalog = call.api.catalog
     _, there = yield from catalog.read(call, name, Level.ADMIN)
     if there is not None and not call.is_repeated:
-        raise Failure("ResourceInUseException", f"Table already exists: {name}")
+        raise _already_exists(name)
     if there is None:
         env = call.connection.turns.env
         made = TableRecord(
@@ -265,20 +266,39 @@ def create_table(call: Call) -> Steps[bytes]:
         there = _with(made, wish, made.created, is_new=True)
         if wish.stream_specification is not None and wish.stream_specification.stream_enabled:
             there = with_stream(call, there, wish.stream_specification, (yield from log_ends(call)))
-        yield from catalog.replace(call, name, None, there)
+        try:
+            yield from catalog.replace(call, name, None, there)
+        except Failure as failure:
+            raise _already_exists(name) if failure.name == TABLE_CHANGED else failure from None
     yield from catalog.open(call, there)
     return encode({"TableDescription": described(call, there, "CREATING")})
+
+
+def _already_exists(name: str) -> Failure:
+    return Failure("ResourceInUseException", f"Table already exists: {name}")
 
 
 def describe_table(call: Call) -> Steps[bytes]:
     """DescribeTable."""
     record = yield from _named(call)
+    if any(each.filled_to is not None for each in record.indexes):
+        record = yield from fill_if_small(call, record)
     return encode({"Table": described(call, record, "ACTIVE")})
 
 
 def delete_table(call: Call) -> Steps[bytes]:
     """DeleteTable."""
     name = checked_name((yield from read(call, NamedTable)).table_name)
+    for _ in range(UPDATE_ATTEMPTS - 1):
+        try:
+            return (yield from _delete(call, name))
+        except Failure as failure:
+            if failure.name != TABLE_CHANGED:  # A backfill may have saved its position.
+                raise
+    return (yield from _delete(call, name))
+
+
+def _delete(call: Call, name: str) -> Steps[bytes]:
     stored, record = yield from call.api.catalog.read(call, name, Level.ADMIN)
     if record is None:
         raise not_found(name)
@@ -329,9 +349,11 @@ def update_table(call: Call) -> Steps[bytes]:
     if stored is None or old is None:
         raise not_found(name)
     if any(each.update is None for each in wish.global_secondary_index_updates or ()):
-        old = yield from fill(call, stored, old)
+        old = yield from fill_if_small(call, old)
     complete = [each.name for each in old.indexes if each.filled_to is None]
     record = yield from change(call, name, changed)
+    if record.needs_backfill:
+        call.api.maintenance.schedule(name)
     if wish.stream_specification is not None and record.streams[-1].ended:
         table = yield from call.api.catalog.open(call, record)
         yield from forget_orders(call, table.id.hex(), record.streams[-1])
@@ -371,30 +393,23 @@ def change(
     call: Call, name: str, changed: Callable[[TableRecord], TableRecord]
 ) -> Steps[TableRecord]:
     """Change the description of a table; return the new one. Raises ``Failure``."""
-    catalog = call.api.catalog
-    stored, record = yield from catalog.read(call, name, Level.ADMIN)
-    if record is None:
-        raise not_found(name)
-    made = changed(record)
-    if made != record:
-        yield from catalog.replace(call, record.name, stored, made)
-    return made
+    return (yield from call.api.catalog.update(call, name, Level.ADMIN, changed))
 
 
 def _named(call: Call) -> Steps[TableRecord]:
-    """Return the description of the table that a request names, and go on with its changes."""
+    """Return the description of the table that a request names. Raises ``Failure``."""
     name = checked_name((yield from read(call, NamedTable)).table_name)
-    stored, record = yield from call.api.catalog.read(call, name, Level.READ)
-    if stored is None or record is None:
+    _, record = yield from call.api.catalog.read(call, name, Level.READ)
+    if record is None:
         raise not_found(name)
-    return (yield from fill(call, stored, record))
+    return record
 
 
 # Time to live.
 
 
 def update_time_to_live(call: Call) -> Steps[bytes]:
-    """UpdateTimeToLive. The items of a small table expire from now on."""
+    """UpdateTimeToLive. A backfill applies the change to the existing items."""
     request = yield from read(call, requests.UpdateTimeToLive)
     wanted = request.time_to_live_specification
 
@@ -415,16 +430,20 @@ def update_time_to_live(call: Call) -> Steps[bytes]:
         )  # fmt: skip
 
     record = yield from change(call, request.table_name, changed)
-    yield from write_again(call, record, "")
+    yield from fill_if_small(call, record)
     return encode({"TimeToLiveSpecification": wanted})
 
 
 def describe_time_to_live(call: Call) -> Steps[bytes]:
     """DescribeTimeToLive."""
     record = yield from _named(call)
-    told: dict[str, str] = {"TimeToLiveStatus": "DISABLED"}
+    if record.expiry_filled_to is not None:
+        record = yield from fill_if_small(call, record)
+    is_done = record.expiry_filled_to is None
+    told = {"TimeToLiveStatus": "DISABLED" if is_done else "DISABLING"}
     if record.expiry:
-        told = {"TimeToLiveStatus": "ENABLED", "AttributeName": record.expiry}
+        status = "ENABLED" if is_done else "ENABLING"
+        told = {"TimeToLiveStatus": status, "AttributeName": record.expiry}
     return encode({"TimeToLiveDescription": told})
 
 

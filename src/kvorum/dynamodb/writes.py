@@ -23,6 +23,7 @@ from kvorum.dynamodb.functions import (
 )
 from kvorum.dynamodb.indexes import (
     ITEM_END,
+    LATE_SECONDS,
     MISSING,
     IndexedWrite,
     Place,
@@ -71,9 +72,14 @@ class OpenWrite:
         table = self.write.table
         if not table.is_plain:
             indexes = [each.keys for each in table.indexes]
+            at = call.connection.turns.env.wall // 1_000_000
+            if function == TOUCH_ITEM:
+                at -= (
+                    LATE_SECONDS  # No client expects to read this write, so expiry is not delayed.
+                )
             order = IndexedWrite(
                 function, argument, digest_of(place), indexes, self.token, self.claimed,
-                table.expiry, call.connection.turns.env.wall // 1_000_000,
+                table.expiry, at,
             )  # fmt: skip
             function, argument = WRITE_INDEXED, msgspec.msgpack.encode(order)
         if self.lock is not None:

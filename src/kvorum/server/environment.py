@@ -25,6 +25,7 @@ WARNINGS: Final = (
     "key_mismatch", "bad_frames", "unexpected_input", "log_refused", "store_failed",
     "engine_full", "client_cut_off", "quarantined", "connect_refused", "node_stopping_itself",
     "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",
+    "dynamodb_backfill_delayed",
 )  # fmt: skip
 REPORTS_PER_SECOND: Final = 10  # of one kind; the rest is counted and told with the next
 EVENTS_KEPT: Final = 500

@@ -9,8 +9,7 @@ from kvorum.dynamodb import transactions
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.exchange import Call
 from kvorum.dynamodb.stalls import DRAIN_TIME
-from tests.support.dynamodb import DynamoNode, index, stored_values, table
-from tests.support.http_node import Client
+from tests.support.dynamodb import DynamoNode, index, stored_values, suspended, table
 
 MINUTE = 60_000_000
 PAYMENT = {
@@ -43,23 +42,6 @@ def node() -> DynamoNode:
 def balances(node: DynamoNode, **options: str) -> dict[str, str]:
     items = node.boto3().scan(TableName="bank", **options)["Items"]
     return {item["id"]["S"]: item["n"]["N"] for item in items}
-
-
-def suspended(
-    node: DynamoNode, steps: int, operation: str, body: dict[str, Any], **headers: str
-) -> tuple[Client, list[Call]]:
-    """Run a request for some steps. Return its connection, and its call unless that has ended."""
-    go_on, waiting = Call._go_on, list[Call]()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
-        client = node.sent(operation, json.dumps(body).encode(), **headers)
-        for _ in range(steps):
-            if not waiting:
-                node.step()
-            if waiting:
-                go_on(waiting.pop())
-            node.turns.end()
-    return client, waiting
 
 
 def resume(node: DynamoNode, waiting: list[Call]) -> None:
