@@ -102,8 +102,24 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The last backup is too old: the next one has been due for {{ $value | humanizeDuration }}"
+          summary: "The last complete backup is too old: the next one has been due for {{ $value | humanizeDuration }}"
           action: "See what kvorum backup says, in its terminal or the log of its service."
+
+      - alert: KvorumBackupIncomplete
+        expr: max(kvorum_backup_incomplete_ended_seconds) > max(kvorum_backup_ended_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup is incomplete: it may lack acknowledged writes"
+          action: "kvorum status names the regions that the backup could not read. Make a new backup when they are reachable."
+
+      - alert: KvorumBackupMissing
+        expr: max(kvorum_backup_ended_seconds) == 0
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: "This cluster has never had a complete backup"
+          action: "Start the backup service. If the cluster needs no backups, remove this rule."
 
       - alert: KvorumClockOff
         expr: abs(kvorum_clock_offset_seconds) > 1

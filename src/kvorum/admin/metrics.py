@@ -80,11 +80,15 @@ GAUGES: Final = (
     ),
     Gauge(
         "backup_ended", "backup_ended_seconds",
-        "when the last backup ended, in seconds since 1970; 0 if there was none",
+        "when the last complete backup ended, in seconds since 1970; 0 if there was none",
     ),
     Gauge(
         "backup_due", "backup_due_seconds",
         "when that is too old: after twice `--every`, or 8 days without it",
+    ),
+    Gauge(
+        "backup_incomplete_ended", "backup_incomplete_ended_seconds",
+        "when the last backup ended, if that backup is incomplete; otherwise 0",
     ),
     Gauge("incarnation", "incarnation", "number by which the node refutes that it is dead"),
     Gauge("health", "local_health", "0 is well; the higher, the longer this node waits for others"),

@@ -25,6 +25,7 @@ from kvorum.errors import KvorumError
 from kvorum.model.copy import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.model.copy import record_offset
 from kvorum.model.merkle import leaf_of
+from kvorum.operating_system import sync_file
 
 MAGIC: Final = b"KVLF"
 FRAME_BYTES: Final = 1 << 20  # a frame takes no further row beyond this
@@ -156,7 +157,7 @@ class DataFile:
     def sync(self) -> None:
         """Return when all that was written is on the disk."""
         self._stream.flush()
-        os.fsync(self._stream.fileno())
+        sync_file(self._stream.fileno())
 
     def take_up(self) -> list[Content]:
         """Return the contents that an interrupted backup has left, and go on behind them."""

@@ -6,6 +6,10 @@ are there, the owners held just them between the two answers: so the copy is of 
 writes went on. Where the owners differ their records are merged, as by a get. A majority of them
 must answer, so that no acknowledged write is missing.
 
+The owners in all regions are asked, because a write that one region has acknowledged may not have
+reached the others. Records are read from another region only where they differ from those in the
+client's region. If another region does not answer, the backup goes on and reports that region.
+
 A partition that is written all the time may not stand still for two answers. After some rounds its
 copy is taken as it is: each record is whole, but they may be of different moments.
 """
@@ -24,6 +28,7 @@ from kvorum.client.questions import Ask
 from kvorum.errors import PASSING, CommandFailed, KvorumError, Overloaded
 from kvorum.model.copy import NO_OWN, pack_copy
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
+from kvorum.model.regions import entries_of
 from kvorum.model.siblings import merge
 from kvorum.patience import Patience
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
@@ -33,6 +38,7 @@ ROUNDS_MAX: Final = 16
 HASHES_TIMEOUT: Final = 3_000_000  # microseconds, for an answer that needs no reading
 PATIENCE_SECONDS: Final = 60.0  # for a majority of the owners
 PAUSE_SECONDS: Final = 0.2
+REMOTE_ATTEMPTS: Final = 3  # After so many attempts, the backup goes on without another region.
 AWAY_SECONDS: Final = 30.0  # for so long who has not answered is not waited for again
 
 Hashes = dict[int, dict[int, bytes]]  # by partition and owner, of all its leaves
@@ -44,7 +50,7 @@ class PartitionCopy(NamedTuple):
     """The records that were copied of one partition."""
 
     contents: list[Content]
-    unheard: int  # owners that have not answered, or may themselves lack writes
+    lacking: list[str]  # The regions whose acknowledged writes may be missing.
     is_moving: bool  # it is not of one moment
 
 
@@ -52,13 +58,24 @@ class Copier:
     """Copies partitions into one data file, but for what earlier files have."""
 
     def __init__(
-        self, client: Client, file: DataFile, known: Iterable[Content],
-        read: Callable[[Content], Iterator[Row]], takes_short: bool, progress: Progress,
-    ) -> None:  # fmt: skip
+        self,
+        client: Client,
+        file: DataFile,
+        known: Iterable[Content],
+        read: Callable[[Content], Iterator[Row]],
+        takes_short: bool,
+        progress: Progress,
+        least_w: int,
+    ) -> None:
         """``read`` returns the records of a known content.
 
-        With ``takes_short`` a single owner will do where no majority answers.
+        With ``takes_short``, a single owner is enough where no majority answers. ``least_w`` is the
+        smallest number of replicas after which any table acknowledges a write.
         """
+        self._least_w = least_w
+        # The client's own region, as the topology names it.
+        self._region = client._entered().routes.region or ""
+        self._given_up: set[str] = set()  # Other regions that are no longer waited for.
         self._client = client
         self._file = file
         self._known = {(content.leaf, content.hash): content for content in known}
@@ -88,59 +105,115 @@ class Copier:
         left = dict.fromkeys(partitions)
         last: Hashes = {}
         latest: Latest = {}
+        failed: set[int] = set()  # Members whose records could not be read in the last round.
         for rounds_left in reversed(range(ROUNDS_MAX)):
-            hashes, unheard = self._hashes(left)
+            hashes, current = self._hashes(left)
             missing: dict[int, list[int]] = {}
             for partition in [*left]:
                 owners = hashes[partition]
                 complete = self._note_missing(partition, owners, missing)
                 if (complete and owners == last.get(partition)) or not rounds_left:
                     contents = self._contents(partition, owners, latest)
-                    copies[partition] = PartitionCopy(contents, unheard[partition], not complete)
+                    read = current[partition]
+                    if not failed.isdisjoint(owners):
+                        read = {each for each in read if self._has_all(partition, owners[each])}
+                    lacking = self._lacking(partition, read) + self._leaving(partition)
+                    copies[partition] = PartitionCopy(contents, lacking, not complete)
                     del left[partition]
             if not left:
                 break
-            for member, leaves in missing.items():
-                self._copy_leaves(member, leaves, latest)
+            failed = {
+                member
+                for member, leaves in missing.items()
+                if not self._copy_leaves(member, leaves, latest)
+            }
             last = hashes
         return copies
 
-    def _hashes(self, partitions: Iterable[int]) -> tuple[Hashes, dict[int, int]]:
-        """Return what each owner has, and of each partition how many have not said all."""
+    def _has_all(self, partition: int, hashes: bytes) -> bool:
+        """Return whether all leaves with these hashes have been copied."""
+        named = enumerate(unpack(f"<{self._leaves}Q", hashes), partition * self._leaves)
+        return all(each in self._known for each in named if each[1])
+
+    def _owners(self, partition: int) -> dict[str, tuple[int, ...]]:
+        """Return the owners of a partition in each region."""
+        topology = self._client.topology
+        return {each: entries_of(topology, each)[partition].owners for each in topology.regions}
+
+    def _lacking(self, partition: int, current: set[int]) -> list[str]:
+        """Return the regions in which only owners outside ``current`` may have some write."""
+        return [
+            region
+            for region, owners in self._owners(partition).items()
+            if len(set(owners) - current) >= min(self._least_w, len(owners))
+        ]
+
+    def _leaving(self, partition: int) -> list[str]:
+        """Return the regions that are leaving and have not handed this partition over yet."""
+        topology = self._client.topology
+        keepers = {
+            keeper
+            for region in topology.regions
+            for keeper in entries_of(topology, region)[partition].keepers
+        }
+        if not keepers:
+            return []
+        regions = {member.region for member in topology.members if member.id in keepers}
+        return sorted(regions - set(topology.regions))
+
+    def _hashes(self, partitions: Iterable[int]) -> tuple[Hashes, dict[int, set[int]]]:
+        """Return the hashes of all owners that answer, and the owners that are not catching up.
+
+        Raises ``CommandFailed`` if no majority answers in the client's region.
+        """
         patience = Patience(PATIENCE_SECONDS)
-        asks_all = False
+        attempts = 0
         while True:
+            found, current = self._ask_owners(partitions, is_retry=attempts > 0)
+            attempts += 1
             entries = self._client._near.partitions
-            now = monotonic()
-            asked: dict[int, list[int]] = {}
-            for partition in partitions:
-                for member in entries[partition].owners:
-                    if asks_all or self._away.get(member, 0) <= now:
-                        asked.setdefault(member, []).append(partition)
-            found: Hashes = {partition: {} for partition in partitions}
-            unheard = {partition: len(entries[partition].owners) for partition in partitions}
-            for member, answer in self._ask_hashes(asked):
-                size = self._leaves * LEAF_BYTES
-                for place, partition in enumerate(answer.partitions):
-                    found[partition][member] = answer.hashes[place * size : (place + 1) * size]
-                    unheard[partition] -= partition not in answer.behind
-            short = [
-                partition
-                for partition, count in unheard.items()
-                if 2 * count >= len(entries[partition].owners)
-            ]
+            unheard = {each: len(set(entries[each].owners) - current[each]) for each in partitions}
+            short = [each for each in partitions if 2 * unheard[each] >= len(entries[each].owners)]
             if not short or (self._takes_short and all(found.values())):
-                return found, unheard
-            if asks_all and patience.is_over():
+                lacking = {
+                    region for each in partitions for region in self._lacking(each, current[each])
+                }
+                awaited = lacking - self._given_up - {self._region}
+                if not awaited or attempts >= REMOTE_ATTEMPTS:
+                    self._given_up |= awaited
+                    return found, current
+            elif attempts > 1 and patience.is_over():
                 raise CommandFailed(
                     f"{unheard[short[0]]} of the {len(entries[short[0]].owners)} owners of "
                     f"partition {short[0]} cannot say what it holds ({self._problem}). Start them "
                     "and run the same command again, or take what there is with --incomplete"
                 )
-            if asks_all:
+            if attempts > 1:
                 sleep(PAUSE_SECONDS)
                 self._client.learn_topology()
-            asks_all = True
+
+    def _ask_owners(
+        self, partitions: Iterable[int], is_retry: bool
+    ) -> tuple[Hashes, dict[int, set[int]]]:
+        """Ask the owners once. Only a retry waits for owners that have recently been silent."""
+        now = monotonic()
+        asked: dict[int, list[int]] = {}
+        for partition in partitions:
+            for region, owners in self._owners(partition).items():
+                insists = is_retry and region not in self._given_up
+                for member in owners:
+                    if insists or self._away.get(member, 0) <= now:
+                        asked.setdefault(member, []).append(partition)
+        found: Hashes = {partition: {} for partition in partitions}
+        current: dict[int, set[int]] = {partition: set() for partition in partitions}
+        size = self._leaves * LEAF_BYTES
+        for member, answer in self._ask_hashes(asked):
+            self._away.pop(member, None)
+            for place, partition in enumerate(answer.partitions):
+                found[partition][member] = answer.hashes[place * size : (place + 1) * size]
+                if partition not in answer.behind:
+                    current[partition].add(member)
+        return found, current
 
     def _ask_hashes(self, asked: dict[int, list[int]]) -> Iterator[tuple[int, HashesAnswer]]:
         asks = []
@@ -170,9 +243,15 @@ class Copier:
         complete = True
         first = partition * self._leaves
         claimed: dict[tuple[int, int], None] = {}
-        # Where all have the same, each owner is asked for its share of the partitions.
-        members = sorted(owners, key=lambda member: (member + partition) % len(owners))
-        for hashes, member in {owners[member]: member for member in members}.items():
+        # Owners in the client's region are preferred, and each is asked for an equal share.
+        near = self._owners(partition).get(self._region, ())
+        members = sorted(
+            owners, key=lambda member: (member not in near, (member + partition) % (len(near) or 1))
+        )
+        sources: dict[bytes, int] = {}
+        for member in members:
+            sources.setdefault(owners[member], member)
+        for hashes, member in sources.items():
             for named in enumerate(unpack(f"<{self._leaves}Q", hashes), first):
                 if named[1] and named not in self._known and named not in claimed:
                     claimed[named] = None
@@ -180,8 +259,8 @@ class Copier:
                     complete = False
         return complete
 
-    def _copy_leaves(self, member: int, leaves: list[int], latest: Latest) -> None:
-        """Read some leaves from a member. If it fails, they are still missing afterwards."""
+    def _copy_leaves(self, member: int, leaves: list[int], latest: Latest) -> bool:
+        """Read some leaves from a member; return False if that fails and they are still missing."""
         start = b""
         while True:
             ask = Ask(CopyQuery(0, leaves, start), CopyAnswer, target=member)
@@ -191,7 +270,7 @@ class Copier:
             except KvorumError as error:
                 self._note(member, error)
                 self._file.give_up()
-                return
+                return False
             done = self._file.add(answer.rows)
             self._records += len(answer.rows)
             self._progress(self._percent, self._records)
@@ -202,7 +281,7 @@ class Copier:
                 self._known[content.leaf, content.hash] = content
                 latest.setdefault(content.leaf, {})[member] = content
             if not start:
-                return
+                return True
 
     def _contents(self, partition: int, owners: dict[int, bytes], latest: Latest) -> list[Content]:
         """Return the contents of the partition's leaves, merged where the owners differ."""

@@ -6,16 +6,18 @@ be used by more than one user, and its file system may be unable to sync a direc
 
 import errno
 import os
-import pwd
 import re
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, cast
 
+from kvorum.operating_system import IS_POSIX, sync_directory
+
 # The name of a backup, which is also the stem of each of its files.
 BACKUP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{3}Z")
 # The errors with which file systems reject an operation that they do not implement.
 UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
+_NO_SYMLINK: Final = getattr(os, "O_NOFOLLOW", 0)
 
 
 def own_files(folder: Path, suffix: str) -> list[Path]:
@@ -36,7 +38,7 @@ def open_private(path: Path, mode: str) -> BinaryIO:
         try:
             descriptor = os.open(name, flags | os.O_EXCL, 0o600)
         except FileExistsError:
-            return os.open(name, flags | os.O_NOFOLLOW, 0o600)
+            return os.open(name, flags | _NO_SYMLINK, 0o600)
         _give_to_folder_owner(descriptor, path.parent)
         return descriptor
 
@@ -49,11 +51,17 @@ def make_subfolder(path: Path) -> None:
         path.mkdir(mode=0o700)
     except FileExistsError:
         return
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    if not _is_root():
+        return
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | _NO_SYMLINK)
     try:
         _give_to_folder_owner(descriptor, path.parent)
     finally:
         os.close(descriptor)
+
+
+def _is_root() -> bool:
+    return IS_POSIX and os.geteuid() == 0
 
 
 def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
@@ -61,7 +69,7 @@ def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
 
     Otherwise one backup made with sudo would leave files that the backup service cannot read.
     """
-    if os.geteuid() == 0:
+    if _is_root():
         # Some shares do not let root change owners. The file is valid all the same, and a user who
         # cannot read it later is told its name and owner.
         with suppress(OSError):
@@ -72,14 +80,11 @@ def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
 
 def sync_folder(path: Path) -> None:
     """Make the names in a folder durable, if its file system can do that."""
-    descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_directory(path)
     except OSError as error:
         if error.errno not in UNSUPPORTED:
             raise
-    finally:
-        os.close(descriptor)
 
 
 def is_full(error: OSError) -> bool:
@@ -91,7 +96,7 @@ def describe_error(error: OSError, folder: Path) -> str:
     """Return a message that names the file and the cause of an error in a backup folder."""
     path = Path(error.filename) if isinstance(error.filename, str | Path) else folder
     text = f"{path}: {error.strerror or error}"
-    if isinstance(error, PermissionError):
+    if IS_POSIX and isinstance(error, PermissionError):
         with suppress(OSError):  # If the owner is unknown, the plain message has to do.
             owner = path.stat().st_uid
             if owner != os.geteuid():
@@ -104,6 +109,8 @@ def describe_error(error: OSError, folder: Path) -> str:
 
 
 def _user_name(uid: int) -> str:
+    import pwd  # Windows does not have this module.
+
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -29,6 +29,7 @@ from kvorum.backup.manifest import FORMAT, Manifest, pack_manifest, read_manifes
 from kvorum.backup.old_files import OldFiles
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.record import RecordInvalid, check_record
+from kvorum.operating_system import sync_file
 
 MARKER: Final = "kvorum-backup.json"
 CLAIM: Final = "kvorum-backup.service"  # locked by the service that makes backups here, if any
@@ -256,7 +257,7 @@ class Target:
         if not held:
             self._marker.write(msgspec.json.encode(Marker(FORMAT, cluster)) + b"\n")
             self._marker.flush()
-            os.fsync(self._marker.fileno())
+            sync_file(self._marker.fileno())
 
     def last(self) -> Backup | None:
         """Return the newest finished backup that can be read."""
@@ -304,7 +305,7 @@ class Target:
         with open_private(part, "xb") as stream:
             stream.write(data)
             stream.flush()
-            os.fsync(stream.fileno())
+            sync_file(stream.fileno())
         part.replace(path)
         self.sync(path.parent)
 

@@ -35,6 +35,7 @@ from kvorum.backup.indexes import (
 from kvorum.backup.locks import Locked, try_lock
 from kvorum.backup.manifest import FORMAT, FORMAT_THINNED, Manifest, pack_manifest, read_manifest
 from kvorum.backup.old_files import PLACES, SUFFIX, OldFiles
+from kvorum.operating_system import IS_POSIX
 
 OLD_FILES_MAX: Final = 32
 LEAST_NEEDED: Final = 0.75  # of an old file; if less is, that is copied
@@ -84,7 +85,7 @@ def _expired(found: list[_Found], now: datetime, keep: timedelta) -> list[Path]:
             age = now - one.manifest.ended
         ages.append(age)
     ages.reverse()
-    complete = [number for number, one in enumerate(found) if not one.manifest.partitions_short]
+    complete = [number for number, one in enumerate(found) if one.manifest.is_complete]
     expired: list[Path] = []
     for number in range(complete[-1] if complete else 0):
         if ages[number] < keep:
@@ -103,6 +104,8 @@ def _remove_unless_read(manifest: Path) -> bool:
     with file:
         if try_lock(file) is Locked.BY_ANOTHER:
             return False
+        if not IS_POSIX:
+            file.close()  # Windows cannot remove an open file.
         manifest.unlink()
     return True
 

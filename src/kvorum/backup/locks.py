@@ -1,7 +1,6 @@
 """Locks in a backup folder, also on file systems that do not support ``flock``."""
 
 import errno
-import fcntl
 import threading
 from contextlib import suppress
 from enum import Enum, auto
@@ -11,6 +10,7 @@ from typing import BinaryIO, Final
 
 from kvorum.backup.files import UNSUPPORTED, open_private
 from kvorum.errors import InUse
+from kvorum.operating_system import lock_file
 
 REFRESH_SECONDS: Final = 10.0
 ABANDONED_SECONDS: Final = 120.0
@@ -30,7 +30,7 @@ def try_lock(file: BinaryIO, *, shared: bool = False) -> Locked:
     NFS grants an exclusive lock only if the file is open for writing.
     """
     try:
-        fcntl.flock(file, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+        lock_file(file.fileno(), shared=shared)
     except OSError as error:
         if error.errno in (errno.EAGAIN, errno.EACCES):
             return Locked.BY_ANOTHER

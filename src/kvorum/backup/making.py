@@ -2,18 +2,22 @@
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from kvorum.backup.contents import Content, DataFile, Row
 from kvorum.backup.copying import HASHES_TIMEOUT, Copier, PartitionCopy, Progress
 from kvorum.backup.files import is_full
 from kvorum.backup.folder import Backup, Clock, Target, now_in_utc
 from kvorum.backup.manifest import FORMAT, Manifest
+from kvorum.backup.users import read_users
 from kvorum.client.blocking import Client
 from kvorum.client.details import answers_in
 from kvorum.client.questions import Ask
 from kvorum.errors import KvorumError
+from kvorum.model.regions import region_name
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 
@@ -30,7 +34,9 @@ def make_backup(
     ``OSError``.
     """
     started_at = _second(now())
-    hints = sum(each.hints for each in answers_in(client.statuses()).values())
+    statuses = answers_in(client.statuses()).values()
+    hints = sum(each.hints for each in statuses)
+    least_w = min(table.w for table in client.tables())
     cluster = client.topology.cluster_id.hex()
     with closing(Target(folder, cluster, now)) as target, _begun(target) as data:
         last = target.last()
@@ -38,7 +44,7 @@ def make_backup(
         names = [*last.files] if last is not None else []
         file = DataFile(data, len(names), writes=True)
         names.append(file.path.name)
-        copies = _copy_all(client, file, last, known, takes_short, progress)
+        copies = _copy_all(client, file, last, known, takes_short, progress, least_w)
         contents = [content for copy in copies for content in copy.contents]
         used = sorted({content.file for content in contents})
         if file.number not in used:
@@ -46,7 +52,9 @@ def make_backup(
         topology = client.topology
         # At last, so that a table made meanwhile is there, and a dropped one is not.
         tables = client.tables()
-        least_w = min(table.w for table in tables)
+        users = read_users(client, [each.member for each in statuses])
+        lacking = {region_name(region) for copy in copies for region in copy.lacking}
+        has_regions = len({member.region for member in topology.members}) > 1
         manifest = Manifest(
             format=FORMAT,
             cluster=cluster,
@@ -59,11 +67,14 @@ def make_backup(
             bytes=sum(content.size for content in contents),
             copied_bytes=sum(each.size for each in contents if each.file == file.number),
             hints=hints,
-            partitions_short=sum(copy.unheard >= least_w for copy in copies),
+            partitions_short=sum(bool(copy.lacking) for copy in copies),
             partitions_moving=sum(copy.is_moving for copy in copies),
             tables=[{"name": one.name, "id": one.table_id.hex(), **one.options} for one in tables],
             files=[names[number] for number in used],
             index="",  # as ``finish`` writes it
+            missing_regions=sorted(lacking) if has_regions else [],
+            table_limits={one.table_id.hex(): one.limits for one in tables if one.limits},
+            users=users,
         )
         renumbered = [content._replace(file=used.index(content.file)) for content in contents]
         return target.finish(file.path, manifest, renumbered), manifest
@@ -76,15 +87,24 @@ def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> N
     """
     ended = round(manifest.ended.timestamp())
     seconds = round(every.total_seconds()) if every is not None else 0
+    query = HashesQuery(0, [], ended, seconds)
+    if not manifest.is_complete:
+        query = HashesQuery(0, [], 0, seconds, ended, manifest.missing_regions)
     asks = []
     for member in client.topology.members:
-        ask = Ask(HashesQuery(0, [], ended, seconds), HashesAnswer, target=member.id)
+        ask = Ask(replace(query), HashesAnswer, target=member.id)
         ask.timeout = HASHES_TIMEOUT
         asks.append(ask)
     answers: list[HashesAnswer | KvorumError] = client._run_many([*asks], True)
     errors = [answer for answer in answers if isinstance(answer, KvorumError)]
     if len(errors) == len(answers):
         raise errors[0]
+
+
+def clock_lead(client: Client, now: Clock) -> timedelta:
+    """Return how far the local clock is ahead of a node's; zero if the node is too old to say."""
+    wall = client._run(Ask(HashesQuery(0, []), HashesAnswer)).wall
+    return now() - datetime.fromtimestamp(wall / 1_000_000, UTC) if wall else timedelta()
 
 
 @contextmanager
@@ -104,9 +124,14 @@ def _begun(target: Target) -> Iterator[Path]:
 
 
 def _copy_all(
-    client: Client, file: DataFile, last: Backup | None, known: list[Content], takes_short: bool,
+    client: Client,
+    file: DataFile,
+    last: Backup | None,
+    known: list[Content],
+    takes_short: bool,
     progress: Progress,
-) -> list[PartitionCopy]:  # fmt: skip
+    least_w: int,
+) -> list[PartitionCopy]:
     """Copy into ``file`` all that the last backup does not have; close both."""
 
     def read(content: Content) -> Iterator[Row]:
@@ -116,7 +141,7 @@ def _copy_all(
 
     try:
         copies = Copier(
-            client, file, [*known, *file.take_up()], read, takes_short, progress
+            client, file, [*known, *file.take_up()], read, takes_short, progress, least_w
         ).copy_all()
         file.sync()
         return copies

@@ -18,12 +18,13 @@ from typing import Any, Final, NamedTuple, cast
 from kvorum.backup.contents import BackupDamaged, Row
 from kvorum.backup.folder import Backup
 from kvorum.backup.manifest import BackupTable
+from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.client.arguments import PutOptions
 from kvorum.client.blocking import Client
 from kvorum.client.details import answers_in
 from kvorum.client.questions import Ask
 from kvorum.client.requests import Put
-from kvorum.errors import PASSING, CommandFailed, KvorumError, SettingsInvalid
+from kvorum.errors import PASSING, CommandFailed, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.regions import views_of
 from kvorum.model.siblings import alive, encode, seen_of
@@ -60,6 +61,7 @@ class Restore:
         self._backup = backup
         self._progress = progress
         self._written = 0
+        self.users = RestoredUsers([], [])  # Only a restore of the whole backup brings users back.
         self._damaged: list[str] = []
         # Where no node has a disk, no write would satisfy a table that wants one.
         answers = answers_in(client.statuses()).values()
@@ -99,9 +101,19 @@ class Restore:
             working = targets[table["id"]] = self._create(table, name)
             names[working] = name
         self._write(targets)
+        self._set_limits(targets)
         for working, name in names.items():
             self._rename(working, name)
-        client.drop_table(marker)
+        try:
+            # Users come last, so that no application can log in before its data is there.
+            self.users = restore_users(client, self._backup)
+            client.drop_table(marker)
+        except NotAllowed as error:
+            raise CommandFailed(
+                f"all records are restored, but the backup revokes the credentials that this "
+                f"restore uses ({error}). Run the same command again with KVORUM_SECURE set to "
+                "cluster.pem"
+            ) from None
         return self._restored(sorted(table.name for table in client.tables()))
 
     def run_table(self, name: str, new_name: str = "") -> Restored:
@@ -123,6 +135,7 @@ class Restore:
             )
         working = self._create(found[0], new_name)
         self._write({found[0]["id"]: working})
+        self._set_limits({found[0]["id"]: working})
         self._rename(working, new_name)
         return self._restored([new_name])
 
@@ -174,6 +187,12 @@ class Restore:
         if options["resolution"] == "atomic":
             options = {name: option for name, option in options.items() if name not in FIXED}
         return cast(TableOptions, options)
+
+    def _set_limits(self, targets: dict[str, str]) -> None:
+        """Restore the rate limits of tables. Set earlier, they would slow the restore down."""
+        for table_id, name in targets.items():
+            if limits := self._backup.manifest.table_limits.get(table_id):
+                self._client.set_table(name, limits=limits)
 
     def _rename(self, name: str, new_name: str) -> None:
         answer = self._client._run(Ask(TableSet(0, name, new_name=new_name), TableAnswer))

@@ -141,12 +141,25 @@ def _software_text(statuses: Statuses) -> str:
 
 def _backup_text(statuses: Statuses, now: float) -> str:
     """Return how old the last backup is; empty if there was none."""
-    # Nodes that were away know an earlier one.
-    ended, due = max((each.backup_ended, each.backup_due) for each in answers_in(statuses).values())
+    # A node that was unreachable may know only an earlier backup.
+    answers = answers_in(statuses).values()
+    ended, due = max((each.backup_ended, each.backup_due) for each in answers)
+    incomplete_ended, regions = max(
+        (each.backup_incomplete_ended, each.backup_missing_regions) for each in answers
+    )
+
+    def ago(seconds: int) -> str:
+        return f"{duration_text(max(int(now) - seconds, 0) * 1_000_000)} ago"
+
+    complete = ago(ended) + (", which is too long" if now > due else "") if ended else "never"
+    if incomplete_ended > ended:
+        lacks = f" (may lack writes from {', '.join(regions)})" if regions else ""
+        text = f"last backup: {ago(incomplete_ended)}, incomplete{lacks}"
+        return Styled(f"{text}; last complete backup: {complete}", YELLOW)
     if not ended:
         return ""
-    text = f"last backup: {duration_text(max(int(now) - ended, 0) * 1_000_000)} ago"
-    return Styled(f"{text}, which is too long", YELLOW) if now > due else text
+    text = f"last backup: {complete}"
+    return Styled(text, YELLOW) if now > due else text
 
 
 def _show_regions(topology: Topology, statuses: Statuses) -> None:

@@ -26,6 +26,8 @@ KEY_MOVED: Final = b"\0\0moved"
 # Of the protocol: single keys, and prefixes that a number or an id follows.
 KEY_ASIDE: Final = b"\x00aside"  # u64 BE: the number of stale copies
 KEY_BACKUP: Final = b"\x00backup"  # when the last backup ended, and how often there is one; s, u64
+# When a later, incomplete backup ended, and the regions that it lacks; msgpack.
+KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
 KEY_COMPLETE: Final = b"\x00complete"  # bit map: partitions that this store has once held in full
 KEY_EPOCH: Final = b"\x00epoch"  # u64: topology epoch of the notes on partitions; absent: 1
 # msgpack: id, then host, port and zone of each member in the topology file of the last start.

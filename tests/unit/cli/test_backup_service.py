@@ -13,6 +13,7 @@ from kvorum.backup import copying
 from kvorum.backup.contents import DataFile
 from kvorum.backup.folder import backups_in
 from kvorum.testing import Cluster
+from tests.support.cluster_time import set_cluster_time
 from tests.support.typed import Terminal, lead_commands_to
 
 
@@ -24,9 +25,10 @@ def _handler() -> Iterator[None]:
 
 
 @pytest.fixture
-def hours(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+def hours(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     """Let so many hours pass while commands sleep, and then stop them as systemd does."""
     moment = datetime(2026, 12, 1, tzinfo=UTC)
+    set_cluster_time(cluster, moment + timedelta(days=1))  # Pruning trusts no later local clock.
 
     def let_pass(count: float) -> None:
         end = moment + timedelta(hours=count)

@@ -10,6 +10,7 @@ import pytest
 from kvorum.backup.making import make_backup
 from kvorum.cli.moments import Duration, Moment
 from kvorum.testing import Cluster
+from tests.support.cluster_time import set_cluster_time
 from tests.support.typed import Terminal
 
 BEGUN = datetime.fromisoformat("2026-10-25T00:30:00+00:00")  # 02:30, and an hour later again
@@ -101,7 +102,10 @@ def test_durations_have_their_unit() -> None:
     assert Moment("2026-12-20 10:14") == Moment("2026-12-20T09:14Z")
 
 
-def test_older_backups_are_removed_if_that_is_wanted(terminal: Terminal, folder: Path) -> None:
+def test_older_backups_are_removed_if_that_is_wanted(
+    terminal: Terminal, cluster: Cluster, folder: Path
+) -> None:
+    set_cluster_time(cluster, datetime.now().astimezone())
     assert terminal.types("backup", str(folder), "--keep", "4w") == 0
     assert "3 older backups removed" in terminal.noted
     [left] = folder.glob("2*.json")

@@ -10,22 +10,21 @@ had, so a clock that is off makes none of them last longer.
 
 from collections import deque
 from collections.abc import Iterator, Mapping
-from struct import Struct
 from typing import Final
 
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.copy import NO_OWN, with_own
 from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
-from kvorum.model.stored_keys import KEY_BACKUP
+from kvorum.parts.backup.last_backup import LastBackup
 from kvorum.protocol.background import RECORD_READ, RUN_SENT, Task
 from kvorum.protocol.copies.walk import ROWS_MAX, Walk
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.part import NodePart
+from kvorum.protocol.part import FromMember, NodePart
 from kvorum.protocol.questions import Question
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
-from kvorum.wire.messages import Message, StatusAnswer
+from kvorum.wire.messages import Message, StatusAnswer, TablesUpdate
 from kvorum.wire.messages.backup import (
     BackupQuery,
     CopyAnswer,
@@ -37,47 +36,36 @@ from kvorum.wire.messages.backup import (
 PAGE_ROWS_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 512 << 10
 PAGES_MAX: Final = 64  # under way at a time
-UNPLANNED_SECONDS: Final = 8 * 86_400  # Backups without a plan are too old after a week and a day.
-
-_note = Struct("<QQ")
-
-
-def unpack_note(data: bytes) -> tuple[int, int]:
-    """Return when a backup has ended, and after how many seconds another one is to follow."""
-    ended, every = _note.unpack(data)
-    return ended, every
 
 
 class BackupReader(Task, NodePart):
     """Answers the queries of clients that take a backup."""
 
-    __slots__ = ("_allowance", "_core", "_every", "_pages", "ended")
+    __slots__ = ("_allowance", "_core", "_last", "_pages")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._pages: deque[Iterator[int]] = deque()  # ``_read`` for each
         self._allowance = 0  # units for the present step
-        # When the last backup ended, in seconds since 1970, and how often there is to be one.
-        held = core.store.get(KEY_BACKUP) or bytes(_note.size)
-        self.ended, self._every = unpack_note(held)
-
-    @property
-    def due(self) -> int:
-        """Return when the last backup is too old, in seconds since 1970; 0 if there was none."""
-        return self.ended + (2 * self._every or UNPLANNED_SECONDS) if self.ended else 0
+        self._last = LastBackup(core)
 
     def questions(self) -> Mapping[type[Message], Question]:
         return {HashesQuery: Question(self.on_query), CopyQuery: Question(self.on_query)}
 
+    def messages(self) -> Mapping[type[Message], FromMember]:
+        return {TablesUpdate: self._last.on_told}
+
+    def on_connected(self, member: int) -> None:
+        self._last.tell(member)
+
     def describe(self, status: StatusAnswer) -> None:
-        status.backup_ended = self.ended
-        status.backup_due = self.due
+        self._last.describe(status)
 
     def on_query(self, client: ClientPort, query: BackupQuery) -> None:
         """Answer a query, or begin to read a page."""
         if isinstance(query, HashesQuery):
-            if query.ended:
-                self._note(query)
+            if query.ended or query.incomplete_ended:
+                self._last.on_backup(query)
             client.send(encode(self._hashes(query)))
             return
         leaves = query.leaves
@@ -87,14 +75,6 @@ class BackupReader(Task, NodePart):
             raise Overloaded(f"{PAGES_MAX} pages of backups are being read here")
         self._pages.append(self._read(client, query))
         self._core.background.wake(self)
-
-    def _note(self, query: HashesQuery) -> None:
-        """Keep when a backup has ended."""
-        if not (0 < query.ended < 1 << 62 and 0 <= query.every < 1 << 61):
-            raise BadRequest("ended and every: must be seconds")
-        self.ended, self._every = query.ended, query.every or self._every
-        if self._core.store.writable:
-            self._core.store.put(KEY_BACKUP, _note.pack(self.ended, self._every))
 
     def _hashes(self, query: HashesQuery) -> HashesAnswer:
         trees, partitions = self._core.records.trees, self._core.partitions
@@ -108,7 +88,7 @@ class BackupReader(Task, NodePart):
         ]
         hashes = b"".join([trees.encoded(number << shift, number + 1 << shift) for number in known])
         behind = [number for number in known if partitions.behind[number]]
-        return HashesAnswer(query.request, known, hashes, behind)
+        return HashesAnswer(query.request, known, hashes, behind, self._core.env.wall)
 
     def work_for(self, allowance: int) -> int:
         """Read slices for one page after the other."""

@@ -8,18 +8,41 @@ from kvorum.errors import BadRequest
 from kvorum.model.limits import LIMITS
 from kvorum.model.users import (
     KEYS_MAX,
-    LEAP,
     USERS_MAX,
     Level,
     Register,
     key_of,
     register_problem,
+    removal_of,
     rights_text,
+    secret_id_of,
 )
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.tables.tables import Tables
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
+
+
+def is_for_backup(question: UserList | UserChange) -> bool:
+    """Return whether a request saves or restores users, which also works without TLS."""
+    return question.everything if isinstance(question, UserList) else question.what == "restore"
+
+
+def answer_for_backup(
+    tables: Tables, client: ClientPort, question: UserList | UserChange, secret_id: str = ""
+) -> None:
+    """Send all registers to a backup, or merge those of a restore. Raises ``Refused``."""
+    request = question.request
+    if isinstance(question, UserList):
+        answer = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
+        client.send(encode(answer))
+        return
+    tables.check_writable()
+    for register in question.registers:
+        if problem := register_problem(register):
+            raise BadRequest(problem)
+    tables.learn([], question.registers)
+    tables.tell(client, [], question.registers, partial(UserAnswer, request, []))
 
 
 class Accounts:
@@ -36,6 +59,9 @@ class Accounts:
         """Answer with all users, or make a change. Raises ``Refused`` if that is impossible."""
         request = question.request
         tables = self._tables
+        if is_for_backup(question):
+            answer_for_backup(tables, client, question, secret_id_of(self.secret))
+            return
         if isinstance(question, UserList):
             client.send(encode(UserAnswer(request, self._described(tables.users.users()))))
             return
@@ -97,8 +123,7 @@ class Accounts:
                 raise BadRequest(f"{wish.name} keeps its last key, {user.last}; add one before")
             return [msgspec.structs.replace(user, first=wish.serial + 1)]
         if wish.what == "remove":
-            base = user.last + LEAP
-            return [Register(wish.name, "", base, base, base - 1)]
+            return [removal_of(user)]
         raise BadRequest(f"{wish.what!r} is nothing that can be done with a user")
 
     def _rights(self, user: Register, wish: UserChange) -> list[Register]:

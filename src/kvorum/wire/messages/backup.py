@@ -18,6 +18,9 @@ class HashesQuery(Message, tag=94):
     partitions: list[int]
     ended: int = 0  # when the backup did, in seconds since 1970
     every: int = 0  # after so many seconds another one is to follow; 0: as before
+    # Replaces ``ended`` for an incomplete backup, which earlier releases therefore do not count.
+    incomplete_ended: int = 0
+    missing_regions: list[str] = []  # The regions whose writes the incomplete backup may lack.
 
 
 class HashesAnswer(Message, tag=95):
@@ -27,6 +30,7 @@ class HashesAnswer(Message, tag=95):
     partitions: list[int]  # those asked for of which the node knows the hashes
     hashes: bytes  # of each leaf of these partitions, eight bytes each, little-endian
     behind: list[int]  # those of them in which the node may lack acknowledged writes
+    wall: int = 0  # The node's clock in microseconds since 1970; 0 from earlier releases.
 
 
 class CopyQuery(Message, tag=96):

@@ -8,7 +8,8 @@ import pytest
 from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.model.copy import NO_OWN, own_dot
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of
-from kvorum.parts.backup.reader import PAGE_ROWS_MAX, PAGES_MAX, BackupReader
+from kvorum.parts.backup.last_backup import LastBackup
+from kvorum.parts.backup.reader import PAGE_ROWS_MAX, PAGES_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
@@ -123,7 +124,7 @@ def test_when_the_last_backup_ended_outlives_a_restart() -> None:
         one.answer_to(HashesQuery(5, [], ended, every), HashesAnswer)
         status = one.node.status(0)
         assert (status.backup_ended, status.backup_due) == (ended, ended + due)
-    again = BackupReader(one.node)
+    again = LastBackup(one.node)
     assert (again.ended, again.due) == (ended, ended + 2 * hour)
     one.question(HashesQuery(5, [], ended, -1))
     assert one.client.message(ControlRefused).code == BAD_REQUEST

@@ -1,0 +1,157 @@
+"""Saves and restores users, with their rights, limits and revoked keys.
+
+A backup holds the nodes' own registers (``model/users.py``), including those of removed users. It
+holds no key: keys are computed from the secret in ``cluster.pem`` and a serial number, and the
+registers only say which serial numbers are valid. Restoring merges the registers into the cluster.
+That can be repeated, and it never makes a key valid that either side has revoked.
+"""
+
+from collections.abc import Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvorum.backup.files import own_files
+from kvorum.backup.folder import Backup, readable_manifests
+from kvorum.backup.manifest import SavedUsers
+from kvorum.client.blocking import Client
+from kvorum.client.questions import Ask
+from kvorum.errors import PASSING, BadRequest, KvorumError
+from kvorum.model.limits import table_of
+from kvorum.model.users import UserRegistry, removal_of
+from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
+
+ANSWER_TIMEOUT: Final = 3_000_000  # microseconds
+REGISTERS_PER_REQUEST: Final = 1_000
+ROTATE: Final = "kvorum secure rotate cluster.pem --keys"
+
+
+class RestoredUsers(NamedTuple):
+    """The users that a restore has brought back, and what the operator must know about them."""
+
+    names: list[str]
+    warnings: list[str]
+
+
+def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
+    """Return the merged users of these members, because one alone may have missed a revocation.
+
+    Returns None if the nodes are of an earlier release and run without TLS.
+    """
+    targets = members or [member.id for member in client.topology.members]
+    asks = [Ask(UserList(0, everything=True), UserAnswer, target=member) for member in targets]
+    for ask in asks:
+        ask.timeout = ANSWER_TIMEOUT
+    results: list[UserAnswer | KvorumError] = client._run_many([*asks], True)
+    errors = [each for each in results if isinstance(each, KvorumError)]
+    answers = [each for each in results if isinstance(each, UserAnswer)]
+    for error in errors:
+        if not isinstance(error, (BadRequest, *PASSING)):
+            raise error
+    if not answers:
+        if not any(isinstance(error, BadRequest) for error in errors):
+            raise errors[0]
+        return None
+    registry = UserRegistry()
+    for answer in answers:
+        for register in answer.users:
+            if not table_of(register.user):  # The limits of a table are saved with the table.
+                registry.merge(register)
+    return SavedUsers(
+        registry.all(),
+        has_removed=any(answer.is_everything for answer in answers),
+        secret_id=max(answer.secret_id for answer in answers),
+    )
+
+
+def restore_users(client: Client, backup: Backup) -> RestoredUsers:
+    """Merge the users of a backup into the cluster."""
+    history = _saved_since(backup)
+    source, saved = history[0] if history else (backup.path, None)
+    registry = _with_later_revocations([users for _, users in history])
+    registers = registry.all()
+    try:
+        there = client._run(Ask(UserList(0, everything=True), UserAnswer))
+    except BadRequest:  # The node is of an earlier release, and runs without TLS.
+        there = UserAnswer(0, [])
+    if registers and not there.is_everything:
+        warning = (
+            "users were not restored, because the nodes run an earlier release. Upgrade them, "
+            "and then run kvorum restore with --only-users"
+        )
+        return RestoredUsers([], [warning])
+    unreached: tuple[int, ...] = ()
+    left = iter(registers)
+    while batch := list(islice(left, REGISTERS_PER_REQUEST)):
+        answer = client._run(Ask(UserChange(0, "", "restore", registers=batch), UserAnswer))
+        unreached += tuple(answer.unreached)
+    warnings = _warnings(saved, registry.users(), there.secret_id)
+    if source != backup.path:
+        warnings.insert(0, f"this backup contains no users, so they come from {source.name}")
+    if late := [member.name for member in client.topology.members if member.id in unreached]:
+        warnings.append(f"{', '.join(late)} will learn of the restored users when reachable again")
+    return RestoredUsers(registry.users(), warnings)
+
+
+def _saved_since(backup: Backup) -> list[tuple[Path, SavedUsers]]:
+    """Return the users in this backup and in each later one of its folder, if it has users."""
+    paths = [path for path in own_files(backup.path.parent, ".json") if path > backup.path]
+    return [
+        (path, manifest.users)
+        for path, manifest in [(backup.path, backup.manifest), *readable_manifests(paths)]
+        if manifest.users is not None and manifest.cluster == backup.manifest.cluster
+    ]
+
+
+def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
+    """Return the users of the first backup, without the keys that later backups know to be revoked.
+
+    A user whose key was rotated later gets the later key. A user who was removed later, or added
+    only later, is restored as removed, so that adding that name again issues a new key.
+    """
+    registry = UserRegistry()
+    for register in history[0].registers if history else ():
+        registry.merge(register)
+    later = UserRegistry()
+    for saved in history[1:]:
+        for register in saved.registers:
+            if not register.tables:
+                later.merge(register)
+    for register in later.all():
+        user = registry.user(register.user)
+        is_same_user = user is not None and user.base == register.base
+        is_removed = later.user(register.user) is None
+        registry.merge(register if is_same_user or is_removed else removal_of(register))
+    return registry
+
+
+def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> list[str]:
+    """Return what a restore cannot put right. ``secret_id`` is empty in a cluster without TLS."""
+    if saved is None:
+        return [
+            "this backup contains no users, because an earlier release made it. If the old cluster "
+            "had users, add them again. With the same cluster.pem that issues their first keys "
+            f"again, even revoked ones, so run this first: {ROTATE}"
+        ]
+    warnings = []
+    if names and not secret_id:
+        warnings.append(
+            "this cluster runs without TLS, so everybody can read and write everything. The "
+            "restored users and rights take effect when the nodes are started with --secure"
+        )
+    elif names and saved.secret_id not in ("", secret_id):
+        warnings.append(
+            "this cluster has a different cluster.pem, so the users' old keys do not work. "
+            "Issue new ones with kvorum user key NAME --new"
+        )
+    elif names:
+        warnings.append(
+            "keys that were revoked after the newest backup in this folder are valid again. "
+            "Check them with kvorum user list"
+        )
+    if not saved.has_removed:
+        warnings.append(
+            "this backup does not list removed users, because the nodes ran an earlier release. "
+            f"Before you add such a user again with the same cluster.pem, run: {ROTATE}"
+        )
+    return warnings
