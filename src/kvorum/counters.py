@@ -164,10 +164,26 @@ class TablesCounts(dict[bytes, TableCounts]):
         return counts
 
 
+class DynamoCounts:
+    """The requests for one operation of the DynamoDB API at this node."""
+
+    __slots__ = ("durations", "results")
+
+    def __init__(self) -> None:
+        self.durations = [0] * (_OVERFLOW + 1)  # The number of responses in each bucket.
+        self.results: dict[tuple[str, str], int] = {}  # By outcome and error name.
+
+    def add(self, outcome: str, error: str = "", duration: int = -1) -> None:
+        """Count a request. ``duration`` is in microseconds, or negative if it is not known."""
+        self.results[outcome, error] = self.results.get((outcome, error), 0) + 1
+        if duration >= 0:
+            self.durations[bucket_of(duration)] += 1
+
+
 class Counters:
     """One node's counts, by attribute."""
 
-    __slots__ = (*MEANINGS, "tables")
+    __slots__ = (*MEANINGS, "dynamodb", "tables")
 
     puts: int
     gets: int
@@ -254,6 +270,7 @@ class Counters:
         for name in MEANINGS:
             setattr(self, name, 0)
         self.tables = TablesCounts()
+        self.dynamodb: dict[str, DynamoCounts] = {}  # By the name of the operation.
 
     def snapshot(self) -> dict[str, int]:
         return {name: getattr(self, name) for name in MEANINGS}

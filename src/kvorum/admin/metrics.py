@@ -20,6 +20,7 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from kvorum.admin import dynamodb_metrics
 from kvorum.build import BUILD
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.protocol.background import WHOLE
@@ -281,6 +282,29 @@ OWN: Final = (
 )  # fmt: skip
 
 
+DYNAMODB: Final = (
+    Described(
+        "dynamodb_requests_total",
+        "counter",
+        ("operation", "outcome", "error"),
+        "requests to the DynamoDB port; the outcome is `ok`, `client_error` (status 4xx), "
+        "`server_error` (status 5xx) or `disconnected` (the client left first), and `error` is the "
+        "error's name, such as `ConditionalCheckFailedException`",
+        lambda seen: dynamodb_metrics.request_samples(seen.node.turns.env.counters),
+    ),
+    Described(
+        "dynamodb_request_duration_seconds",
+        "histogram",
+        ("operation",),
+        "time from the start of a DynamoDB operation to its response, including errors",
+        lambda seen: (
+            (labels, exported(durations))
+            for labels, durations in dynamodb_metrics.duration_samples(seen.node.turns.env.counters)
+        ),
+    ),
+)
+
+
 def _described(gauge: Gauge) -> Described:
     def read(seen: Scrape) -> float:
         return float(getattr(seen.status, gauge.field)) / gauge.divisor
@@ -304,7 +328,7 @@ def _counter(name: str, meaning: str) -> Described:
 
 def describe() -> list[Described]:
     """Return every metric of kvorum, in the order of the reference."""
-    found = [*OWN, *map(_described, GAUGES), *map(_described_of_peer, PEER_GAUGES)]
+    found = [*OWN, *DYNAMODB, *map(_described, GAUGES), *map(_described_of_peer, PEER_GAUGES)]
     found += [_counter(name, meaning) for name, meaning in MEANINGS.items()]
     return [one._replace(name=PREFIX + one.name) for one in found]
 

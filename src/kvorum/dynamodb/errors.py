@@ -45,6 +45,11 @@ class Failure(Exception):
         return _STATUSES.get(self.name, 400)
 
     @property
+    def outcome(self) -> str:
+        """The value of the metric label ``outcome`` for a request that fails like this."""
+        return "server_error" if self.status >= 500 else "client_error"
+
+    @property
     def code(self) -> str:
         """The name of the failure where several are told in one answer."""
         return _CODES.get(self.name, self.name.removesuffix("Exception"))

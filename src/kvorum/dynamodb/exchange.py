@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 import msgspec
 from xxhash import xxh3_128_digest
 
+from kvorum.counters import DynamoCounts
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.signature import signature_of
 from kvorum.dynamodb.values import QUOTES_MAX
@@ -76,8 +77,23 @@ class Call(Exchange):
     """One request. Its operation asks the node by ``get``, ``change``, ``slice`` and ``tell``."""
 
     __slots__ = (
-        "_answers", "_arrived", "_arrived_wall", "_asked", "_asked_at_once", "_awaited", "_call_id",
-        "_caller", "_handled", "_headers", "_operation", "_port", "_steps", "_writes", "api",
+        "_answers",
+        "_arrived",
+        "_arrived_wall",
+        "_asked",
+        "_asked_at_once",
+        "_awaited",
+        "_began",
+        "_call_id",
+        "_caller",
+        "_handled",
+        "_headers",
+        "_operation",
+        "_port",
+        "_steps",
+        "_writes",
+        "api",
+        "counts",
     )  # fmt: skip
 
     def __init__(
@@ -86,6 +102,8 @@ class Call(Exchange):
     ) -> None:  # fmt: skip
         super().__init__(connection)
         self.api = api
+        self.counts: DynamoCounts | None = None  # Where the result is counted, if anywhere.
+        self._began = 0
         self.body_bytes_max = BODY_BYTES_MAX
         self._operation = operation
         # Where the node sends its answers: the client's connection, until ``outlive_connection``.
@@ -108,6 +126,7 @@ class Call(Exchange):
 
     def begin(self) -> None:
         env, waited = self.connection.turns.env, self.api.stalls.possible_wait()
+        self._began = env.now
         self._arrived, self._arrived_wall = env.now - waited, env.wall - waited
         is_plain = self.api.access is None and b"content-encoding" not in self._headers
         self._steps = self._operation(self) if is_plain else self._opened()
@@ -161,23 +180,31 @@ class Call(Exchange):
             return  # The client has gone meanwhile.
         try:
             next(self._steps)
-            return
         except StopIteration as end:
-            if self.done:
-                self._end()
-                return  # The operation has written its answer.
-            answer = answer_of(self.api, 200, end.value)
+            self._count("ok")
+            self._end()
+            if not self.done:  # An operation with a long response writes it itself.
+                self.finish(answer_of(self.api, 200, end.value))
         except Failure as failure:
-            answer = failure_of(self.api, failure)
+            self._fail(failure)
         except HttpProblem as problem:
-            answer = self.api.answer_problem(problem)
+            refusal, status = self.api.failure_for(problem)
+            self._fail(refusal, status)
         except AssertionError:
-            raise  # A broken invariant is the whole node's affair.
+            raise  # A broken invariant stops the node.
         except Exception as error:
             self.connection.report_fault(error)
-            answer = failure_of(self.api, Failure("InternalServerError", UNEXPECTED))
+            self._fail(Failure("InternalServerError", UNEXPECTED))
+
+    def _fail(self, failure: Failure, status: int = 0) -> None:
+        self._count(failure.outcome, failure.name)
         self._end()
-        self.finish(answer)
+        self.finish(failure_of(self.api, failure, status))
+
+    def _count(self, outcome: str, error: str = "") -> None:
+        if self.counts is not None:
+            self.counts.add(outcome, error, self.connection.turns.env.now - self._began)
+            self.counts = None
 
     def _end(self) -> None:
         self._steps = None
@@ -300,6 +327,9 @@ class Call(Exchange):
 
     def cancel(self) -> None:
         super().cancel()
+        if self.counts is not None:
+            self.counts.add("disconnected")
+            self.counts = None
         if self._port is self.connection:
             self._steps = None
             self._leave_queue()

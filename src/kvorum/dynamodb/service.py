@@ -10,6 +10,7 @@ from typing import Final, Self
 
 from kvorum.client.addresses import Address
 from kvorum.config import NodeConfig
+from kvorum.counters import DynamoCounts
 from kvorum.dynamodb import (
     batch,
     declined,
@@ -94,6 +95,8 @@ SERVICES: Final = {
 }
 # Problems that are no mistake of the client, so that it tries again.
 PASSING: Final = ("stopping", "overloaded", "request_timeout")
+# The metric label for unknown operations and for requests that the HTTP layer rejects.
+UNKNOWN_OPERATION: Final = "unknown"
 REQUEST_ID_BYTES: Final = 25
 PLAIN: Final = b"Content-Type: text/plain\r\n"
 PAGE_FIELDS: Final = (
@@ -147,12 +150,25 @@ class DynamoApi(HttpServer):
         return self.uninterruptible_calls > 0 or super().busy
 
     def answer_problem(self, problem: HttpProblem) -> Answer:
+        failure, status = self.failure_for(problem)
+        self._counts_of(UNKNOWN_OPERATION).add(failure.outcome, failure.name)
+        return failure_of(self, failure, status)
+
+    def failure_for(self, problem: HttpProblem) -> tuple[Failure, int]:
+        """Return the error for a problem of the HTTP layer, and its status if that is unusual."""
         name = "ServiceUnavailable" if problem.code in PASSING else "SerializationException"
         kind = FAILURES[problem.code]
         text = f"{kind.title}: {problem.detail}"
         if problem.code == "misdirected":
             text += f". {kind.action}"
-        return failure_of(self, Failure(name, text), kind.status if kind.status == 413 else 0)
+        return Failure(name, text), kind.status if kind.status == 413 else 0
+
+    def _counts_of(self, operation: str) -> DynamoCounts:
+        by_operation = self.turns.env.counters.dynamodb
+        counts = by_operation.get(operation)
+        if counts is None:
+            counts = by_operation[operation] = DynamoCounts()
+        return counts
 
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
@@ -166,7 +182,9 @@ class DynamoApi(HttpServer):
             return Fixed(connection, self._answer_page(headers))
         service, _, name = headers.get(b"x-amz-target", b"").partition(b".")
         operation = SERVICES.get(service, {}).get(name)
-        return Call(self, connection, headers, operation or _unknown)
+        call = Call(self, connection, headers, operation or _unknown)
+        call.counts = self._counts_of(UNKNOWN_OPERATION if operation is None else name.decode())
+        return call
 
     def _answer_page(self, headers: Headers) -> Answer:
         """Tell a browser whether a web page may call this port (a preflight request of CORS)."""

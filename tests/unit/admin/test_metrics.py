@@ -9,7 +9,7 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.admin.metrics import GAUGES, PEER_GAUGES, Described, describe, exported, make_registry
-from kvorum.counters import DURATION_BOUNDS, MEANINGS, bucket_of
+from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
 from kvorum.model.topology import Topology
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.storage.engines.memory import MemoryEngine
@@ -49,6 +49,7 @@ def a_busy_node(topology: Topology | None = None) -> OneNode:
     one.put(w=9)
     one.get(r=1)
     one.node.background.p99 = 3_000
+    one.env.counters.dynamodb["GetItem"] = DynamoCounts()
     one.node.exchange.sessions[2].equal_since = one.env.now
     return one
 

@@ -1,0 +1,78 @@
+"""The metrics of the DynamoDB API agree with what its clients saw."""
+
+import json
+
+import pytest
+from prometheus_client import generate_latest
+from prometheus_client.parser import text_string_to_metric_families
+
+from kvorum.admin.metrics import make_registry
+from tests.support.admin import standing_node
+from tests.support.dynamodb import DynamoNode, refused, suspended, table
+from tests.support.http_node import request
+
+KEY = {"TableName": "items", "Key": {"id": {"S": "a"}}}
+
+
+@pytest.fixture
+def node() -> DynamoNode:
+    node = DynamoNode()
+    node.boto3().create_table(**table("items", "id"))
+    return node
+
+
+def scraped(node: DynamoNode, name: str, *labels: str) -> dict[tuple[str, ...], float]:
+    text = generate_latest(make_registry(standing_node(node.one))).decode()
+    return {
+        tuple(sample.labels.get(label, "") for label in labels): sample.value
+        for family in text_string_to_metric_families(text)
+        for sample in family.samples
+        if sample.name == f"kvorum_dynamodb_{name}"
+    }
+
+
+def test_requests_are_counted_by_operation_outcome_and_error(node: DynamoNode) -> None:
+    client = node.boto3()
+    node.api.maintenance.start()
+    node.run_in_background(2)  # Background work is not counted.
+    for _ in range(2):
+        client.update_item(**KEY)
+    refused(client.update_item, **KEY, ConditionExpression="attribute_not_exists(id)")
+    client.batch_get_item(RequestItems={"items": {"Keys": [KEY["Key"]]}})
+    assert node.call("Invented", b"{}").status == 400
+    assert node.client().send(request("POST", "/", Content_Length="x")).take()[0].status == 400
+    suspended(node, 1, "GetItem", KEY)[0].connection.connection_lost(ConnectionResetError())
+    late, waiting = suspended(node, 0, "DeleteItem", KEY)
+    node.pass_time(600_000_000)
+    waiting.pop()._go_on()
+    assert node.answer_to(late).status == 500
+    found = scraped(node, "requests_total", "operation", "outcome", "error")
+    assert {labels: count for labels, count in found.items() if count} == {
+        ("BatchGetItem", "ok", ""): 1,
+        ("CreateTable", "ok", ""): 1,
+        ("DeleteItem", "server_error", "InternalServerError"): 1,
+        ("GetItem", "disconnected", ""): 1,
+        ("UpdateItem", "client_error", "ConditionalCheckFailedException"): 1,
+        ("UpdateItem", "ok", ""): 2,
+        ("unknown", "client_error", "SerializationException"): 1,
+        ("unknown", "client_error", "UnknownOperationException"): 1,
+    }
+    assert found["UpdateItem", "server_error", "InternalServerError"] == 0
+
+
+def test_request_that_the_http_layer_rejects_is_counted_once(node: DynamoNode) -> None:
+    headers = {"X_Amz_Target": "DynamoDB_20120810.PutItem", "Content_Length": str(1 << 30)}
+    client = node.client().send(request("POST", "/", **headers))
+    assert client.take()[0].status == 413
+    client.connection.connection_lost(None)
+    assert sum(scraped(node, "requests_total", "operation", "outcome", "error").values()) == 2
+
+
+def test_duration_covers_the_whole_operation(node: DynamoNode) -> None:
+    client, waiting = suspended(node, 1, "GetItem", KEY)
+    node.pass_time(300_000)
+    waiting.pop()._go_on()
+    assert json.loads(node.answer_to(client).body) == {}
+    assert scraped(node, "request_duration_seconds_count", "operation")["GetItem",] == 1
+    total = scraped(node, "request_duration_seconds_sum", "operation")["GetItem",]
+    assert total == pytest.approx(0.3, rel=0.2)
