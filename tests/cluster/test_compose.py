@@ -4,6 +4,7 @@ They share a network of their own, in which each has its host name and an addres
 ``down`` removes containers, and with them host names and data that the file has not named.
 """
 
+import json
 import os
 import re
 import signal
@@ -17,6 +18,7 @@ from uuid import uuid4
 import pytest
 import yaml
 
+from tests.support.container import texts_of
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
@@ -57,8 +59,17 @@ class Project:
             if is_wanted and name not in self._containers:
                 self._containers[name] = self._run(service)
 
-    def _run(self, service: dict[str, Any]) -> subprocess.Popen[bytes]:
-        """Start a container of a service."""
+    def run(self, name: str, service: dict[str, Any]) -> subprocess.Popen[bytes]:
+        """Start a service of another Compose file, which is reachable under its name."""
+        self._containers[name] = self._run(service | {"hostname": name}, is_alone=True)
+        return self._containers[name]
+
+    def python(self, program: str) -> bool:
+        """Return whether a program succeeds in the network of the project."""
+        return not self._start([sys.executable, "-c", program], NO_PROXY="*", no_proxy="*").wait()
+
+    def _run(self, service: dict[str, Any], is_alone: bool = False) -> subprocess.Popen[bytes]:
+        """Start a container. One that is alone in the network keeps the addresses of the file."""
         host = service.get("hostname", uuid4().hex[:12])
         lines = self._hosts.read_text().splitlines()
         address = next((line.split()[0] for line in lines if line.endswith(f" {host}")), "")
@@ -66,7 +77,8 @@ class Project:
             address = f"127.0.9.{len(lines) + 1}"
             with self._hosts.open("a") as hosts:
                 hosts.write(f"{address} {host}\n")
-        places = {"0.0.0.0": address, "127.0.0.1": address}  # the container's own, in the file
+        # The container's own addresses, as the file has them.
+        places = {} if is_alone else {"0.0.0.0": address, "127.0.0.1": address}
         volumes = {"/var/lib/kvorum": uuid4().hex}  # which the image declares, without a name
         volumes |= {each.split(":")[1]: each.split(":")[0] for each in service["volumes"]}
         for mount, volume in volumes.items():
@@ -114,3 +126,30 @@ def test_down_and_up_keep_the_members_and_their_data(project: Project) -> None:
     project.down()
     project.up("node4")
     wait_until(lambda: project.kvorum("get", "alice", "--r=3"), "the data is gone")
+
+
+SCAN = """
+import boto3
+client = boto3.client(
+    "dynamodb", endpoint_url="http://dynamodb:8000", region_name="eu-west-1",
+    aws_access_key_id="any", aws_secret_access_key="any",
+)
+assert client.scan(TableName="carts")["Count"] == 2
+"""
+
+
+@requires("namespaces")
+def test_dynamodb_service_answers_under_its_name_with_its_tables_loaded(project: Project) -> None:
+    folder = DEPLOY / "compose"
+    ((name, service),) = yaml.safe_load((folder / "dynamodb.yaml").read_text())["services"].items()
+    ((source, mount, _),) = [volume.split(":") for volume in service["volumes"]]
+    command = [word.replace(mount, str(folder / source)) for word in service["command"]]
+    container = project.run(name, service | {"command": command, "volumes": []})
+    connect = "import socket; socket.create_connection(('dynamodb', 8000)).close()"
+    wait_until(lambda: project.python(connect), "the port does not open")
+    # The first response must already have all items, although the port opens before the load.
+    assert project.python(SCAN)
+    health_check = json.loads(texts_of("HEALTHCHECK")[0].partition("CMD ")[2])[2]
+    wait_until(lambda: project.python(health_check), "the image's health check fails")
+    project.down()
+    assert container.returncode == 0

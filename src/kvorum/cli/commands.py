@@ -58,6 +58,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Show a cluster of three processes that takes writes while one of them is killed.",
             needs_posix=True,
         ),
+        "dynamodb": Command(
+            "kvorum.cli.dynamodb_local:dynamodb",
+            "Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.",
+        ),
         "init": Command("kvorum.cli.initialise:init", "Write the topology of a new cluster."),
         "serve": Command(
             "kvorum.cli.serve:serve",

@@ -34,7 +34,7 @@ def run_operation(
 ) -> bytes:
     """Run a DynamoDB operation, and return the JSON of its response. Raises ``KvorumError``."""
     ask = AskDynamo(operation, request, new_call_id() if writes else "")
-    return body_of(client._run(ask), request["TableName"])
+    return body_of(client._run(ask), request.get("TableName", ""))
 
 
 def find_table(client: Client, name: str, by_storage_name: bool = False) -> ItemTable | None:

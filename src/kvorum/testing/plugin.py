@@ -10,6 +10,7 @@ import pytest
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
+    from kvorum.testing.dynamodb import DynamoDB
     from kvorum.testing.processes import Processes
 
 LINES_SHOWN: Final = 40  # of what has happened before a test failed
@@ -57,6 +58,30 @@ def kvorum_processes(request: pytest.FixtureRequest) -> Iterator["Processes"]:
 
     with Processes(**_options(request, "nodes", "engine")) as processes:
         yield processes
+
+
+@pytest.fixture(scope="session")
+def _kvorum_dynamodb_node() -> Iterator["DynamoDB"]:
+    """The node that all tests of one worker process share."""
+    from kvorum.testing.dynamodb import dynamodb_node
+
+    with dynamodb_node() as node:
+        yield node
+
+
+@pytest.fixture
+def kvorum_dynamodb(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["DynamoDB"]:
+    """A DynamoDB API without tables. AWS clients that are created during the test use it."""
+    from kvorum.testing.dynamodb import UNSET_VARIABLES
+
+    # Not the fixture monkeypatch: a test that undoes its own patches must not undo these.
+    with pytest.MonkeyPatch.context() as patch:
+        for name in UNSET_VARIABLES:
+            patch.delenv(name, raising=False)
+        for name, value in _kvorum_dynamodb_node.variables().items():
+            patch.setenv(name, value)
+        yield _kvorum_dynamodb_node
+    _kvorum_dynamodb_node.reset()
 
 
 def _options(request: pytest.FixtureRequest, *known: str) -> dict[str, Any]:

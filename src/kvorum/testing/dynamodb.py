@@ -1,0 +1,98 @@
+"""One in-memory node with the DynamoDB API, behind the pytest fixture ``kvorum_dynamodb``."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from kvorum.cli.dynamodb_tables import run_operation
+from kvorum.cli.processes import LocalCluster, NodeProcess
+from kvorum.client.blocking import Client
+from kvorum.errors import BadRequest, UnknownTable
+from kvorum.model.dynamodb_names import CATALOG_TABLE
+from kvorum.testing.processes import running
+
+PARTITIONS: Final = 4  # A Scan reads every partition, so a single node is fastest with few.
+DEFAULT_REGION: Final = "us-east-1"
+# These would make an SDK use real credentials, or ignore the endpoint of the node.
+UNSET_VARIABLES: Final = (
+    "AWS_PROFILE",
+    "AWS_DEFAULT_PROFILE",
+    "AWS_SESSION_TOKEN",
+    "AWS_SECURITY_TOKEN",
+    "AWS_USE_FIPS_ENDPOINT",
+    "AWS_USE_DUALSTACK_ENDPOINT",
+)
+
+
+class DynamoDB:
+    """A running node with the DynamoDB API."""
+
+    def __init__(self, node: NodeProcess) -> None:
+        self._node = node
+
+    @property
+    def endpoint_url(self) -> str:
+        """The URL for AWS SDKs, such as ``http://127.0.0.1:45123``."""
+        return f"http://{self._node.dynamodb}"
+
+    @property
+    def address(self) -> str:
+        """The native address, for the option ``--nodes`` of kvorum's commands."""
+        return self._node.address
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables that lead AWS SDKs to the node. A set region is kept."""
+        region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION")
+        return {
+            "AWS_ENDPOINT_URL_DYNAMODB": self.endpoint_url,
+            "AWS_ENDPOINT_URL_DYNAMODB_STREAMS": self.endpoint_url,
+            "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+            "AWS_ACCESS_KEY_ID": "testing",
+            "AWS_SECRET_ACCESS_KEY": "testing",
+            "AWS_REGION": region or DEFAULT_REGION,
+            "AWS_DEFAULT_REGION": region or DEFAULT_REGION,
+        }
+
+    def load(self, folder: str | os.PathLike[str]) -> None:
+        """Create the tables of a folder with their items, as ``kvorum dynamodb --load`` does."""
+        # Imported here, so that tests which load nothing start faster.
+        from kvorum.cli.dynamodb_seeds import load_seeds, read_seeds
+
+        load_seeds(read_seeds(Path(folder)), self.address)
+
+    def reset(self) -> None:
+        """Delete all tables, even protected ones, with their streams and transaction tokens."""
+        with Client(self.address, secure="") as client:
+            while names := _table_names(client):
+                for name in names:
+                    _delete_table(client, name)
+            # The catalog would keep the streams of deleted tables, and the tokens, for a while.
+            with suppress(UnknownTable):
+                client.drop_table(CATALOG_TABLE)
+
+
+def _table_names(client: Client) -> list[str]:
+    names: list[str] = msgspec.json.decode(run_operation(client, "ListTables", {}))["TableNames"]
+    return names
+
+
+def _delete_table(client: Client, name: str) -> None:
+    table = {"TableName": name}
+    try:
+        run_operation(client, "DeleteTable", table, writes=True)
+    except BadRequest:
+        unprotect = table | {"DeletionProtectionEnabled": False}
+        run_operation(client, "UpdateTable", unprotect, writes=True)
+        run_operation(client, "DeleteTable", table, writes=True)
+
+
+@contextmanager
+def dynamodb_node() -> Iterator[DynamoDB]:
+    """Run a node on free ports of the loopback interface until the block ends."""
+    with running(LocalCluster, 1, "memory", n=1, partitions=PARTITIONS, dynamodb=True) as cluster:
+        (node,) = cluster.processes.values()
+        yield DynamoDB(node)
