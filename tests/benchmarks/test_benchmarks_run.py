@@ -18,6 +18,7 @@ from benchmarks import (
     clients,
     compare,
     dynamodb,
+    dynamodb_start,
     fill,
     growth,
     http,
@@ -255,3 +256,10 @@ def test_an_atomic_table_is_measured_beside_an_ordinary_one(tmp_path: Path):
 
     assert [row["load"] for row in rows] == ["put", "get"]
     assert all(row["default_us"] > 0 < row["atomic_us"] for row in rows)
+
+
+def test_dynamodb_start_measures_the_fixture_without_moto(tmp_path: Path):
+    (row,) = dynamodb_start.run(1, "no-such-program", Console(quiet=True), tmp_path)
+
+    assert row["seconds"] > 0
+    assert "times_moto" not in row

@@ -120,7 +120,8 @@ def test_it_starts_a_node_that_is_healthy_and_stops_cleanly_when_told(
 
 def test_ports_volumes_and_python_are_those_of_the_documentation() -> None:
     assert texts_of("EXPOSE")[0].split() == [
-        str(port) for port in (DEFAULT_PORT, DEFAULT_PORTS["--http"], DEFAULT_PORTS["--admin"])
+        str(DEFAULT_PORT),
+        *(str(DEFAULT_PORTS[each]) for each in ("--http", "--admin", "--dynamodb")),
     ]
     run = documented_run()
     mounts = [run[at + 1].split(":") for at, word in enumerate(run) if word == "--volume"]

@@ -34,37 +34,42 @@ NODE: Final = "a"
 PARTITIONS: Final = 4  # A Scan reads every partition, so a single node is fastest with few.
 POLL_SECONDS: Final = 0.02
 
+ApiAddress = Annotated[str, "--listen HOST[:PORT]", "Where to serve the DynamoDB API."]
+SeedFolder = Annotated[
+    Path | None,
+    "--load DIR",
+    "Create a table for each NAME.table.json in DIR, and import NAME.items.* into it.",
+    {"check": directory},
+]
+DataFolder = Annotated[
+    Path | None,
+    "--data DIR",
+    "Keep the tables in this directory. Without it they are in memory only.",
+    {"check": directory},
+]
+InsecureNetwork = Annotated[
+    bool,
+    "--allow-insecure-network",
+    "Listen beyond this machine, although anybody there can then read and write everything.",
+]
+NativePortNumber = Annotated[
+    int,
+    "--port PORT",
+    "The native port on 127.0.0.1, for kvorum's other commands.",
+    {"min": 1, "max": 65535},
+]
+AdminAddress = Annotated[
+    str, "--admin HOST[:PORT]", "Where to serve health checks, metrics and the admin page."
+]
+
 
 def dynamodb(
-    listen: Annotated[
-        str, "--listen HOST[:PORT]", "Where to serve the DynamoDB API."
-    ] = "127.0.0.1:8000",
-    load: Annotated[
-        Path | None,
-        "--load DIR",
-        "Create a table for each NAME.table.json in DIR, and import NAME.items.* into it.",
-        {"check": directory},
-    ] = None,
-    data: Annotated[
-        Path | None,
-        "--data DIR",
-        "Keep the tables in this directory. Without it they are in memory only.",
-        {"check": directory},
-    ] = None,
-    allow_insecure_network: Annotated[
-        bool,
-        "--allow-insecure-network",
-        "Listen beyond this machine, although anybody there can then read and write everything.",
-    ] = False,
-    port: Annotated[
-        int,
-        "--port PORT",
-        "The native port on 127.0.0.1, for kvorum's other commands.",
-        {"min": 1, "max": 65535},
-    ] = FIRST_PORT,
-    admin: Annotated[
-        str, "--admin HOST[:PORT]", "Where to serve health checks, metrics and the admin page."
-    ] = "127.0.0.1:7490",
+    listen: ApiAddress = "127.0.0.1:8000",
+    load: SeedFolder = None,
+    data: DataFolder = None,
+    allow_insecure_network: InsecureNetwork = False,
+    port: NativePortNumber = FIRST_PORT,
+    admin: AdminAddress = "127.0.0.1:7490",
     config: SettingsFile = None,
 ) -> int:
     """Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.
