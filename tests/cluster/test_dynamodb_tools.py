@@ -208,6 +208,9 @@ def test_get_keys_and_range_show_items(api, terminal, tmp_path):
     assert terminal.said == b"bob\n"
     assert terminal.types("range", "ann", "--from", "1", "--to", "10.0", option) == 0
     assert [line.split(b"\t")[0] for line in terminal.said.splitlines()] == [b"1", b"2"]
+    assert terminal.types("keys", "--table", name) == 1
+    assert f"dynamodb.{name}" in terminal.noted
+    assert terminal.types("table", "create", f"dynamodb.{name}") == 1
     assert terminal.types("keys", "--table=dynamodb.missing") == 1
     assert "CreateTable" in terminal.noted
 
@@ -288,7 +291,7 @@ def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, termin
     assert "--as" in terminal.noted
     assert terminal.types(*restore, "--as", f"dynamodb.{name}-old") == 0
     api.delete_table(TableName=name)
-    assert terminal.types(*restore) == 0
+    assert terminal.types("restore", "backups", "--table", name) == 0
     assert terminal.said == f"ok: 2 records in dynamodb.{name}\n".encode()
     for each in (name, f"{name}-old"):
         assert in_state(api, each, "new") == [("ann", "1"), ("bob", "1")]

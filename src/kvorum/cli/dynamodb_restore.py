@@ -24,7 +24,7 @@ from kvorum.dynamodb.decisions import is_committed, place_of_decision
 from kvorum.dynamodb.functions import json_of
 from kvorum.dynamodb.locks import lock_of, unlocked
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
-from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name
+from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.record import HEAD_BYTES, Value
 
@@ -37,7 +37,10 @@ def is_dynamodb_table(backup: Backup, name: str) -> bool:
     for table in tables:
         if name in (table["name"], table["id"]):
             return table["resolution"] == "atomic" and is_storage_name(table["name"])
-    return name.startswith(PREFIX) and any(table["name"] == CATALOG_TABLE for table in tables)
+    if name.startswith(PREFIX):
+        return any(table["name"] == CATALOG_TABLE for table in tables)
+    stored = (parse_storage_name(table["name"]) for table in tables)
+    return any(each is not None and each.table == name for each in stored)  # without the prefix
 
 
 class TableRestore:
@@ -90,6 +93,9 @@ class TableRestore:
         ]
         for record in records:
             if name in (PREFIX + record.name, record.stored_in, self._ids.get(record.stored_in)):
+                return record
+        for record in records:
+            if name == record.name:
                 return record
         if self._damaged:
             raise CommandFailed(

@@ -20,7 +20,7 @@ from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.part import NodePart
 from kvorum.protocol.questions import Question, anybody
 from kvorum.server.loop import Turns
-from kvorum.wire.messages import Message, TableDrop, TableQuery, TableSet
+from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ class NativePort(NodePart):
             # Each operation checks the rights on the tables that its body names.
             DynamoQuery: Question(self._on_operation, anybody),
             TableQuery: core[TableQuery]._replace(take=self._on_table_query),
+            TableCreate: core[TableCreate]._replace(take=self._on_table_create),
             TableSet: core[TableSet]._replace(take=self._on_table_set),
             TableDrop: core[TableDrop]._replace(take=self._on_table_drop),
         }
@@ -73,17 +74,34 @@ class NativePort(NodePart):
         is_atomic = settings is not None and settings.resolution == Resolution.ATOMIC
         return settings if is_atomic else None
 
+    def _means_dynamodb_table(self, name: str) -> bool:
+        """Return whether a name such as ``dynamodb.carts`` has storage, and is no native table."""
+        if not name.startswith(PREFIX) or self._registry.by_name(name) is not None:
+            return False
+        stored = (parse_storage_name(table.name) for table in self._registry.tables())
+        return any(each is not None and PREFIX + each.table == name for each in stored)
+
     def _on_table_query(self, client: ClientPort, query: TableQuery) -> None:
         """Look up a table. Don't advise creating it if the name is that of a DynamoDB table."""
         name = query.name
-        if name.startswith(PREFIX) and self._registry.by_name(name) is None:
-            stored = (parse_storage_name(table.name) for table in self._registry.tables())
-            if any(each is not None and PREFIX + each.table == name for each in stored):
-                raise UnknownTable(
-                    f"{name} is a DynamoDB table, which native requests cannot read or write. Use "
-                    "the DynamoDB API, or kvorum get, keys, import and export"
-                )
+        if self._means_dynamodb_table(name):
+            raise UnknownTable(
+                f"{name} is a DynamoDB table, which native requests cannot read or write. Use the "
+                "DynamoDB API, or kvorum get, keys, import and export"
+            )
+        # On a secure cluster, the right to the one name says nothing about the other.
+        is_missing = self._turns.accepted.access is None and self._registry.by_name(name) is None
+        if is_missing and self._means_dynamodb_table(PREFIX + name):
+            raise UnknownTable(
+                f"there is no table {name!r}; the DynamoDB table of that name is {PREFIX}{name}"
+            )
         self._core_questions[TableQuery].take(client, query)
+
+    def _on_table_create(self, client: ClientPort, wish: TableCreate) -> None:
+        """Create a table, unless its name would hide a DynamoDB table from the commands."""
+        if not is_storage_name(wish.name) and self._means_dynamodb_table(wish.name):
+            raise BadRequest(f"{wish.name} is the name of a DynamoDB table; choose another name")
+        self._core_questions[TableCreate].take(client, wish)
 
     def _on_table_set(self, client: ClientPort, wish: TableSet) -> None:
         """Change a table. Of a storage table, only the rate limits can be changed."""
