@@ -19,12 +19,12 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.client.arguments import JSON, Codec
 from kvorum.client.blocking import Client
-from kvorum.errors import NotAllowed
+from kvorum.errors import BadRequest, NotAllowed
 from kvorum.model.tables import LONGEST_TTL_SECONDS, SIBLINGS_MAX
 
 SAVED: Final = "_saved"
 SAVED_FIRST: Final = "_saved_first"
-KEY_LENGTH_MAX: Final = 64  # A browser can send anything; longer keys were never given to one.
+KEY_LENGTH_MAX: Final = 250
 KEPT_AFTER_END: Final = 60  # seconds for which the table keeps a session that is saved as ended
 
 # When a session ends, by its fields and the time when it was saved last, in seconds since 1970.
@@ -59,7 +59,7 @@ class SessionTable:
 
     def find(self, key: str | None) -> Saved | None:
         """Return what is stored of a session, even if its time is over; None: there is none."""
-        if not key or len(key) > KEY_LENGTH_MAX or not key.isascii():
+        if key is None or not is_valid_key(key):
             return None
         stored = self._maps[key].read()
         saved, is_begun = stored.pop(SAVED, b""), stored.pop(SAVED_FIRST, None) is not None
@@ -94,6 +94,8 @@ class SessionTable:
         ``before`` is None for a new session. Return None if nothing has changed; it is saved then
         only with ``always``.
         """
+        if not is_valid_key(key):
+            raise BadRequest(f"a session key must have 1 to {KEY_LENGTH_MAX} ASCII characters")
         at = float(time.time())  # in tests perhaps whole seconds
         now = {_stored_name(name): self._values.encoded(value) for name, value in fields.items()}
         known = before.stored if before else {}
@@ -116,7 +118,13 @@ class SessionTable:
         return self._values.encoded(self._values.decode(known)) != data
 
     def delete(self, key: str) -> None:
-        self._maps[key].clear()
+        if is_valid_key(key):
+            self._maps[key].clear()
+
+
+def is_valid_key(key: str | None) -> bool:
+    """Return whether a session can have this key. A browser can send any text as its cookie."""
+    return key is not None and 0 < len(key) <= KEY_LENGTH_MAX and key.isascii()
 
 
 def _same(data: bytes) -> bytes:

@@ -17,7 +17,7 @@ from django.core.signing import JSONSerializer
 import kvorum
 from kvorum.client.arguments import JSON, Codec
 from kvorum.client.blocking import Client
-from kvorum.sessions import Saved, SessionTable
+from kvorum.sessions import Saved, SessionTable, is_valid_key
 
 OTHER = b"\0"  # begins what another serializer than Django's JSON has made; no JSON begins so
 
@@ -54,6 +54,10 @@ class SessionStore(SessionBase):
     def _table(self) -> SessionTable:
         name = getattr(settings, "SESSION_KVORUM_TABLE", "django_sessions")
         return _connected(name, self.serializer, kvorum.made_by.get(Client))
+
+    def _validate_session_key(self, key: str | None) -> bool:
+        """Treat a cookie that cannot be a key as absent, as Django does with a short one."""
+        return bool(super()._validate_session_key(key)) and is_valid_key(key)
 
     def _end(self, fields: Mapping[str, Any], saved_at: float) -> float:
         """Return when a session ends; ``set_expiry`` may have set a time or a duration."""

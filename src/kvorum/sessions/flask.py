@@ -1,9 +1,10 @@
 """Flask's sessions in kvorum: ``app.session_interface = Sessions()``."""
 
+import logging
 import secrets
 import time
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial, wraps
 from typing import Any, Final
 
 import flask
@@ -13,7 +14,8 @@ from flask.sessions import SecureCookieSession, SessionInterface, SessionMixin
 import kvorum
 from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
 from kvorum.client.blocking import Client
-from kvorum.sessions import Saved, SessionTable
+from kvorum.errors import PASSING, KvorumError
+from kvorum.sessions import Saved, SessionTable, is_valid_key
 
 _tagged: Final = TaggedJSONSerializer()  # for all that Flask's own sessions take
 VALUES: Final = Codec[Any](
@@ -21,41 +23,151 @@ VALUES: Final = Codec[Any](
     JSON.content_type,
 )  # fmt: skip
 UNSAVED_MAX: Final = 60  # seconds of use that need not prolong a session
+# After a failure, requests that do not use their session leave the cluster alone for this long.
+REFRESH_PAUSE_SECONDS: Final = 30
+LOGIN_FIELDS: Final = ("_user_id", "user_id")  # of Flask-Login, and of Flask's tutorial
+FRESH: Final = "_fresh"  # Flask-Login sets this field when a user has entered the password.
+# Flask-Login looks for this field after every request, even for a static file. It sets and removes
+# the field within one request, so the lookup does not need the stored session.
+REMEMBER: Final = "_remember"
+
+logger: Final = logging.getLogger("kvorum.sessions")
 
 
 class Session(SecureCookieSession):
-    """The fields of a session, and how they were stored when the request began."""
+    """The fields of one browser's session, which are read from the cluster on first use."""
 
     def __init__(
-        self, fields: Mapping[str, Any] | None = None, token: str = "", before: Saved | None = None
+        self,
+        fields: Mapping[str, Any] | None = None,
+        token: str = "",
+        before: Saved | None = None,
+        *,
+        loader: Callable[[], tuple[dict[str, Any], Saved] | None] | None = None,
     ) -> None:
-        """Without a token it is a new one, and gets a token that nobody else has chosen."""
+        """``loader`` reads the session of ``token``. Without a token the session is new."""
         super().__init__(fields)
-        self.token = token
-        self.before = before
+        self._token = token
+        self._loader = loader
+        self._load_error: KvorumError | None = None
+        self.before = before  # how the session was stored when it was read
         self.replaced = ""  # the token that it had before ``renew``
 
+    @property
+    def is_loaded(self) -> bool:
+        return self._loader is None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether reading the session has failed in this request."""
+        return self._load_error is not None
+
+    def load(self) -> None:
+        """Read the session unless that was done. After a failure, raise again without waiting."""
+        if self._loader is None:
+            return
+        if self._load_error is not None:
+            raise self._load_error
+        try:
+            found = self._loader()
+        except KvorumError as error:
+            self._load_error = error
+            raise
+        if found is None:
+            self._token = ""  # Never adopt a token that the browser may have chosen.
+        else:
+            dict.update(self, found[0])  # This does not mark the session as modified.
+            self.before = found[1]
+        self._loader = None
+
+    @property
+    def token(self) -> str:
+        """The key of the session; empty if it has not been saved yet."""
+        self.load()
+        return self._token
+
+    @token.setter
+    def token(self, token: str) -> None:
+        self.load()
+        self._token = token
+
     def renew(self) -> None:
-        """Give the session a new token, which nobody else can know: for when somebody logs in."""
+        """Give the session a new token and end the old one, to prevent session fixation."""
         self.replaced = self.replaced or self.token
         self.token, self.before = "", None
         self.modified = True
+
+    def clear(self) -> None:
+        """Remove all fields and renew the token, because logins commonly start with this call."""
+        self.renew()
+        super().clear()
+
+    def __contains__(self, name: object) -> bool:
+        if name != REMEMBER:
+            self.load()
+        return super().__contains__(name)
+
+
+def _loading_first(name: str) -> Callable[..., Any]:
+    method = getattr(SecureCookieSession, name)
+
+    @wraps(method)
+    def call(session: Session, *arguments: Any, **named: Any) -> Any:
+        session.load()
+        return method(session, *arguments, **named)
+
+    return call
+
+
+# A session has to remain a dict for existing programs, so each method of dict is wrapped.
+for _name in (
+    *("__getitem__", "__setitem__", "__delitem__", "__iter__", "__reversed__", "__len__"),
+    *("__eq__", "__ne__", "__or__", "__ror__", "__ior__", "__repr__", "__reduce_ex__"),
+    *("copy", "get", "items", "keys", "values", "pop", "popitem", "setdefault", "update"),
+):
+    setattr(Session, _name, _loading_first(_name))
 
 
 class Sessions(SessionInterface):
     """Keeps sessions in a table of resolution ``map``, and their tokens in cookies."""
 
     def __init__(
-        self, client: Client | None = None, *, table: str = "sessions",
+        self,
+        client: Client | None = None,
+        *,
+        table: str = "sessions",
         ttl_seconds: Lifetime = 1800,
-    ) -> None:  # fmt: skip
+        login_fields: Iterable[str] = LOGIN_FIELDS,
+    ) -> None:
         """Without a client this connects as ``kvorum.connect()`` does.
+
+        If the cluster is unavailable, the first request that needs a session connects instead.
 
         A session ends ``ttl_seconds`` after the last request that used it, or up to a minute
         earlier; a permanent one has the application's ``permanent_session_lifetime`` instead.
+        A session gets a new token whenever one of its ``login_fields`` changes.
         """
         self._ttl_seconds = ttl_microseconds(ttl_seconds) / 1_000_000
-        self._table = SessionTable(client or kvorum.connect(), table, self._ttl_seconds, VALUES)
+        self._login_fields = (login_fields,) if isinstance(login_fields, str) else (*login_fields,)
+        self._client = client
+        self._table_name = table
+        self._opened: SessionTable | None = None
+        self._refresh_paused_until = 0.0
+        try:
+            self._open_table()
+        except PASSING as error:
+            logger.warning("cannot open the session table yet, will retry on first use: %s", error)
+
+    def _open_table(self) -> SessionTable:
+        if self._opened is None:
+            if self._client is None:
+                client = kvorum.connect()
+                # No lock, which a fork could inherit while it is held. Another thread may have won.
+                self._client = self._client or client
+                if self._client is not client:
+                    client.close()
+            self._opened = SessionTable(self._client, self._table_name, self._ttl_seconds, VALUES)
+        return self._opened
 
     def _end(self, app: flask.Flask, fields: Mapping[str, Any], saved_at: float) -> float:
         if fields.get("_permanent"):
@@ -64,8 +176,10 @@ class Sessions(SessionInterface):
 
     def open_session(self, app: flask.Flask, request: flask.Request) -> Session:
         token = request.cookies.get(self.get_cookie_name(app), "")
-        found = self._table.load(token, partial(self._end, app))
-        return Session(found[0], token, found[1]) if found else Session()
+        if not is_valid_key(token):
+            return Session()
+        end = partial(self._end, app)
+        return Session(token=token, loader=lambda: self._open_table().load(token, end))
 
     def save_session(
         self, app: flask.Flask, session: SessionMixin, response: flask.Response
@@ -73,6 +187,23 @@ class Sessions(SessionInterface):
         assert isinstance(session, Session)
         if session.accessed:
             response.vary.add("Cookie")
+        if session.has_failed:
+            return  # The view has had the error, and cannot have changed anything.
+        if session.is_loaded or session.modified:
+            self._store(app, session, response)
+        elif not _is_static_file() and time.monotonic() >= self._refresh_paused_until:
+            # The request did not need the session, so it must not fail for extending its life.
+            try:
+                self._store(app, session, response)
+            except PASSING as error:
+                self._refresh_paused_until = time.monotonic() + REFRESH_PAUSE_SECONDS
+                logger.warning("cannot extend the lifetime of a session: %s", error)
+
+    def _store(self, app: flask.Flask, session: Session, response: flask.Response) -> None:
+        """Save or delete the session, and set its cookie."""
+        session.load()
+        if self._has_login_changed(session):
+            session.renew()
         cookie: dict[str, Any] = {
             "key": self.get_cookie_name(app),
             "path": self.get_cookie_path(app),
@@ -89,11 +220,24 @@ class Sessions(SessionInterface):
                 response.vary.add("Cookie")
         elif session.modified:
             if session.token:
-                self._table.delete(session.token)
+                self._open_table().delete(session.token)
             response.delete_cookie(**cookie)
             response.vary.add("Cookie")
         if session.replaced:
-            self._table.delete(session.replaced)
+            self._open_table().delete(session.replaced)
+
+    def _has_login_changed(self, session: Session) -> bool:
+        """Return whether a user has logged in or out, or has entered the password again."""
+        if session.before is None:
+            return False
+        stored = session.before.stored
+
+        def earlier(name: str) -> Any:
+            return VALUES.decode(stored[name]) if name in stored else None
+
+        if session.get(FRESH) and not earlier(FRESH):
+            return True
+        return any(session.get(name) != earlier(name) for name in self._login_fields)
 
     def _save(self, app: flask.Flask, session: Session) -> bool:
         """Write what has changed; return whether the browser needs the cookie."""
@@ -104,8 +248,16 @@ class Sessions(SessionInterface):
             is_due = time.time() - before.at >= min(lifetime / 10, UNSAVED_MAX)
         session.token = session.token or secrets.token_urlsafe()
         always = session.modified or is_due
-        is_changed = self._table.save(session.token, before, session, end, always) is not None
+        is_changed = (
+            self._open_table().save(session.token, before, session, end, always) is not None
+        )
         return is_changed or self.should_set_cookie(app, session)
 
     def _is_prolonged_by_use(self, app: flask.Flask, session: Session) -> bool:
         return not session.permanent or bool(app.config["SESSION_REFRESH_EACH_REQUEST"])
+
+
+def _is_static_file() -> bool:
+    """Return whether the request is for a static file of the application or of a blueprint."""
+    endpoint = flask.request.endpoint if flask.has_request_context() else None
+    return endpoint is not None and endpoint.rpartition(".")[2] == "static"

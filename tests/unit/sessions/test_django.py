@@ -429,3 +429,16 @@ def test_sessions_of_earlier_releases_go_on(kvorum_site: Site, django_clock: Clo
         sessions["earlierrelease"].clear()
         sessions["longago"].update(user="ann", _saved=int(time.time()) - COOKIE_AGE)
         assert kvorum_site.fields("longago") == {}
+
+
+@pytest.mark.parametrize("key", ["x" * 100, "x" * 3000, "ü" * 32], ids=["long", "huge", "umlauts"])
+def test_unusual_key_can_be_flushed_and_whatever_is_saved_can_be_loaded(kvorum_site, key):
+    from kvorum.sessions.django import SessionStore
+
+    SessionStore(key).flush()
+    SessionStore().delete(key)
+    session = SessionStore(key)
+    session.save(must_create=True)
+    session["name"] = "alice"
+    session.save()
+    assert SessionStore(session.session_key)["name"] == "alice"

@@ -1,0 +1,124 @@
+"""Flask sessions get a new token at a login, and only pages that use them need the cluster."""
+
+import flask
+import flask_login
+import pytest
+
+import kvorum
+from kvorum.sessions.flask import Sessions
+from kvorum.testing import Cluster
+
+# Flask-Login 0.6.3 calls a function that Python 3.12 deprecates.
+pytestmark = pytest.mark.filterwarnings("ignore:datetime.datetime.utcnow")
+
+
+class User(flask_login.UserMixin):
+    def __init__(self, name):
+        self.id = name
+
+
+def clear_and_set():
+    flask.session.clear()
+    flask.session["name"] = "ann"
+
+
+LOGINS = {
+    "clear": clear_and_set,
+    "user_id": lambda: flask.session.update(user_id="ann"),
+    "flask_login": lambda: flask_login.login_user(User("ann")),
+    "remember": lambda: flask_login.login_user(User("ann"), remember=True),
+}
+VIEWS = LOGINS | {
+    "visit": lambda: flask.session.update(language="en"),
+    "account": lambda: flask.session.update(account="ann"),
+    "stale": lambda: flask_login.login_user(User("ann"), fresh=False),
+    "confirm": flask_login.confirm_login,
+    "logout": flask_login.logout_user,
+    "plain": lambda: None,
+}
+
+
+def make_app(static_folder=None, **options):
+    app = flask.Flask(__name__, static_folder=static_folder, static_url_path="/static")
+    app.secret_key = "secret"
+    app.session_interface = Sessions(**options)
+    flask_login.LoginManager(app).user_loader(User)
+
+    @app.get("/<view>")
+    def run(view):
+        VIEWS[view]()
+        return "ok"
+
+    @app.get("/")
+    def fields():
+        return dict(flask.session)
+
+    return app
+
+
+@pytest.fixture
+def cluster():
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+def token(browser):
+    return browser.get_cookie("session").value
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [*(("visit", login) for login in LOGINS), ("stale", "confirm"), ("flask_login", "logout")],
+)
+def test_cookie_from_before_a_login_is_worthless(cluster, first, second):
+    app = make_app()
+    browser, other = app.test_client(), app.test_client()
+    browser.get("/visit")
+    browser.get(f"/{first}")
+    other.set_cookie("session", token(browser))
+    browser.get(f"/{second}")
+    assert other.get("/").json == {}
+    fields = browser.get("/").json
+    assert ("ann" in fields.values()) == (second != "logout")
+    assert ("language" in fields) == (second != "clear")
+
+
+def test_token_changes_only_with_the_login_fields(cluster):
+    browser = make_app(login_fields=["account"]).test_client()
+    tokens = []
+    for view in ("visit", "user_id", "account", "account", "visit"):
+        browser.get(f"/{view}")
+        tokens.append(token(browser))
+    assert tokens[0] == tokens[1] != tokens[2] == tokens[3] == tokens[4]
+
+
+def test_pages_without_a_session_work_during_an_outage(cluster, tmp_path, caplog):
+    (tmp_path / "site.css").write_text("body {}")
+    browser = make_app(tmp_path).test_client()
+    browser.get("/flask_login")
+    cluster.kill("a", at_once=True)
+    steps = cluster.steps
+    with browser.get("/static/site.css") as response:
+        assert response.status_code == 200
+    assert cluster.steps == steps
+    assert browser.get("/plain").status_code == 200
+    caplog.clear()
+    assert browser.get("/").status_code == 500
+    assert [record.exc_info[0] for record in caplog.records] == [kvorum.NoNodeReachable]
+    cluster.start("a")
+    assert browser.get("/").json["_user_id"] == "ann"
+
+
+def test_application_starts_while_no_node_is_up(cluster):
+    cluster.kill("a", at_once=True)
+    browser = make_app().test_client()
+    assert browser.get("/plain").status_code == 200
+    assert browser.get("/visit").status_code == 500
+    cluster.start("a")
+    browser.get("/visit")
+    assert browser.get("/").json == {"language": "en"}
+
+
+def test_table_of_the_wrong_kind_is_refused_at_the_start(cluster):
+    with pytest.raises(kvorum.BadRequest, match="resolution"):
+        Sessions(table="default")
