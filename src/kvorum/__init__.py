@@ -43,6 +43,16 @@ if TYPE_CHECKING:
     from kvorum.client.blocking import Client, Table
     from kvorum.client.changes import Change
     from kvorum.client.details import AsideCopy, LocalCopy, TableDescription
+    from kvorum.client.elements import (
+        AsyncCounter,
+        AsyncElementTable,
+        AsyncMap,
+        AsyncSet,
+        Counter,
+        ElementTable,
+        Map,
+        Set,
+    )
     from kvorum.client.feed import ChangeFeed
     from kvorum.client.listing import Record
     from kvorum.client.store import Ack, Found, Sibling, Stored
@@ -58,6 +68,10 @@ _PLACES: Final = {
     "ChangeFeed": "kvorum.client.feed",
     "AsyncChangeFeed": "kvorum.client.async_feed",
     "Record": "kvorum.client.listing",
+    **dict.fromkeys(("Counter", "ElementTable", "Map", "Set"), "kvorum.client.elements"),
+    **dict.fromkeys(
+        ("AsyncCounter", "AsyncElementTable", "AsyncMap", "AsyncSet"), "kvorum.client.elements"
+    ),
     **dict.fromkeys(("JSON", "TEXT", "Codec"), "kvorum.client.arguments"),
     **dict.fromkeys(("Ack", "Found", "Sibling", "Stored"), "kvorum.client.store"),
     **dict.fromkeys(("AsideCopy", "LocalCopy", "TableDescription"), "kvorum.client.details"),
@@ -68,11 +82,13 @@ _PLACES: Final = {
 made_by: dict[type, Any] = {}
 
 
-def __getattr__(name: str) -> Any:
-    if name not in _PLACES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    found = globals()[name] = getattr(import_module(_PLACES[name]), name)
-    return found
+if not TYPE_CHECKING:  # Type checkers would otherwise accept every misspelled name.
+
+    def __getattr__(name):
+        if name not in _PLACES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        found = globals()[name] = getattr(import_module(_PLACES[name]), name)
+        return found
 
 
 def __dir__() -> list[str]:
@@ -182,6 +198,10 @@ __all__ = [
     "AsideCopy",
     "AsyncChangeFeed",
     "AsyncClient",
+    "AsyncCounter",
+    "AsyncElementTable",
+    "AsyncMap",
+    "AsyncSet",
     "AsyncTable",
     "BadContext",
     "BadRequest",
@@ -190,9 +210,12 @@ __all__ = [
     "Client",
     "Codec",
     "Conflict",
+    "Counter",
+    "ElementTable",
     "Found",
     "KvorumError",
     "LocalCopy",
+    "Map",
     "NoNodeReachable",
     "NotAllowed",
     "OutcomeUnknown",
@@ -200,6 +223,7 @@ __all__ = [
     "QuorumNotMet",
     "Record",
     "Refused",
+    "Set",
     "Sibling",
     "SiblingsError",
     "Stored",

@@ -9,19 +9,23 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from kvorum.client import operations, questions, requests
 from kvorum.client.arguments import (
     DEFAULT_ATTEMPTS,
+    After,
     Codec,
     Context,
     Items,
     Key,
     Lifetime,
     Merge,
+    NoSuchArgument,
     Number,
     PutItems,
+    RecordKey,
     V,
     absent,
     no_default,
@@ -122,8 +126,8 @@ class AsyncTableCalls(AnyTable[V]):
         return self._one_value(key, await self.get(key))
 
     async def get(
-        self, key: Key, *default: Never, sort_key: Key = b"", r: int | None = None,
-        sloppy: bool | None = None, after: Context | None = None, **unknown: Never,
+        self, key: Key, *default: NoSuchArgument, sort_key: Key = b"", r: int | None = None,
+        sloppy: bool | None = None, after: Context | None = None, **unknown: NoSuchArgument,
     ) -> Found[V]:  # fmt: skip
         """Read a key from ``r`` replicas: its values, and the context to write with.
 
@@ -146,7 +150,7 @@ class AsyncTableCalls(AnyTable[V]):
         self, key: Key, value: V, *, sort_key: Key = b"", ttl_seconds: Lifetime | None = None,
         w: int | None = None, durability: DurabilityName | None = None,
         sloppy: bool | None = None, content_type: str = "", retry: bool = False,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Write a value in place of all that a read would find now.
 
@@ -162,11 +166,21 @@ class AsyncTableCalls(AnyTable[V]):
         ))  # fmt: skip
 
     async def put(
-        self, key: Key, value: V, *, context: Context | None = None, sort_key: Key = b"",
-        ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, if_absent: bool = False, **unknown: Never,
-    ) -> Stored[V]:  # fmt: skip
+        self,
+        key: Key,
+        value: V,
+        *,
+        context: Context | None = None,
+        sort_key: Key = b"",
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        if_absent: bool = False,
+        **unknown: NoSuchArgument,
+    ) -> Stored[V]:
         """Write a value over what ``context`` has seen.
 
         Without a context this is a blind write: a sibling of whatever is there. With ``retry``
@@ -188,7 +202,7 @@ class AsyncTableCalls(AnyTable[V]):
     async def add(
         self, key: Key, number: Number = 1, *, at_least: Number | None = None,
         at_most: Number | None = None, sort_key: Key = b"", ttl_seconds: Lifetime | None = None,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Add a number to the one that an atomic table has there, or to 0; return the sum.
 
@@ -205,7 +219,7 @@ class AsyncTableCalls(AnyTable[V]):
     async def delete(
         self, key: Key, context: Context | None = None, *, sort_key: Key = b"",
         w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, retry: bool = False, **unknown: Never,
+        sloppy: bool | None = None, retry: bool = False, **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Delete what ``context`` has seen; without one, all that the node reads first."""
         if unknown:
@@ -218,7 +232,7 @@ class AsyncTableCalls(AnyTable[V]):
     async def touch(
         self, key: Key, ttl_seconds: Lifetime | None = None, *, context: Context | None = None,
         sort_key: Key = b"", w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, retry: bool = False, **unknown: Never,
+        sloppy: bool | None = None, retry: bool = False, **unknown: NoSuchArgument,
     ) -> Stored[V] | None:  # fmt: skip
         """Give the value of a key another time to live, from now on; None if there is no value.
 
@@ -239,7 +253,7 @@ class AsyncTableCalls(AnyTable[V]):
         self, key: Key, merge: Merge[V], *, sort_key: Key = b"",
         ttl_seconds: Lifetime | None = None, r: int | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", attempts: int = DEFAULT_ATTEMPTS, **unknown: Never,
+        content_type: str = "", attempts: int = DEFAULT_ATTEMPTS, **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Read the key, pass the tuple of its values to ``merge``, and write the result.
 
@@ -286,24 +300,25 @@ class AsyncTableCalls(AnyTable[V]):
 
     @overload
     async def get_many(
-        self, keys: Iterable[Key], *, r: int | None = None, sloppy: bool | None = None,
-        return_exceptions: Literal[False] = False,
+        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
+        after: After | None = None, return_exceptions: Literal[False] = False,
     ) -> list[Found[V]]: ...  # fmt: skip
     @overload
     async def get_many(
-        self, keys: Iterable[Key], *, r: int | None = None, sloppy: bool | None = None,
-        return_exceptions: bool = False,
+        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
+        after: After | None = None, return_exceptions: bool = False,
     ) -> list[Found[V] | KvorumError]: ...  # fmt: skip
     async def get_many(
-        self, keys: Iterable[Key], *, r: int | None = None, sloppy: bool | None = None,
-        return_exceptions: bool = False,
+        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
+        after: After | None = None, return_exceptions: bool = False,
     ) -> list[Found[V]] | list[Found[V] | KvorumError]:  # fmt: skip
         """Read many keys, pipelined; the answers stand in the order of the keys.
 
+        A key may be a pair of key and sort key. ``after`` maps keys to contexts, as in ``get``.
         All are read. If any failed the first failure is raised at the end, unless
         ``return_exceptions`` asks for the exceptions in the places of their answers.
         """
-        made = operations.gets_of(self.name, keys, r, sloppy, self._values)
+        made = operations.gets_of(self.name, keys, r, sloppy, self._values, after)
         return await self._client._run_many(made, return_exceptions)
 
     @overload
@@ -322,7 +337,7 @@ class AsyncTableCalls(AnyTable[V]):
         self, items: Items[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
         content_type: str = "", retry: bool = False, return_exceptions: bool = False,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
         """Write many values in place of what is there, pipelined, as ``set`` does with one.
 
@@ -351,7 +366,7 @@ class AsyncTableCalls(AnyTable[V]):
         self, items: PutItems[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
         content_type: str = "", retry: bool = False, return_exceptions: bool = False,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
         """Write many (key, value) or (key, value, context), pipelined, in no promised order.
 
@@ -366,20 +381,20 @@ class AsyncTableCalls(AnyTable[V]):
 
     @overload
     async def delete_many(
-        self, keys: Iterable[Key], *, w: int | None = None,
+        self, keys: Iterable[RecordKey], *, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...  # fmt: skip
     @overload
     async def delete_many(
-        self, keys: Iterable[Key], *, w: int | None = None,
+        self, keys: Iterable[RecordKey], *, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...  # fmt: skip
     async def delete_many(
-        self, keys: Iterable[Key], *, w: int | None = None,
+        self, keys: Iterable[RecordKey], *, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
-        return_exceptions: bool = False, **unknown: Never,
+        return_exceptions: bool = False, **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
         """Delete all that is there under many keys, pipelined, as ``delete`` does with one.
 
@@ -458,5 +473,8 @@ class AsyncTableCalls(AnyTable[V]):
         from kvorum.client.async_feed import AsyncChangeFeed
         from kvorum.client.changes import Consumer
 
-        timeout = None if timeout_seconds is None else timeout_microseconds(timeout_seconds)
+        timeout = None
+        if timeout_seconds is not None:
+            is_zero = timeout_seconds in (0, timedelta(0))
+            timeout = 0 if is_zero else timeout_microseconds(timeout_seconds)
         return AsyncChangeFeed(self._client, Consumer(self.name, name, self._values, anew), timeout)

@@ -6,7 +6,7 @@ The blocking ones in ``cluster_calls.py`` are made of them, as ``async_calls.py`
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from kvorum.client import questions
 from kvorum.client.arguments import JSON, Codec, Key, MemberAction, V
@@ -31,7 +31,7 @@ from kvorum.wire.messages.tracing import TraceAnswer
 
 if TYPE_CHECKING:
     from kvorum.client.details import AsideCopy, LocalCopy, TableDescription
-    from kvorum.client.elements import AsyncCounter, AsyncMap, AsyncSet, ElementTable
+    from kvorum.client.elements import AsyncCounter, AsyncElementTable, AsyncMap, AsyncSet
 
 
 class AsyncStoreCalls(Store, AsyncCalls):
@@ -49,29 +49,37 @@ class AsyncStoreCalls(Store, AsyncCalls):
         """The topology as it would be if there was only the region that this client is in."""
         return view_of(self.topology, self._entered().routes.region or "")
 
-    def sets(self, name: str, *, values: Codec[V] = JSON) -> ElementTable[AsyncSet[V]]:
+    @overload
+    def sets(self, name: str) -> AsyncElementTable[AsyncSet[Any]]: ...
+    @overload
+    def sets(self, name: str, *, values: Codec[V]) -> AsyncElementTable[AsyncSet[V]]: ...
+    def sets(self, name: str, *, values: Codec[Any] = JSON) -> AsyncElementTable[AsyncSet[Any]]:
         """Return a table that was created with ``resolution="set"``; ``sets(name)[key]`` is a set.
 
         Its elements are what JSON can say, unless ``values`` says otherwise.
         """
-        from kvorum.client.elements import AsyncSet, ElementTable  # Few programs use them.
+        from kvorum.client.elements import AsyncElementTable, AsyncSet  # Few programs use them.
 
-        return ElementTable(AsyncSet, self, name, values)
+        return AsyncElementTable(AsyncSet, self, name, values)
 
-    def maps(self, name: str, *, values: Codec[V] = JSON) -> ElementTable[AsyncMap[V]]:
+    @overload
+    def maps(self, name: str) -> AsyncElementTable[AsyncMap[Any]]: ...
+    @overload
+    def maps(self, name: str, *, values: Codec[V]) -> AsyncElementTable[AsyncMap[V]]: ...
+    def maps(self, name: str, *, values: Codec[Any] = JSON) -> AsyncElementTable[AsyncMap[Any]]:
         """Return a table that was created with ``resolution="map"``; ``maps(name)[key]`` is a map.
 
         Its values are what JSON can say, unless ``values`` says otherwise.
         """
-        from kvorum.client.elements import AsyncMap, ElementTable
+        from kvorum.client.elements import AsyncElementTable, AsyncMap
 
-        return ElementTable(AsyncMap, self, name, values)
+        return AsyncElementTable(AsyncMap, self, name, values)
 
-    def counters(self, name: str) -> ElementTable[AsyncCounter]:
+    def counters(self, name: str) -> AsyncElementTable[AsyncCounter]:
         """Return a table of ``resolution="counter"``; ``counters(name)[key]`` is a counter."""
-        from kvorum.client.elements import AsyncCounter, ElementTable
+        from kvorum.client.elements import AsyncCounter, AsyncElementTable
 
-        return ElementTable(AsyncCounter, self, name, JSON)
+        return AsyncElementTable(AsyncCounter, self, name, JSON)
 
     async def create_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableOptions]

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from kvorum.client import operations, questions, requests
 from kvorum.client.arguments import (
     DEFAULT_ATTEMPTS,
+    After,
     Codec,
     Context,
     Items,
     Key,
     Lifetime,
     Merge,
+    NoSuchArgument,
     Number,
     PutItems,
+    RecordKey,
     V,
     absent,
     no_default,
@@ -117,8 +121,8 @@ class TableCalls(AnyTable[V]):
         return self._one_value(key, self.get(key))
 
     def get(
-        self, key: Key, *default: Never, sort_key: Key = b"", r: int | None = None,
-        sloppy: bool | None = None, after: Context | None = None, **unknown: Never,
+        self, key: Key, *default: NoSuchArgument, sort_key: Key = b"", r: int | None = None,
+        sloppy: bool | None = None, after: Context | None = None, **unknown: NoSuchArgument,
     ) -> Found[V]:  # fmt: skip
         """Read a key from ``r`` replicas: its values, and the context to write with.
 
@@ -141,7 +145,7 @@ class TableCalls(AnyTable[V]):
         self, key: Key, value: V, *, sort_key: Key = b"", ttl_seconds: Lifetime | None = None,
         w: int | None = None, durability: DurabilityName | None = None,
         sloppy: bool | None = None, content_type: str = "", retry: bool = False,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Write a value in place of all that a read would find now.
 
@@ -157,11 +161,21 @@ class TableCalls(AnyTable[V]):
         ))  # fmt: skip
 
     def put(
-        self, key: Key, value: V, *, context: Context | None = None, sort_key: Key = b"",
-        ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, if_absent: bool = False, **unknown: Never,
-    ) -> Stored[V]:  # fmt: skip
+        self,
+        key: Key,
+        value: V,
+        *,
+        context: Context | None = None,
+        sort_key: Key = b"",
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        if_absent: bool = False,
+        **unknown: NoSuchArgument,
+    ) -> Stored[V]:
         """Write a value over what ``context`` has seen.
 
         Without a context this is a blind write: a sibling of whatever is there. With ``retry``
@@ -183,7 +197,7 @@ class TableCalls(AnyTable[V]):
     def add(
         self, key: Key, number: Number = 1, *, at_least: Number | None = None,
         at_most: Number | None = None, sort_key: Key = b"", ttl_seconds: Lifetime | None = None,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Add a number to the one that an atomic table has there, or to 0; return the sum.
 
@@ -200,7 +214,7 @@ class TableCalls(AnyTable[V]):
     def delete(
         self, key: Key, context: Context | None = None, *, sort_key: Key = b"",
         w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, retry: bool = False, **unknown: Never,
+        sloppy: bool | None = None, retry: bool = False, **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Delete what ``context`` has seen; without one, all that the node reads first."""
         if unknown:
@@ -213,7 +227,7 @@ class TableCalls(AnyTable[V]):
     def touch(
         self, key: Key, ttl_seconds: Lifetime | None = None, *, context: Context | None = None,
         sort_key: Key = b"", w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, retry: bool = False, **unknown: Never,
+        sloppy: bool | None = None, retry: bool = False, **unknown: NoSuchArgument,
     ) -> Stored[V] | None:  # fmt: skip
         """Give the value of a key another time to live, from now on; None if there is no value.
 
@@ -234,7 +248,7 @@ class TableCalls(AnyTable[V]):
         self, key: Key, merge: Merge[V], *, sort_key: Key = b"",
         ttl_seconds: Lifetime | None = None, r: int | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", attempts: int = DEFAULT_ATTEMPTS, **unknown: Never,
+        content_type: str = "", attempts: int = DEFAULT_ATTEMPTS, **unknown: NoSuchArgument,
     ) -> Stored[V]:  # fmt: skip
         """Read the key, pass the tuple of its values to ``merge``, and write the result.
 
@@ -281,24 +295,25 @@ class TableCalls(AnyTable[V]):
 
     @overload
     def get_many(
-        self, keys: Iterable[Key], *, r: int | None = None, sloppy: bool | None = None,
-        return_exceptions: Literal[False] = False,
+        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
+        after: After | None = None, return_exceptions: Literal[False] = False,
     ) -> list[Found[V]]: ...  # fmt: skip
     @overload
     def get_many(
-        self, keys: Iterable[Key], *, r: int | None = None, sloppy: bool | None = None,
-        return_exceptions: bool = False,
+        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
+        after: After | None = None, return_exceptions: bool = False,
     ) -> list[Found[V] | KvorumError]: ...  # fmt: skip
     def get_many(
-        self, keys: Iterable[Key], *, r: int | None = None, sloppy: bool | None = None,
-        return_exceptions: bool = False,
+        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
+        after: After | None = None, return_exceptions: bool = False,
     ) -> list[Found[V]] | list[Found[V] | KvorumError]:  # fmt: skip
         """Read many keys, pipelined; the answers stand in the order of the keys.
 
+        A key may be a pair of key and sort key. ``after`` maps keys to contexts, as in ``get``.
         All are read. If any failed the first failure is raised at the end, unless
         ``return_exceptions`` asks for the exceptions in the places of their answers.
         """
-        made = operations.gets_of(self.name, keys, r, sloppy, self._values)
+        made = operations.gets_of(self.name, keys, r, sloppy, self._values, after)
         return self._client._run_many(made, return_exceptions)
 
     @overload
@@ -317,7 +332,7 @@ class TableCalls(AnyTable[V]):
         self, items: Items[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
         content_type: str = "", retry: bool = False, return_exceptions: bool = False,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
         """Write many values in place of what is there, pipelined, as ``set`` does with one.
 
@@ -346,7 +361,7 @@ class TableCalls(AnyTable[V]):
         self, items: PutItems[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None,
         content_type: str = "", retry: bool = False, return_exceptions: bool = False,
-        **unknown: Never,
+        **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
         """Write many (key, value) or (key, value, context), pipelined, in no promised order.
 
@@ -361,20 +376,20 @@ class TableCalls(AnyTable[V]):
 
     @overload
     def delete_many(
-        self, keys: Iterable[Key], *, w: int | None = None,
+        self, keys: Iterable[RecordKey], *, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...  # fmt: skip
     @overload
     def delete_many(
-        self, keys: Iterable[Key], *, w: int | None = None,
+        self, keys: Iterable[RecordKey], *, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...  # fmt: skip
     def delete_many(
-        self, keys: Iterable[Key], *, w: int | None = None,
+        self, keys: Iterable[RecordKey], *, w: int | None = None,
         durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
-        return_exceptions: bool = False, **unknown: Never,
+        return_exceptions: bool = False, **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
         """Delete all that is there under many keys, pipelined, as ``delete`` does with one.
 
@@ -450,5 +465,8 @@ class TableCalls(AnyTable[V]):
         from kvorum.client.changes import Consumer
         from kvorum.client.feed import ChangeFeed
 
-        timeout = None if timeout_seconds is None else timeout_microseconds(timeout_seconds)
+        timeout = None
+        if timeout_seconds is not None:
+            is_zero = timeout_seconds in (0, timedelta(0))
+            timeout = 0 if is_zero else timeout_microseconds(timeout_seconds)
         return ChangeFeed(self._client, Consumer(self.name, name, self._values, anew), timeout)

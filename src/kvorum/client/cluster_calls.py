@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from kvorum.client import questions
 from kvorum.client.arguments import JSON, Codec, Key, MemberAction, V
@@ -46,7 +46,11 @@ class StoreCalls(Store, Calls):
         """The topology as it would be if there was only the region that this client is in."""
         return view_of(self.topology, self._entered().routes.region or "")
 
-    def sets(self, name: str, *, values: Codec[V] = JSON) -> ElementTable[Set[V]]:
+    @overload
+    def sets(self, name: str) -> ElementTable[Set[Any]]: ...
+    @overload
+    def sets(self, name: str, *, values: Codec[V]) -> ElementTable[Set[V]]: ...
+    def sets(self, name: str, *, values: Codec[Any] = JSON) -> ElementTable[Set[Any]]:
         """Return a table that was created with ``resolution="set"``; ``sets(name)[key]`` is a set.
 
         Its elements are what JSON can say, unless ``values`` says otherwise.
@@ -55,7 +59,11 @@ class StoreCalls(Store, Calls):
 
         return ElementTable(Set, self, name, values)
 
-    def maps(self, name: str, *, values: Codec[V] = JSON) -> ElementTable[Map[V]]:
+    @overload
+    def maps(self, name: str) -> ElementTable[Map[Any]]: ...
+    @overload
+    def maps(self, name: str, *, values: Codec[V]) -> ElementTable[Map[V]]: ...
+    def maps(self, name: str, *, values: Codec[Any] = JSON) -> ElementTable[Map[Any]]:
         """Return a table that was created with ``resolution="map"``; ``maps(name)[key]`` is a map.
 
         Its values are what JSON can say, unless ``values`` says otherwise.

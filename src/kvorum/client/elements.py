@@ -7,21 +7,33 @@ node merges it with those of others. Nothing is read for it here.
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSet
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    MutableSet,
+)
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 
 from kvorum.client import requests
 from kvorum.client.arguments import (
     JSON,
     WHOLE_MAX,
+    After,
     Codec,
     Context,
     Key,
     Lifetime,
     PutOptions,
+    RecordKey,
     V,
     codec_of,
     number,
+    several,
+    split_key,
     table_name,
     ttl_microseconds,
     whole,
@@ -37,14 +49,19 @@ if TYPE_CHECKING:
     from kvorum.client.async_calls import AsyncCalls
     from kvorum.client.calls import Calls
 
-E = TypeVar("E")
+E = TypeVar("E", covariant=True)
+R = TypeVar("R", covariant=True)
+T = TypeVar("T")
 
 
-class ElementTable(Generic[E]):
-    """A table that has a set, map or counter under each key: ``carts["alice"]``.
+class _Contents(Protocol[R]):
+    """A set, map or counter whose contents are of type ``R``."""
 
-    A key may be a pair of key and sort key. ``client.table(name)`` lists and deletes keys.
-    """
+    def _contents(self, found: Found[Any]) -> R: ...
+
+
+class AnyElementTable(Generic[E]):
+    """The part of ``ElementTable`` that is the same in both clients."""
 
     __slots__ = ("_client", "_kind", "_name", "_values")
 
@@ -57,12 +74,12 @@ class ElementTable(Generic[E]):
         self._name = table_name(name)
         self._values = codec_of(values)
 
-    def __getitem__(self, key: Key | tuple[Key, Key]) -> E:
-        key, sort_key = key if isinstance(key, tuple) else (key, b"")
-        return self._kind(self._client, self._name, key, sort_key, self._values)
+    def __getitem__(self, key: RecordKey) -> E:
+        partition_key, sort_key = split_key(key)
+        return self._kind(self._client, self._name, partition_key, sort_key, self._values)
 
-    def __setitem__(self, key: Key | tuple[Key, Key], changed: E) -> None:
-        """Take what ``tags["alice"] |= {"vip"}`` assigns in the end: it has been added already."""
+    def __setitem__(self, key: RecordKey, changed: AnyElements[Any]) -> None:
+        """Accept the assignment that ends ``tags["alice"] |= {"vip"}``, and refuse any other."""
         there: Any = self[key]
         if not isinstance(changed, AnyElements) or changed.place != there.place:
             name = f"{self._name}[{key!r}]"
@@ -70,10 +87,71 @@ class ElementTable(Generic[E]):
                 f"{name} cannot be replaced: change it by its methods, as {name}.clear()"
             )
 
+    @property
+    def _table(self) -> Any:
+        return self._client.table(self._name, values=self._values)
+
     if not TYPE_CHECKING:  # Without it, Python would try the keys 0, 1, 2 and so on.
 
         def __iter__(self):
-            raise TypeError("to list the keys, go through client.table(name).keys()")
+            raise TypeError("a table is not a list of keys: use its keys() or items()")
+
+
+class ElementTable(AnyElementTable[E]):
+    """A table that has a set, map or counter under each key: ``carts["alice"]``.
+
+    A key may be a pair of key and sort key. ``items`` and ``get_many`` return the contents as a
+    plain ``set``, ``dict`` or ``int``.
+    """
+
+    __slots__ = ()
+
+    def keys(self, *, prefix: Key = b"") -> Iterator[Any]:
+        """Iterate over the keys that begin with ``prefix``, in no particular order."""
+        keys: Iterator[Any] = self._table.keys(prefix=prefix)
+        return keys
+
+    def items(self: ElementTable[_Contents[T]], *, prefix: Key = b"") -> Iterator[tuple[Any, T]]:
+        """Iterate over the keys and their contents, leaving out records with a sort key."""
+        for key, found in self._table.items(prefix=prefix):
+            yield key, self[key]._contents(found)
+
+    def get_many(
+        self: ElementTable[_Contents[T]], keys: Iterable[RecordKey], *, after: After | None = None
+    ) -> list[T]:
+        """Return the contents of many keys in their order; a missing key is empty or 0."""
+        keys = list(several(keys))
+        results = self._table.get_many(keys, after=after)
+        return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
+
+
+class AsyncElementTable(AnyElementTable[E]):
+    """The asyncio form of ``ElementTable``."""
+
+    __slots__ = ()
+
+    def keys(self, *, prefix: Key = b"") -> AsyncIterator[Any]:
+        """Iterate over the keys that begin with ``prefix``, in no particular order."""
+        keys: AsyncIterator[Any] = self._table.keys(prefix=prefix)
+        return keys
+
+    async def items(
+        self: AsyncElementTable[_Contents[T]], *, prefix: Key = b""
+    ) -> AsyncIterator[tuple[Any, T]]:
+        """Iterate over the keys and their contents, leaving out records with a sort key."""
+        async for key, found in self._table.items(prefix=prefix):
+            yield key, self[key]._contents(found)
+
+    async def get_many(
+        self: AsyncElementTable[_Contents[T]],
+        keys: Iterable[RecordKey],
+        *,
+        after: After | None = None,
+    ) -> list[T]:
+        """Return the contents of many keys in their order; a missing key is empty or 0."""
+        keys = list(several(keys))
+        results = await self._table.get_many(keys, after=after)
+        return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
 
 
 class AnyElements(Generic[V]):
@@ -99,10 +177,30 @@ class AnyElements(Generic[V]):
         """Table, key and sort key."""
         return self._table, self._key, self._sort_key
 
-    def _get(self, codec: Codec[Any], after: Context | None = None) -> Request[Any]:
+    def _get(self, after: Context | None) -> Request[Any]:
+        table, key, sort_key = self.place
         if after is not None:
-            return ask_after(self._table, self._key, self._sort_key, after, None, None, codec)
-        return requests.make_get(self._table, self._key, self._sort_key, None, None, codec)
+            return ask_after(table, key, sort_key, after, None, None, self._values)
+        return requests.make_get(table, key, sort_key, None, None, self._values)
+
+    def _checked(self, found: Found[V]) -> Found[V]:
+        """Refuse the response from a table of another kind, as a write would be refused.
+
+        Responses do not tell counters from plain values.
+        """
+        actual = found.resolution.name.lower() if found.resolution >= Resolution.SET else ""
+        wanted = self._kind.decode()
+        if actual == wanted or (wanted == "counter" and not actual):
+            return found
+        if actual:
+            raise BadRequest(
+                f"table {self._table!r} has a {actual} under each key, not a {wanted}: use "
+                f"client.{actual}s({self._table!r})"
+            )
+        raise BadRequest(
+            f"table {self._table!r} has plain values or counters, not {wanted}s: use "
+            f"client.table({self._table!r}), or create the table with resolution {wanted}"
+        )
 
     def _change(self, change: bytes, ttl_seconds: Lifetime | None = None) -> requests.Put[Any]:
         options = PutOptions(ttl=ttl_microseconds(ttl_seconds), content_type=self._kind)
@@ -148,21 +246,6 @@ def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) 
     return b"".join(parts)
 
 
-def field_codec(values: Codec[V]) -> Codec[tuple[str, V]]:
-    """Return the codec of whole fields, name and value, in a map of ``values``."""
-
-    def decode(field: bytes) -> tuple[str, V]:
-        name, data = unpack_field(field)
-        return name.decode("utf-8", "surrogateescape"), values.decode(data)
-
-    return Codec(lambda field: pack_field(_name_bytes(field[0]), values.encoded(field[1])), decode)
-
-
-def fields_of(found: Found[tuple[str, V]]) -> dict[str, V]:
-    """Return the fields of a map; of several writes to one at the same time, the latest."""
-    return dict(each.value for each in oldest_first(found) if each.value is not None)
-
-
 def _name_bytes(name: str) -> bytes:
     if not isinstance(name, str):
         raise BadRequest(f"the name of a field is a str, not {type(name).__name__}")
@@ -198,20 +281,46 @@ def _plain(data: bytes, content_type: str) -> Any:
         return {"base64": b64encode(data).decode()}
 
 
-class Set(AnyElements[V], MutableSet[V]):
+class AnySet(AnyElements[V]):
+    __slots__ = ()
+
+    _kind = b"set"
+
+    def _contents(self, found: Found[V]) -> set[V]:
+        return elements_of(self._checked(found))
+
+
+class AnyMap(AnyElements[V]):
+    __slots__ = ()
+
+    _kind = b"map"
+
+    def _contents(self, found: Found[V]) -> dict[str, V]:
+        return self._checked(found).fields
+
+
+class AnyCounter(AnyElements[int]):
+    __slots__ = ()
+
+    _kind = b"counter"
+
+    def _contents(self, found: Found[int]) -> int:
+        return self._checked(found).value or 0
+
+
+class Set(AnySet[V], MutableSet[V]):
     """The set under a key, as Python's own sets are used.
 
     It is read when it is first looked at, and again after a change of its own; take it anew, as
     ``client.sets(name)[key]``, to see what others have changed.
     """
 
-    _kind = b"set"
     _client: Calls
     _held: set[V] | None = None  # what was read last
 
     def read(self, *, after: Context | None = None) -> set[V]:
         """Read the set now; ``after`` is as in ``table.get``."""
-        self._held = elements_of(self._client._run(self._get(self._values, after)))
+        self._held = self._contents(self._client._run(self._get(after)))
         return set(self._held)
 
     def change(
@@ -264,20 +373,19 @@ class Set(AnyElements[V], MutableSet[V]):
         return set(elements)
 
 
-class Map(AnyElements[V], MutableMapping[str, V]):
+class Map(AnyMap[V], MutableMapping[str, V]):
     """The map under a key, as Python's own dictionaries are used.
 
     It is read when it is first looked at, and again after a change of its own; take it anew, as
     ``client.maps(name)[key]``, to see what others have changed.
     """
 
-    _kind = b"map"
     _client: Calls
     _held: dict[str, V] | None = None  # what was read last
 
     def read(self, *, after: Context | None = None) -> dict[str, V]:
         """Read the map now; ``after`` is as in ``table.get``."""
-        self._held = fields_of(self._client._run(self._get(field_codec(self._values), after)))
+        self._held = self._contents(self._client._run(self._get(after)))
         return dict(self._held)
 
     def change(
@@ -323,18 +431,16 @@ class Map(AnyElements[V], MutableMapping[str, V]):
         return len(self._fields)
 
 
-class Counter(AnyElements[int]):
+class Counter(AnyCounter):
     """The counter under a key."""
 
     __slots__ = ()
 
-    _kind = b"counter"
     _client: Calls
 
     def read(self, *, after: Context | None = None) -> int:
         """Return the sum of all that was added; 0 if nothing was. ``after`` is as in ``get``."""
-        found: Found[int] = self._client._run(self._get(self._values, after))
-        return found.value or 0
+        return self._contents(self._client._run(self._get(after)))
 
     __int__ = read
 
@@ -353,17 +459,16 @@ class Counter(AnyElements[int]):
 # The same for asyncio. They keep nothing, since Python cannot wait where it looks into a set.
 
 
-class AsyncSet(AnyElements[V]):
+class AsyncSet(AnySet[V]):
     """The set under a key."""
 
     __slots__ = ()
 
-    _kind = b"set"
     _client: AsyncCalls
 
     async def read(self, *, after: Context | None = None) -> set[V]:
         """Read the set; ``after`` is as in ``table.get``."""
-        return elements_of(await self._client._run(self._get(self._values, after)))
+        return self._contents(await self._client._run(self._get(after)))
 
     async def change(
         self, add: Iterable[V] = (), remove: Iterable[V] = (), *,
@@ -392,17 +497,16 @@ class AsyncSet(AnyElements[V]):
         await self._client._run(self._delete())
 
 
-class AsyncMap(AnyElements[V]):
+class AsyncMap(AnyMap[V]):
     """The map under a key."""
 
     __slots__ = ()
 
-    _kind = b"map"
     _client: AsyncCalls
 
     async def read(self, *, after: Context | None = None) -> dict[str, V]:
         """Read the map; ``after`` is as in ``table.get``."""
-        return fields_of(await self._client._run(self._get(field_codec(self._values), after)))
+        return self._contents(await self._client._run(self._get(after)))
 
     async def change(
         self, write: Mapping[str, V] = {}, remove: Iterable[str] = (), *,
@@ -418,23 +522,25 @@ class AsyncMap(AnyElements[V]):
             return None
         return await self._client._run(self._change(change, ttl_seconds))
 
+    async def update(self, *fields: Any, **named: V) -> None:
+        """Write several fields in one request, given as ``dict.update`` takes them."""
+        await self.change(dict(*fields, **named))
+
     async def clear(self) -> None:
         """Remove everything that is there."""
         await self._client._run(self._delete())
 
 
-class AsyncCounter(AnyElements[int]):
+class AsyncCounter(AnyCounter):
     """The counter under a key."""
 
     __slots__ = ()
 
-    _kind = b"counter"
     _client: AsyncCalls
 
     async def read(self, *, after: Context | None = None) -> int:
         """Return the sum of all that was added; 0 if nothing was. ``after`` is as in ``get``."""
-        found: Found[int] = await self._client._run(self._get(self._values, after))
-        return found.value or 0
+        return self._contents(await self._client._run(self._get(after)))
 
     async def add(self, amount: int = 1) -> Stored[int]:
         """Add a number, which may be negative. Others may add at the same time.

@@ -8,7 +8,7 @@ The classes say what to ask next and take the answers; the clients' tables wait 
 
 from __future__ import annotations
 
-from typing import Any, Final, Generic, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, cast
 
 from kvorum.client.arguments import (
     BYTES,
@@ -53,9 +53,9 @@ class Record(NamedTuple, Generic[V]):
     found: Found[V]
 
     @property
-    def value(self) -> V | None:
+    def value(self) -> V:
         """The one value. Raises ``SiblingsError`` if there are several."""
-        return self.found.value
+        return cast(V, self.found.value)  # Listings and ranges leave out deleted records.
 
 
 def ask_keys(table: str, prefix: bytes, start: bytes) -> Ask[KeysAnswer]:

@@ -19,9 +19,12 @@ from kvorum.client.arguments import (
     Merge,
     PutOptions,
     V,
+    contexts_by_key,
     number,
     several,
+    split_key,
 )
+from kvorum.client.questions import ask_after
 from kvorum.client.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.store import Stored
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown
@@ -244,20 +247,32 @@ def all_succeeded(results: list[T | KvorumError]) -> list[T]:
 
 
 def gets_of(
-    table: str, keys: Given, r: Given, sloppy: Given,
+    table: str,
+    keys: Given,
+    r: Given,
+    sloppy: Given,
     codec: Codec[Any] = BYTES,
-) -> Iterator[Get[Any] | KvorumError]:  # fmt: skip
-    for key in several(keys):
+    after: Given = None,
+) -> Iterator[Request[Any] | KvorumError]:
+    contexts = {} if after is None else contexts_by_key(after)
+    for given in several(keys):
         try:
-            yield make_get(table, key, b"", r, sloppy, codec)
+            key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
+            get = make_get(table, key, sort_key, r, sloppy, codec)
+            context = contexts.get((get.partition_key, get.sort_key)) if contexts else None
+            if context is None:
+                yield get
+            else:
+                yield ask_after(table, key, sort_key, context, r, sloppy, codec)
         except KvorumError as error:
             yield error
 
 
 def deletes_of(table: str, keys: Given, options: PutOptions) -> Iterator[Put[Any] | KvorumError]:
-    for key in several(keys):
+    for given in several(keys):
         try:
-            yield make_delete(table, key, options=options)
+            key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
+            yield make_delete(table, key, None, sort_key, options)
         except KvorumError as error:
             yield error
 

@@ -7,6 +7,7 @@ a client import those types from here, too.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, cast
@@ -21,7 +22,8 @@ from kvorum.client.arguments import Merge as Merge
 from kvorum.client.arguments import PutItem as PutItem
 from kvorum.client.arguments import PutItems as PutItems
 from kvorum.encodings import to_base64url
-from kvorum.errors import SiblingsError, UndecodableValue
+from kvorum.errors import BadRequest, SiblingsError, UndecodableValue
+from kvorum.model.elements import unpack_field
 from kvorum.model.quorum import DurabilityName as DurabilityName
 from kvorum.model.quorum import Resolution
 from kvorum.model.record import Value, data_of
@@ -156,9 +158,15 @@ class Found(Generic[V]):
 
     @property
     def values(self) -> tuple[V, ...]:
-        """Every value alive. Raises ``UndecodableValue``; ``data`` has their bytes all the same."""
+        """All current values. Raises ``UndecodableValue``; ``data`` still has their bytes.
+
+        With a codec, the one value of a map is the dict of its fields.
+        """
         if self._values is None:
-            self._values = tuple(map(self._decode, self.data))
+            if self.resolution is Resolution.MAP:
+                self._values = (self.fields,) if self.data else ()
+            else:
+                self._values = tuple(map(self._decode, self.data))
         values: tuple[V, ...] = self._values
         return values
 
@@ -177,6 +185,18 @@ class Found(Generic[V]):
         return values[0] if values else None
 
     @property
+    def fields(self) -> dict[str, V]:
+        """The fields of a map. Of concurrent writes to one field, the latest is shown."""
+        if self.resolution is not Resolution.MAP:
+            raise BadRequest("only a table with resolution map has fields; read .value instead")
+        versions = sorted(self._versions, key=lambda version: (version.clock, version.dot))
+        stored = dict(unpack_field(each.data) for each in versions if not each.tombstone)
+        return {
+            name.decode("utf-8", "surrogateescape"): self._decode(data)
+            for name, data in stored.items()
+        }
+
+    @property
     def deleted(self) -> bool:
         """True if the key was written once and has no value now."""
         return self.known and not self.data
@@ -184,7 +204,14 @@ class Found(Generic[V]):
     @property
     def siblings(self) -> tuple[Sibling[V], ...]:
         """Everything alive under the key in detail, deletes included."""
-        values = iter(self.values)
+        values: Iterator[Any]
+        if self.resolution is Resolution.MAP and self._codec is not BYTES:
+            values = (
+                {name.decode("utf-8", "surrogateescape"): self._decode(data)}
+                for name, data in map(unpack_field, self.data)
+            )
+        else:
+            values = iter(self.values)
         return tuple(
             sibling_of(version, None if version.tombstone else next(values))
             for version in self._versions
@@ -302,6 +329,7 @@ class _OfTables:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self.__doc__ = f"Not a method of clients: write client.table(name).{name}(...)."
 
     def __get__(self, client: object, kind: type) -> NoReturn:
         raise AttributeError(

@@ -212,7 +212,7 @@ def test_timeout_reads_past_a_backlog_of_other_tables(cluster, client, jobs, mon
     client.table("other").set_many({str(number): b"" for number in range(50)})
     jobs["job"] = 1
     cluster.sleep(1)
-    assert [change.value for change in jobs.changes(anew=True, timeout_seconds=0.00001)] == [1]
+    assert [change.value for change in jobs.changes(anew=True, timeout_seconds=0)] == [1]
 
 
 def test_permanent_errors_are_raised_by_the_first_next(client, jobs):

@@ -23,7 +23,8 @@ WAS_FORWARDED: Final = "this node has passed the put on, which it could not take
 READ_TOO_LATE: Final = "reading it first took all the time there was; nothing was written"
 TOO_LATE: Final = "this put was first sent too long ago to be written now; read the key"
 ELEMENTS_LIVE_ON: Final = (
-    "sets and maps live on with each write, so write an element again; counters do not expire"
+    "touch does not work on sets, maps and counters. To extend the expiry of a set or map, "
+    "write an element again, with ttl_seconds if needed; counters do not expire"
 )
 FROM_THE_FUTURE: Final = (
     "the put's id comes from the future; connect again to learn this node's clock"
@@ -134,8 +135,9 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     if table.resolution < Resolution.SET:
         raise NotWritten(
             BAD_REQUEST,
-            f"table {table.name!r} has plain values, not elements: put a value, or use a table "
-            "that was created with resolution set, map or counter",
+            f"table {table.name!r} has plain values, not elements: put a value instead. "
+            "Adding to a number with table.add() needs a table with resolution atomic; "
+            "client.sets(), maps() and counters() need resolution set, map or counter",
         )
     if put.content_type not in (b"", table.resolution.name.lower().encode()):
         raise NotWritten(BAD_REQUEST, plain_put_problem(table))

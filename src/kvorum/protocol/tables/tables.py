@@ -315,7 +315,10 @@ class Tables:
             unlike = difference(held, settings, wish.options)
             unlike = unlike or self._other_limits(held.id, wish.limits)
             if unlike:
-                raise BadRequest(f"table {wish.name!r} exists with other settings: {unlike}")
+                raise BadRequest(
+                    f"table {wish.name!r} exists with other settings: {unlike}. Every setting "
+                    "except resolution can be changed with set_table() or kvorum table set"
+                )
             client.send(encode(self.described(client, wish.request, [held])))
             return
         if text := _unfit_name(wish.name) or self._unknown_resolution(settings.resolution):
