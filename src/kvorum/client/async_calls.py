@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterable
-from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from kvorum.client import operations, questions, requests
@@ -32,6 +31,7 @@ from kvorum.client.arguments import (
     no_such_argument,
     put_options,
     timeout_microseconds,
+    wait_microseconds,
 )
 from kvorum.client.listing import KeyWalk, RangeWalk, Record, RecordWalk, range_query
 from kvorum.client.requests import Call, Request
@@ -473,8 +473,5 @@ class AsyncTableCalls(AnyTable[V]):
         from kvorum.client.async_feed import AsyncChangeFeed
         from kvorum.client.changes import Consumer
 
-        timeout = None
-        if timeout_seconds is not None:
-            is_zero = timeout_seconds in (0, timedelta(0))
-            timeout = 0 if is_zero else timeout_microseconds(timeout_seconds)
+        timeout = None if timeout_seconds is None else wait_microseconds(timeout_seconds)
         return AsyncChangeFeed(self._client, Consumer(self.name, name, self._values, anew), timeout)

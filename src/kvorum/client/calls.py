@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator
-from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from kvorum.client import operations, questions, requests
@@ -27,6 +26,7 @@ from kvorum.client.arguments import (
     no_such_argument,
     put_options,
     timeout_microseconds,
+    wait_microseconds,
 )
 from kvorum.client.listing import KeyWalk, RangeWalk, Record, RecordWalk, range_query
 from kvorum.client.requests import Call, Request
@@ -465,8 +465,5 @@ class TableCalls(AnyTable[V]):
         from kvorum.client.changes import Consumer
         from kvorum.client.feed import ChangeFeed
 
-        timeout = None
-        if timeout_seconds is not None:
-            is_zero = timeout_seconds in (0, timedelta(0))
-            timeout = 0 if is_zero else timeout_microseconds(timeout_seconds)
+        timeout = None if timeout_seconds is None else wait_microseconds(timeout_seconds)
         return ChangeFeed(self._client, Consumer(self.name, name, self._values, anew), timeout)
