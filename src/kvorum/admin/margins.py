@@ -12,7 +12,7 @@ import msgspec
 
 from kvorum.client.details import TableDescription
 from kvorum.model.quorum import Resolution
-from kvorum.model.regions import region_name, views_of
+from kvorum.model.regions import home_of, region_name, views_of
 from kvorum.model.tables import TableSettings
 from kvorum.model.topology import Topology
 
@@ -29,14 +29,21 @@ class Margin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lacking: int  # nodes that have to join, or records have fewer copies than they should
 
 
+def is_atomic(table: TableDescription | TableSettings) -> bool:
+    return table.resolution in (Resolution.ATOMIC, "atomic")
+
+
 def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
     """Return how the cluster stands if the members ``up`` answer and take writes.
 
     Each region stands by itself. One of which nobody is up may only be cut off, and is left out.
     """
     tables = list(tables)
+    # Atomic tables depend on the nodes of the primary region only.
+    primary = home_of(topology.members, topology.voters)
+    others = [table for table in tables if not is_atomic(table)]
     found = {
-        region_name(region): _margin_within(view, tables, up)
+        region_name(region): _margin_within(view, tables if region == primary else others, up)
         for region, view in zip(topology.regions, views_of(topology), strict=True)
         if any(member.id in up for member in view.members)
     }
@@ -99,7 +106,7 @@ def _stopped(
     names = []
     for table in tables:
         able, needed = owners, min(max(table.r, table.w), copies)
-        if table.resolution in (Resolution.ATOMIC, "atomic"):
+        if is_atomic(table):
             needed = copies // 2 + 1
         elif table.sloppy:
             able = min(nodes, owners + FALLBACKS_MAX)

@@ -5,6 +5,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from kvorum.admin.availability import atomic_outages
 from kvorum.admin.margins import Margin, Tables, margin_of
 from kvorum.admin.moves import Moves, moves_of, moves_text
 from kvorum.admin.regions import Region, beyond_cuts, cut_text, regions_of
@@ -116,6 +117,7 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
     moves: ShownMoves
     regions: list[Region]  # none if there is only one
     regions_text: str  # which of them do not hear each other; empty: all do
+    outages: list[str]  # A sentence for each region in which atomic tables are unavailable.
     believes: dict[str, Belief]  # the node that tells this, of the others
     nodes: dict[str, Annotated[Any, either(SilentOverview, NodeOverview)]]
 
@@ -148,6 +150,7 @@ def overview_document(
 
     ``own``: of the node that tells this, for what it believes of the others.
     """
+    tables = list(tables)
     moves = moves_of(topology, statuses)
     absent = absent_members(topology, statuses)
     beyond = beyond_cuts(topology, statuses)
@@ -160,6 +163,7 @@ def overview_document(
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
         regions_text=cut_text(regions),
+        outages=atomic_outages(topology, statuses, tables),
         believes=beliefs_document(own),
         nodes={
             name: SilentOverview(

@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 from msgspec import to_builtins
 
+from kvorum.admin.availability import atomic_outages
 from kvorum.admin.documents import duration_text, table_document
 from kvorum.admin.margins import margin_of
 from kvorum.admin.moves import moves_of, moves_text
@@ -59,7 +60,8 @@ def status(
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
     margin = margin_of(topology, tables, able_members(topology, states))
-    more = {"tables": documents, "margin": to_builtins(margin)}
+    outages = atomic_outages(topology, statuses, tables)
+    more = {"tables": documents, "margin": to_builtins(margin), "outages": outages}
     out.json(to_builtins(status_document(topology, statuses)) | more)
     coverage = coverage_of(topology, statuses)
     if margin.text:
@@ -73,6 +75,8 @@ def status(
         f"{' in each region' if len(topology.regions) > 1 else ''}; {topology.ring_size} "
         f"partitions: {_coverage_text(topology, coverage)}"
     )
+    for outage in outages:
+        out.line(Styled(outage, RED))
     answers = answers_in(statuses).values()
     if leads := [f"{each.name} {each.partitions_led}" for each in answers if each.partitions_led]:
         out.line(f"partitions whose atomic tables a node leads: {', '.join(leads)}")

@@ -96,13 +96,14 @@ function showVerdict() {
   else if (down.length) text = `${plural(down.length, "node does", "nodes do")} not answer: ${some(down)}.`;
   else if (ill.length) text = `All nodes answer, but ${some(ill)} ${ill.length === 1 ? "has" : "have"} trouble.`;
   if (least < most) text += ` Every partition has at least ${least} of ${most} owners up.`;
-  else if (!margin.lacking) text += ` Every partition has all its ${most} owners.`;
+  else if (!margin.lacking && !overview.outages.length) text += ` Every partition has all its ${most} owners.`;
   if (overview.regions_text) text = `${overview.regions_text}. ${text.trim()}`;
+  text = [...overview.outages, text.trim()].join(" ").trim();
   put($("verdict"), margin.lacking && !down.length ? `${margin.text} ${text}` : `${text} ${margin.text}`.trim());
   const { joining, leaving, coming, kept, text: moves } = overview.moves;
   put($("moves"), `${moves}.`);
   $("moves").hidden = !(joining.length || leaving.length || coming || kept);
-  document.title = `${down.length || ill.length || margin.lacking ? "⚠ " : ""}kvorum: ${about.node}`;
+  document.title = `${down.length || ill.length || margin.lacking || overview.outages.length ? "⚠ " : ""}kvorum: ${about.node}`;
   put($("where"), `as node ${about.node} sees it, cluster ${topology.cluster}`);
 }
 
@@ -121,7 +122,7 @@ function showToDo() {
     if (node.faults.some(fault => fault.includes("aside"))) commands.push(["Look at what is set aside:", `kvorum aside list${at}`]);
     return [`${name} ${node.writable ? "has trouble" : "takes no writes"}`, node.faults, commands];
   });
-  for (const region of silent) steps.push([`${region} does not answer`, ["If it is only cut off, there is nothing to do"], [["If it is lost for good:", `kvorum remove --region ${region} --lost${at}`]]]);
+  for (const region of silent) steps.push([`${region} does not answer`, ["During a network partition, wait: the regions catch up by themselves afterwards"], [["If it is lost for good:", `kvorum remove --region ${region} --lost${at}`]]]);
   if (margin.lacking && well) {
     const isLocal = topology.members.every(member => /^(127\.|\[::1\]|localhost)/.test(member.address)), secure = location.protocol === "https:" ? " --secure cluster.pem" : "";
     const join = `kvorum serve --name NAME --join ${well.address} --listen ${isLocal ? "127.0.0.1:PORT" : "HOST:7401"} --data DIR${secure}`;

@@ -1,0 +1,63 @@
+"""Finds the regions in which atomic and DynamoDB tables are unavailable.
+
+These tables need a majority of each partition's owners in the primary region. Other tables stay
+available without it, so a cluster can look healthy in every other respect during such an outage.
+"""
+
+from kvorum.admin.margins import Tables, is_atomic
+from kvorum.client.details import Statuses, answers_in
+from kvorum.model.regions import entries_of, home_of, region_name
+from kvorum.model.topology import Topology
+from kvorum.wire.messages import StatusAnswer
+
+
+def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> list[str]:
+    """Return a sentence for each outage of atomic and DynamoDB tables that the statuses prove."""
+    if not any(is_atomic(table) for table in tables):
+        return []
+    primary = home_of(topology.members, topology.voters)
+    answers = answers_in(statuses)
+    by_region: dict[str, list[StatusAnswer]] = {region: [] for region in topology.regions}
+    for member in topology.members:
+        if member.name in answers:
+            by_region[member.region].append(answers[member.name])
+
+    outages = []
+    for region, reports in by_region.items():
+        outage = _outage_seen_by(topology, primary, reports, answers) if reports else ""
+        if not outage:
+            continue
+        where = f" in region {region_name(region)}" if len(by_region) > 1 else ""
+        outages.append(f"Outage: atomic and DynamoDB tables are unavailable{where}{outage}.")
+    return outages
+
+
+def _outage_seen_by(
+    topology: Topology,
+    primary: str,
+    reports: list[StatusAnswer],
+    answers: dict[str, StatusAnswer],
+) -> str:
+    """Return the extent and cause of the outage in one region; empty if there is none.
+
+    ``reports`` are the statuses of that region's nodes. An owner counts as available if it is one
+    of these nodes or one of them can reach it, unless it reports that it cannot write.
+    """
+    reached = {report.member for report in reports}
+    for report in reports:
+        reached.update(peer.member for peer in report.peers if peer.connected and not peer.silent)
+    available = reached - {answer.member for answer in answers.values() if not answer.writable}
+
+    entries = entries_of(topology, primary)
+    without_majority = sum(
+        2 * len(available.intersection(entry.owners)) <= len(entry.owners) for entry in entries
+    )
+    if not without_majority:
+        return ""
+    if not any(member.region == primary and member.id in reached for member in topology.members):
+        return f", because it cannot reach the primary region, {region_name(primary)}"
+    extent = ""
+    if without_majority < len(entries):
+        extent = f" for the keys of {without_majority} of {len(entries)} partitions"
+    owners = "their owners in the primary region" if len(topology.regions) > 1 else "their owners"
+    return f"{extent}, because a majority of {owners} is not available"

@@ -1,0 +1,62 @@
+"""Status and the admin page name the regions in which atomic tables are unavailable."""
+
+from kvorum.admin.availability import atomic_outages
+from kvorum.admin.margins import margin_of
+from kvorum.testing import Cluster
+
+OUTAGE = "Outage: atomic and DynamoDB tables are unavailable"
+
+
+def outages_seen_at(cluster: Cluster, node: str) -> list[str]:
+    with cluster.client(node) as client:
+        return atomic_outages(client.learn_topology(), client.statuses(), client.tables())
+
+
+def test_outage_is_reported_only_in_the_region_that_cannot_reach_the_primary() -> None:
+    with Cluster(regions=("eu", "us")) as cluster:
+        cluster.client().create_table("seats", resolution="atomic")
+        assert outages_seen_at(cluster, "d") == []
+        cluster.cut("us")
+        assert outages_seen_at(cluster, "a") == []
+        assert outages_seen_at(cluster, "d") == [
+            f"{OUTAGE} in region us, because it cannot reach the primary region, eu."
+        ]
+        cluster.heal()
+        assert outages_seen_at(cluster, "d") == []
+
+
+def test_no_outage_is_reported_without_atomic_tables() -> None:
+    with Cluster(regions=("eu", "us")) as cluster:
+        cluster.cut("us")
+        assert outages_seen_at(cluster, "d") == []
+
+
+def test_lost_majority_in_the_primary_region_is_an_outage_in_every_region() -> None:
+    with Cluster(regions=("eu", "us")) as cluster:
+        cluster.client().create_table("seats", resolution="atomic")
+        cluster.kill("ef")
+        assert outages_seen_at(cluster, "a") == []
+        cluster.kill("bc")
+        cause = "because a majority of their owners in the primary region is not available."
+        assert outages_seen_at(cluster, "a") == [
+            f"{OUTAGE} in region {region}, {cause}" for region in ("eu", "us")
+        ]
+
+
+def test_partial_outage_names_the_number_of_partitions() -> None:
+    with Cluster(5) as cluster:
+        cluster.client().create_table("seats", resolution="atomic")
+        cluster.kill("de")
+        topology = cluster.client().learn_topology()
+        affected = sum({4, 5} <= set(entry.owners) for entry in topology.partitions)
+        [outage] = outages_seen_at(cluster, "a")
+        assert f"for the keys of {affected} of {topology.ring_size} partitions" in outage
+
+
+def test_margin_of_a_secondary_region_does_not_mention_atomic_tables() -> None:
+    with Cluster(regions=("eu", "us")) as cluster, cluster.client() as client:
+        client.create_table("seats", resolution="atomic")
+        client.set_table("default", r=1, w=1)
+        topology, tables = client.learn_topology(), client.tables()
+        assert "seats" in margin_of(topology, tables, [1, 2, 4, 5, 6]).text
+        assert "seats" not in margin_of(topology, tables, [1, 2, 3, 4, 5]).text
