@@ -1,5 +1,8 @@
 # kubectl apply -k . ; topology.json is written by kvorum init, as the README beside this folder says.
 resources: [kvorum.yaml]
+replicas:
+  # Scale here, and not with kubectl scale: the next kubectl apply would undo that, and make nodes leave.
+  - {name: kvorum, count: 3}
 configMapGenerator:
   - name: kvorum
     files: [topology.json, member.py]

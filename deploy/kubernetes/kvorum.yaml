@@ -43,7 +43,13 @@ spec:
       terminationGracePeriodSeconds: 604800
       # As process 1 of its container, a program would miss a signal that comes before it is ready.
       shareProcessNamespace: true
-      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        # By default the kubelet changes the mode of every file at each start. A node would then take
+        # its data directory for a copy, and start as it does after a crash.
+        fsGroupChangePolicy: OnRootMismatch
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
