@@ -1,13 +1,14 @@
 """Real nodes join and leave while clients write, and nothing that was acknowledged is lost."""
 
 import shutil
+import subprocess
 
 import msgspec
 
 from kvorum.cli.processes import NodeProcess, free_ports
 from kvorum.client.addresses import Address
 from kvorum.model.topology import encode_topology
-from tests.support.cluster import RunningCluster, running_cluster
+from tests.support.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.copies import Wanted, unlike
 from tests.support.waiting import wait_until
 from tests.support.writers import Writers, value_of
@@ -122,3 +123,22 @@ def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
                     ),
                     "the cluster does not learn where its members are",
                 )
+
+
+def test_removed_node_exits_when_it_is_started_again() -> None:
+    with running_cluster(4, engine="lmdb") as cluster, cluster.connect("a") as client:
+        client.table("default").put_many((f"key {number}", b"book") for number in range(50))
+        removed = cluster.processes["d"]
+        assert removed.stop() == 0
+        client.change_member("d", "lose")
+        wait_until(lambda: client.learn_topology().named("d") is None, "d is still a member")
+        removed.start()
+        wait_until(lambda: not removed.running, "d keeps running")
+        assert "was removed from the cluster" in removed.said()
+
+
+def test_set_node_changes_the_zone_of_a_member() -> None:
+    with running_cluster() as cluster, cluster.connect() as client:
+        command = [*KVORUM, "set-node", "b", "--zone", "north", "-N", cluster.addresses[0]]
+        subprocess.run(command, check=True)
+        wait_until(lambda: client.learn_topology().named("b").zone == "north", "b has no zone")

@@ -81,6 +81,9 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.members:remove",
             "Give up a node whose disk is gone, or a region, so that nobody waits for it.",
         ),
+        "set-node": Command(
+            "kvorum.cli.node_settings:set_node", "Change the zone or the weight of a node."
+        ),
         "plan": Command(
             "kvorum.cli.members:plan",
             "Show what would move if nodes joined or left. Changes nothing.",

@@ -6,6 +6,7 @@ that has data is a member already: it only tells the others its address, where t
 """
 
 import contextlib
+import shlex
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -139,6 +140,24 @@ def _check_region(topology: Topology, name: str, region: str) -> None:
     if region and member is not None and member.region != region_from_text(region):
         raise SettingsInvalid(
             f"{name} belongs to region {region_name(member.region)}; let it leave, and join anew"
+        )
+
+
+def warn_of_ignored_place(topology: Topology, name: str, place: Place) -> None:
+    """Warn if --zone or --weight differ from the topology, because they apply only to a join."""
+    member = topology.named(name)
+    if member is None:
+        return
+    ignored = []
+    if place.zone and place.zone != member.zone:
+        ignored.append(f"--zone {shlex.quote(place.zone)}")
+    if place.weight != ANYWHERE.weight and place.weight != member.weight:
+        ignored.append(f"--weight {place.weight}")
+    if ignored:
+        options = " ".join(ignored)
+        out.note(
+            f"warning: ignoring {options}, because {name} is already a member of the cluster. "
+            f"To apply the change, run: kvorum set-node {name} {options}"
         )
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from kvorum.cli.cores import commands_of, run_nodes
-from kvorum.cli.joining import ANYWHERE, Place, joined_topology
+from kvorum.cli.joining import ANYWHERE, Place, joined_topology, warn_of_ignored_place
 from kvorum.cli.options import EngineName, directory
 from kvorum.cli.ports import Listener, check_apart
 from kvorum.cli.settings import (
@@ -175,6 +175,7 @@ def serve(
             if "--listen" in addresses:
                 check_machine(options, addresses["--listen"])
             document = joined_topology(name, join, listen, place, data, secure)
+        warn_of_ignored_place(document, name, place)
         _check_ports(document, name, services)
         return run_node(options, document, signals)
     return 0  # It was stopped before it had begun.

@@ -54,11 +54,24 @@ def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) 
     config = NodeConfig(**given)
     try:
         check_config(config)
+        _check_engine(config.engine)
     except SettingsInvalid as error:
         # The text begins with the setting's name.
         key = str(error).partition(" ")[0]
         raise SettingsInvalid(f"{origin.get(key, 'settings: ')}{error}") from None
     return config
+
+
+def _check_engine(name: str) -> None:
+    """Raise ``SettingsInvalid`` if the setting names an engine that no node could start with."""
+    if not name:
+        return
+    from kvorum.server.engines import check_name  # Most commands do not need the storage code.
+
+    try:
+        check_name(name)
+    except ValueError as error:
+        raise SettingsInvalid(str(error)) from None
 
 
 def _refuse_misspelt(environment: Mapping[str, str]) -> None:

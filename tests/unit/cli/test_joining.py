@@ -4,7 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.joining import Place, _mistaken, _region_to_join, joined_topology
+from kvorum.cli.joining import (
+    Place,
+    _mistaken,
+    _region_to_join,
+    joined_topology,
+    warn_of_ignored_place,
+)
 from kvorum.config import NodeConfig
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.topology import encode_topology
@@ -67,3 +73,13 @@ def test_a_node_does_not_change_its_region(tmp_path: Path) -> None:
     assert joined_topology("b", None, None, Place(region="us"), tmp_path, None) == topology
     with pytest.raises(SettingsInvalid, match="b belongs to region us; let it leave"):
         joined_topology("b", None, None, Place(region="eu"), tmp_path, None)
+
+
+def test_serve_warns_when_it_ignores_the_zone_of_an_existing_member(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    topology = some_topology()
+    warn_of_ignored_place(topology, "a", Place(zone=topology.members[0].zone))
+    assert capsys.readouterr().err == ""
+    warn_of_ignored_place(topology, "a", Place(zone="north", weight=2))
+    assert "kvorum set-node a --zone north --weight 2" in capsys.readouterr().err

@@ -110,3 +110,11 @@ def test_a_command_notes_that_its_zone_has_no_nodes(
     with FakeNode() as node, connect_to(node.address):
         pass
     assert capsys.readouterr().err.startswith("KVORUM_ZONE: no node is in the client's zone")
+
+
+@pytest.mark.parametrize("name", ["sqlite3", "SQLITE"])
+def test_unknown_engine_is_blamed_on_the_settings_file(name: str, tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text(f'engine = "{name}"\n')
+    with pytest.raises(SettingsInvalid, match=f"node.toml: engine '{name}' is unknown; .* sqlite"):
+        read_config(file, {})

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.model.chronicle import with_note
 from kvorum.model.regions import region_from_text
-from kvorum.model.stored_keys import KEY_TOPOLOGY, SPACE_ASIDE, SPACE_RECORDS
+from kvorum.model.stored_keys import KEY_TOPOLOGY
 from kvorum.model.topology import TOPOLOGY_FORMAT, Member, Topology, Word, encode_topology
 from kvorum.parts.moves.decree import Decree
 from kvorum.parts.moves.edited_file import EditedFile
@@ -36,7 +36,6 @@ from kvorum.protocol.copies.partition import Part, is_decided
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.tables.tables import CONFIRM_PATIENCE
-from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages.members import JoinQuery, MemberChange, RecoverQuery, WordQuery, WordTold
 
 PACE: Final = 500_000  # between two words of a member, and two steps of the planner
@@ -49,6 +48,10 @@ VOTE_NEEDED: Final = (
 EDIT_PATIENCE: Final = 8_000_000  # for a change; clients wait for 10 s
 REQUEST_AGE: Final = 60_000_000  # that a client may go on repeating one
 ROLL_CALL: Final = 500_000  # for voters to say that they are there, before a recovery
+REMOVED: Final = (
+    "this node left or was removed from the cluster while it was down or unreachable. To use this "
+    "machine again, join under a new name and with an empty data directory"
+)
 
 
 class _Made(NamedTuple):
@@ -140,7 +143,7 @@ class Planning:
             self._say_farewell()
             return
         if self._has_left:
-            core.env.leave("it has left the cluster while it was down or out of reach")
+            core.env.leave(REMOVED)
             return
         self._reporter.speak(self.planner)
         if self.may_plan():
@@ -558,21 +561,10 @@ class Planning:
 
     @property
     def _has_left(self) -> bool:
-        """Whether the others have let this node go, and it could not hear of that.
+        """Whether a majority of the voters has rejected this node as a former member.
 
-        Somebody who was declared lost is not told to leave: what it has may be of use to a person.
-        It goes if it has nothing, as after its disk was replaced.
+        Such a node must stop. Otherwise it would serve stale data to any client that still has its
+        address, and retry its connections for ever. Its data directory is left as it is.
         """
-        core = self._core
-        me = core.ring.member(core.me)
-        told_by = [each for each in self.voters if each in core.handshakes.left_behind_by]
-        if me is None or 2 * len(told_by) <= len(self.voters):
-            return False
-        return me.state == "leaving" or self._has_nothing()
-
-    def _has_nothing(self) -> bool:
-        """Return whether this node has neither records nor hints, nor copies set aside."""
-        try:
-            return not self._core.store.scan(SPACE_RECORDS, SPACE_ASIDE + b"\xff", 1)
-        except EngineFailed:
-            return False
+        rejected_by = self._core.handshakes.left_behind_by
+        return 2 * sum(voter in rejected_by for voter in self.voters) > len(self.voters)

@@ -13,7 +13,6 @@ from kvorum.model.topology import Topology, Word, decode_topology
 from kvorum.parts.moves import planner, reporter
 from kvorum.parts.moves.moves import Moves
 from kvorum.parts.moves.succession import RECOVERED
-from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ROLE_CONTROL, ControlRefused, Reject
 from kvorum.wire.messages.members import (
     JoinAnswer,
@@ -79,26 +78,21 @@ def assert_all_owners_have_everything(cluster: Cluster) -> None:
             assert cluster.values(owner, key) == [key]
 
 
-@pytest.mark.parametrize("holds", ["", "a record", "what cannot be read"])
-def test_a_member_with_a_new_disk_that_most_voters_refuse_stops_if_it_has_nothing(
-    monkeypatch: pytest.MonkeyPatch, holds: str
+@pytest.mark.parametrize("record", [None, b"of use to a person"])
+def test_removed_member_stops_and_keeps_its_data_when_most_voters_reject_it(
+    record: bytes | None,
 ) -> None:
-    """It does not know that it has left, or was given up as lost."""
+    """Its own topology does not say that it has left or was declared lost."""
     gone = OneNode(4, count=4)
-    if holds == "a record":
-        gone.store.put(gone.key(), b"of use to a person")
-    elif holds:
-        monkeypatch.setattr(gone.store, "scan", fail_to_scan)
+    if record:
+        gone.store.put(gone.key(), record)
     for refusing in (1, 2):
         assert not gone.env.stopped
         gone.node.on_reject(refusing, Reject("left", "you have left"))
         gone.node.part(Moves).planning.wake()
         gone.advance(SECOND)
-    assert bool(gone.env.stopped) is not bool(holds)
-
-
-def fail_to_scan(*_: object) -> None:
-    raise EngineFailed("the server is gone")
+    assert gone.env.stopped
+    assert gone.store.get(gone.key()) == record
 
 
 def test_a_member_that_was_down_when_it_left_stops_when_most_voters_refuse_it() -> None:
