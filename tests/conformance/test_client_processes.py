@@ -5,6 +5,8 @@ Each program runs in its own interpreter, because it forks, closes descriptors o
 
 import os
 import signal
+import socket
+import struct
 import subprocess
 import sys
 import textwrap
@@ -315,22 +317,47 @@ def test_real_signal_handlers_and_threads_all_get_their_own_responses(node):
 
 
 def test_timeout_holds_under_frequent_signals(node):
-    """The direct wait is made far longer than the signals' interval, so luck cannot end it."""
     node.answer = lambda asked: None
     run(
         node,
-        f"""
-        import {sockets.__name__} as sockets
-        sockets.EXCHANGE_MILLISECONDS = 500
-        table = kvorum.connect(address, timeout_seconds=60).table("default")
-        table._client._driver.session._request_timeout = 200_000
+        """
+        client = kvorum.connect(address, timeout_seconds=60)
+        client._driver.session._request_timeout = 100_000
+        client._driver.session.is_calm = lambda: True
         signal.signal(signal.SIGALRM, lambda *_: None)
-        signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+        signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
         try:
-            table.get("alice")
+            client.table("default").get("alice")
         except kvorum.NoNodeReachable:
             signal.setitimer(signal.ITIMER_REAL, 0)
         else:
             sys.exit("the silent node has responded")
         """,
     )
+
+
+def test_blocking_receive_lasts_one_timer_tick_so_that_signals_cannot_prolong_it(node):
+    """On a busy machine the test above can pass by luck, so this one checks the cause."""
+    option = (socket.SOL_SOCKET, socket.SO_RCVTIMEO)
+    with kvorum.connect(node.address) as client, socket.socket() as shortest:
+        (connection,) = client._driver.sockets._connections.values()
+        if connection.socket.getblocking():
+            sockets._set_receive_timeout(shortest, 1)
+            assert any(shortest.getsockopt(*option, 16))
+            assert connection.socket.getsockopt(*option, 16) == shortest.getsockopt(*option, 16)
+        else:
+            assert sys.platform != "linux"
+
+
+@pytest.mark.parametrize("layout", ["ii", "qq"])
+def test_receive_timeout_has_the_size_that_the_kernel_uses(layout):
+    class Recording:
+        def getsockopt(self, *given):
+            return bytes(struct.calcsize(layout))
+
+        def setsockopt(self, level, option, value):
+            self.value = value
+
+    recording = Recording()
+    sockets._set_receive_timeout(recording, 2_000_003)
+    assert struct.unpack(layout, recording.value) == (2, 3)

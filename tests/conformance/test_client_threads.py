@@ -302,7 +302,7 @@ def test_a_process_forked_while_its_only_thread_waits_can_end(node: FakeNode) ->
 def test_a_thread_that_is_alone_watches_no_other_connection(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each request then skips the selector. Now and then it has to look all the same."""
+    """Each request then takes two system calls. Now and then it has to look all the same."""
     looks: list[float | None] = []
     watch = Sockets.watch
 
@@ -310,7 +310,7 @@ def test_a_thread_that_is_alone_watches_no_other_connection(
         looks.append(seconds)
         return watch(watched, seconds)
 
-    monkeypatch.setattr(sockets, "EXCHANGE_MILLISECONDS", 10_000)
+    monkeypatch.setattr(sockets, "EXCHANGE_MICROSECONDS", 10_000_000)
     with kvorum.connect(node.address) as client:
         table = client.table("default")
         monkeypatch.setattr(Sockets, "watch", count)

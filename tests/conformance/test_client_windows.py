@@ -31,8 +31,9 @@ def no_add_reader(*given):
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
+    initialize = Sockets.__init__  # Only Linux has the direct mode.
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
-    monkeypatch.delattr(select, "poll")
+    monkeypatch.setattr(Sockets, "__init__", lambda made, is_direct=False: initialize(made))
     monkeypatch.setattr(socket, "socket", Winsock)
     monkeypatch.setattr(asyncio.SelectorEventLoop, "add_reader", no_add_reader)
     with FakeNode() as node:

@@ -5,19 +5,19 @@ connection leaves in one write at the end of a turn; what the kernel does not ta
 waits until it does.
 
 A blocking client may also wait for the answer on one connection itself, in place of the selector:
-``exchange``. This saves a system call and the selector's own work.
+``exchange``. This saves two of four system calls.
 """
 
 import contextlib
 import errno
-import select
 import selectors
 import socket
+import struct
 import sys
 import threading
 from collections import deque
 from time import monotonic_ns
-from typing import Any, Final
+from typing import Final
 
 from kvorum.client.addresses import Address
 from kvorum.client.connections import Shell
@@ -38,8 +38,13 @@ from kvorum.errors import NoNodeReachable
 RECEIVE_BYTES = 1 << 16
 CLOSED: Final = "it closed the connection"
 Event = tuple[selectors.SelectorKey, int]
-# ``exchange`` waits no longer than this, because it keeps other threads out.
-EXCHANGE_MILLISECONDS = 5
+# Sockets are blocking where ``exchange`` is used. This flag makes all other calls return at once.
+AT_ONCE: Final = getattr(socket, "MSG_DONTWAIT", 0)
+# The receive timeout in ``exchange``, which Linux rounds up to one timer tick. It must not be
+# longer: Python repeats a recv() that a signal has interrupted, and the timeout then starts again,
+# so frequent signals would keep two ticks from ever passing within one call. A single tick always
+# falls into one of the calls. poll() has no such problem, but adds 4% to a request's CPU time.
+EXCHANGE_MICROSECONDS = 1000
 # What a non-blocking connect returns unless it has failed. Windows returns WSAEWOULDBLOCK.
 CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK)
 
@@ -53,8 +58,8 @@ class Connection:
     """One socket and what is queued for it; until it stands, one for each endpoint tried."""
 
     __slots__ = (
-        "address", "attempts", "causes", "channel", "endpoints", "mask", "poll",
-        "queue", "refused", "socket", "unsent",
+        "address", "attempts", "causes", "channel", "endpoints", "mask", "queue",
+        "refused", "socket", "unsent",
     )  # fmt: skip
 
     def __init__(self, channel: int, address: Address) -> None:
@@ -68,7 +73,6 @@ class Connection:
         self.queue: list[bytes | memoryview] = []
         self.unsent = 0  # bytes that could not be written any more
         self.mask = 0  # what the selector watches for
-        self.poll: Any = None  # waits for this socket alone, in ``exchange``
 
 
 class Sockets(Shell):
@@ -80,10 +84,7 @@ class Sockets(Shell):
         # Only Linux reports how much of a request the node has not received (``_unread_bytes``).
         # With greenlets, waiting for one socket would keep all other greenlets out of the client.
         self.is_direct = (
-            is_direct
-            and sys.platform == "linux"
-            and hasattr(select, "poll")
-            and not uses_greenlets()
+            is_direct and sys.platform == "linux" and AT_ONCE != 0 and not uses_greenlets()
         )
         self._connections: dict[int, Connection] = {}
         self._dirty: dict[int, Connection] = {}
@@ -225,10 +226,6 @@ class Sockets(Shell):
         self._dirty.pop(channel, None)
         self._write(connection)
         assert connection.socket is not None
-        # poll() keeps its deadline when signals interrupt it. A blocking recv() with SO_RCVTIMEO
-        # would save a system call, but its timeout starts again after each signal.
-        if not connection.poll.poll(EXCHANGE_MILLISECONDS):
-            return
         try:
             data = connection.socket.recv(RECEIVE_BYTES)
         except (BlockingIOError, InterruptedError):
@@ -330,9 +327,9 @@ class Sockets(Shell):
         self._close_attempts(connection)
         self._identities[made] = socket_identity(made)  # Its local address is final now.
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if sys.platform == "linux" and self.is_direct:
-            connection.poll = select.poll()
-            connection.poll.register(made, select.POLLIN)
+        if self.is_direct:
+            made.setblocking(True)
+            _set_receive_timeout(made, EXCHANGE_MICROSECONDS)
         self._watch_for(connection, selectors.EVENT_READ)
         session.on_opened(connection.channel)
 
@@ -341,7 +338,7 @@ class Sockets(Shell):
     def _receive(self, connection: Connection, session: Session) -> None:
         assert connection.socket is not None
         try:
-            data = connection.socket.recv(RECEIVE_BYTES)
+            data = connection.socket.recv(RECEIVE_BYTES, AT_ONCE)
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
@@ -363,7 +360,7 @@ class Sockets(Shell):
         if len(queue) > 1 and not alone:
             data = b"".join(queue)
         try:
-            sent = connection.socket.send(data)
+            sent = connection.socket.send(data, AT_ONCE)
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
@@ -420,6 +417,14 @@ class Sockets(Shell):
             self._note_change()
         made.close()
         self._identities.pop(made, None)
+
+
+def _set_receive_timeout(opened: socket.socket, microseconds: int) -> None:
+    # The size of struct timeval does not follow from the word size: newer 32-bit systems have
+    # 64-bit times. So the kernel is asked for it.
+    size = len(opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, 16))
+    timeval = struct.pack("qq" if size == 16 else "ii", *divmod(microseconds, 1_000_000))
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval)
 
 
 def _unread_bytes(connection: Connection, is_complete: bool) -> int:
