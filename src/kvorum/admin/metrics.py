@@ -207,7 +207,16 @@ def _equal(seen: Scrape) -> Samples:
 
 
 def _far_behind(seen: Scrape) -> Samples:
-    return (((each.name,), each.behind / MICROSECONDS) for each in seen.status.regions)
+    return (((each.name,), _lag_seconds(each.behind)) for each in seen.status.regions)
+
+
+def _incoming_lag(seen: Scrape) -> Samples:
+    return (((each.name,), _lag_seconds(each.incoming_lag)) for each in seen.status.regions)
+
+
+def _lag_seconds(lag: int) -> float:
+    """Return a replication lag in seconds. Infinity is the only true bound for an unknown lag."""
+    return lag / MICROSECONDS if lag >= 0 else float("inf")
 
 
 def _far_kept(seen: Scrape) -> Samples:
@@ -273,8 +282,11 @@ OWN: Final = (
     Described("peer_equal_seconds", "gauge", ("peer",),
               "how long all records shared with the peer have been equal; else absent", _equal),
     Described("region_behind_seconds", "gauge", ("region",),
-              "for how long writes of this node may not have arrived in another region",
-              _far_behind),
+              "replication lag: the other region has all writes that this node's region "
+              "acknowledged longer ago; +Inf if unknown", _far_behind),
+    Described("region_incoming_lag_seconds", "gauge", ("region",),
+              "replication lag from the other region to this node's region; +Inf if unknown",
+              _incoming_lag),
     Described("region_kept_bytes", "gauge", ("region",),
               "deletes that this node keeps until an absent region has them, about", _far_kept),
     Described("disk_free_bytes", "gauge", (), "free space where the data directory is",

@@ -5,12 +5,13 @@ from typing import Final
 import msgspec
 
 from kvorum.admin.documents import duration_text
+from kvorum.admin.lag import lag_into, last_lag_into
 from kvorum.admin.moves import about_text, lacking, seconds_to_move
 from kvorum.client.details import Statuses, answers_in
 from kvorum.model.regions import entries_of, home_of, region_name
 from kvorum.model.removals import GIVEN_UP
 from kvorum.model.topology import Topology
-from kvorum.wire.messages import StatusAnswer
+from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 CONNECTS_WITHIN: Final = 5_000_000  # microseconds after the start of a node, as all here
 LONG: Final = 2_000_000  # from then on a region has missed writes, and not only yet to get them
@@ -27,9 +28,12 @@ class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     answering: int  # of the nodes
     partitions_whole: int  # of which some node there has everything
     unheard: tuple[str, ...]  # other regions that none of its nodes reaches
-    behind_us: int  # for how long writes of others may not have arrived there; -1: unknown
+    # The replication lag: the region has all writes that other regions acknowledged longer ago.
+    behind_us: int  # -1: unknown
     kept_bytes: int  # of deletes that others keep until it has them, about
     text: str  # how far it is behind, for people
+    # The lag at the last contact with the other regions, which stays when they stop answering.
+    last_lag_us: int = LAG_UNKNOWN
 
 
 def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
@@ -74,7 +78,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
         one for answer in answers.values() for one in answer.regions
         if one.name == region_name(name)
     ]  # fmt: skip
-    behind = max((one.behind for one in told), default=-1)
+    behind = lag_into(topology, answers, name)
     return Region(
         name=region_name(name),
         is_home=name == home_of(topology.members, topology.voters),
@@ -85,6 +89,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
         behind_us=behind,
         kept_bytes=sum(one.kept_bytes for one in told),
         text=_text(topology, statuses, there, whole) or _behind_text(behind, bool(unheard)),
+        last_lag_us=last_lag_into(topology, answers, name),
     )
 
 
@@ -106,7 +111,7 @@ def _text(
 
 def _behind_text(behind: int, is_cut_off: bool) -> str:
     if behind < LONG:
-        return f"{behind / 1_000_000:.1f} s" if behind >= 0 else ""
+        return f"{behind / 1_000_000:.1f} s" if behind >= 0 else "unknown"
     return duration_text(behind) + ("" if is_cut_off else "; comparing copies")
 
 

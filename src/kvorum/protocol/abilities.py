@@ -12,7 +12,16 @@ from kvorum.wire.messages import ROLE_CONTROL, Hello, Welcome
 class Abilities:
     """The abilities of members, by their ids. A member that has not told its own is absent."""
 
-    __slots__ = ("_env", "any_row", "commands", "formats", "ranges", "resolutions", "volatile")
+    __slots__ = (
+        "_env",
+        "any_row",
+        "commands",
+        "formats",
+        "ranges",
+        "reports_lag",
+        "resolutions",
+        "volatile",
+    )
 
     def __init__(self, env: Environment) -> None:
         self._env = env
@@ -21,6 +30,7 @@ class Abilities:
         self.ranges: dict[int, bool] = {}  # it takes ``OP_RANGE`` and ``OP_BULK``
         self.resolutions: dict[int, int] = {}  # those that it knows, a bit for each
         self.any_row: dict[int, bool] = {}  # its change logs may begin with any row
+        self.reports_lag: dict[int, bool] = {}  # it answers ``LagProbe``
         self.commands: dict[int, str] = {}  # the command that starts it again
 
     def learn_hello(self, hello: Hello) -> None:
@@ -40,6 +50,7 @@ class Abilities:
         self.ranges[member] = welcome.ranges
         self.resolutions[member] = welcome.resolutions
         self.any_row[member] = welcome.any_row
+        self.reports_lag[member] = welcome.reports_lag
 
     def resolutions_of(self, member: int) -> int:
         """Return the resolutions that a member knows; 0 if it has not said so yet.

@@ -81,6 +81,7 @@ class Reconfiguration:
         core.generations.on_topology()
         core.hints.on_topology(changed)
         core.exchange.on_topology(core.ring.affected)
+        core.exchange.lag.on_topology()
         core.requests.on_topology(changed)
         for part in core.parts:
             part.on_topology(changed)

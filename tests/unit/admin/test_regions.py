@@ -80,7 +80,7 @@ def test_a_region_of_which_nobody_answers_is_no_reason_to_do_anything(
     seen = statuses_of(TWO, answer, cut=True)
     seen |= dict.fromkeys("bdf", NoNodeReachable("no answer"))
     [eu, us] = regions_of(TWO, seen)
-    assert (eu.text, us.text) == ("", "does not answer")
+    assert (eu.text, us.text) == ("unknown", "does not answer")
     assert cut_text([eu, us]) == "us does not answer; others go on by themselves"
     assert coverage_of(TWO, seen) == [0, 0, 0, 8]
     assert moves_of(TWO, seen).missing == 0

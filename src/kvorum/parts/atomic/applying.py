@@ -41,6 +41,8 @@ class Applying:
             for key, copy in seat.tail[index][1]:
                 if not self._write(key, copy):
                     seat.note_applied(index)
+                    if regions:  # The leader acknowledges committed entries, applied or not.
+                        self._core.exchange.lag.note_unsent()
                     return
                 if lead is not None and lead.newest.get(key) is copy:
                     del lead.newest[key]

@@ -12,6 +12,9 @@ a pair first makes equal what both own first, and the rest only when that is don
 A round follows soon after a connection is made and after a difference was found, otherwise every
 ``exchange_interval_ms``. If a peer fails during a descent, the next round starts a new one, with
 less left to do. Everything but the comparison of two hashes is background work.
+
+To verify the replication lag (``lag.py``), a node can request a ``Comparison``. Rounds then follow
+each other quickly until the requested partitions have been compared completely.
 """
 
 from collections import deque
@@ -25,6 +28,7 @@ from kvorum.protocol.copies.partition import Part, is_set
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import first_number
 from kvorum.protocol.exchange.answers import Answerer
+from kvorum.protocol.exchange.comparison import Comparison
 from kvorum.protocol.exchange.descent import Descent, Reading
 from kvorum.protocol.exchange.lag import Lag
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
@@ -43,6 +47,8 @@ CHECK: Final = 500_000  # from the end of a descent to the round that verifies i
 STEP_PATIENCE: Final = 10_000_000  # for an answer; without one a descent is given up
 PATIENCE_DOUBLINGS: Final = 3  # after as many failures in a row: the peer may just be slow
 FEW: Final = 100  # records that a descent finds under load, though no cut has kept copies apart
+# Descents of either side after which two regions compare everything, however many records differ.
+FIRSTS_DESCENTS_MAX: Final = 4
 NO_COPIES: Final = WholeCopies(b"", b"")
 
 
@@ -54,18 +60,19 @@ class Session:
         "_exchange",
         "_partitions",
         "_spans",
-        "began",
         "busy_leaves",
         "compared",
+        "comparisons",
         "descent",
         "epoch",
         "equal_since",
         "failures",
         "firsts",
+        "firsts_descents",
         "is_far",
         "losses",
         "member",
-        "met_at",
+        "peer_descent",
         "shared",
         "told",
     )  # fmt: skip
@@ -75,7 +82,10 @@ class Session:
         self.member = member
         self.is_far = is_far  # in another region
         self.firsts = is_far  # the next descent compares only what both own first
+        self.firsts_descents = 0  # descents of either side since ``firsts`` was set
+        self.peer_descent = -1  # the number of the member's latest descent
         self.compared: list[int] = []  # partitions that the present descent compares
+        self.comparisons: list[Comparison] = []  # the requests that the present descent serves
         self.told = NO_COPIES  # how complete the member's copies are
         self.shared: dict[int, None] = {}  # partitions; changed by ``share``
         self._partitions: list[int] = []  # the same in order; empty until it is needed
@@ -84,8 +94,6 @@ class Session:
         self.busy_leaves: dict[int, int] = {}  # leaf -> descents in which it was busy
         self.losses = 0  # ``CatchUp.losses`` when the descent began
         self.epoch = 0  # the topology epoch when it began
-        self.began = 0  # the time when it did
-        self.met_at = -1  # until when both have all writes of each other
         self.equal_since = NOT_COMPARED  # first of the latest equal rounds; or UNEQUAL
         self.failures = 0  # descents in a row that failed
         self._due = -1  # time of the next round; -1: none is planned
@@ -123,6 +131,12 @@ class Session:
         since = self.equal_since
         return self._exchange.env.now - since if since >= 0 else since
 
+    def count_descent(self) -> None:
+        """Count a descent of either side, so that a steady load cannot keep ``firsts`` set."""
+        self.firsts_descents += 1
+        if self.firsts_descents >= FIRSTS_DESCENTS_MAX:
+            self.firsts = False
+
     def due(self, time: int) -> None:
         """Plan the next round for ``time``."""
         self._due = time
@@ -158,7 +172,7 @@ class Exchange(Task):
         self._ready: deque[Descent] = deque()  # descents with a step to do
         self._answerer = Answerer(self._reading)
         self.sessions: dict[int, Session] = {}
-        self.lag = Lag(core.ring)
+        self.lag = Lag(core)
         self._sharers: dict[int, tuple[int, ...]] = {}  # by partition: with whom it is compared
         self.shift = core.ring.shift
         self.on_topology(range(core.ring.partitions))
@@ -238,6 +252,24 @@ class Exchange(Task):
     def _wake(self) -> None:
         self._core.background.wake(self)
 
+    # Requested comparisons.
+
+    def hasten(self, comparison: Comparison) -> None:
+        """Begin a round soon with each peer that a new comparison needs."""
+        for session in self.sessions.values():
+            if comparison.partitions_for(session.member):
+                session.sooner(self.env.now + self._spread(SOON))
+
+    def _requested(self, session: Session) -> list[int]:
+        """Return the partitions that should be compared completely with a peer, in order."""
+        return sorted(
+            {
+                partition
+                for comparison in self.lag.comparisons
+                for partition in comparison.partitions_for(session.member)
+            }
+        )
+
     # Rounds.
 
     def on_open(self, member: int) -> None:
@@ -264,6 +296,7 @@ class Exchange(Task):
         if session is not None:
             session.equal_since = NOT_COMPARED
             session.firsts = session.is_far
+            session.firsts_descents = 0
             session.told = NO_COPIES
             self._drop(session)
             self._answerer.forget(member)
@@ -283,12 +316,14 @@ class Exchange(Task):
         member = session.member
         digest = self._digest(session)
         waits = self._core.catch_up.waits_for(member)
-        message = ExchangeDigest(self._core.ring.epoch, digest or 0, digest is not None, waits)
+        is_requested = bool(self._requested(session))
+        asks = waits or is_requested
+        message = ExchangeDigest(self._core.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
         # Normally the peer begins the next round, after half of this time.
         # It is not compared either as long as one of the two has an older topology.
-        again = waits and (digest is None or bool(self._core.partitions.unmet))
+        again = is_requested or (waits and (digest is None or bool(self._core.partitions.unmet)))
         session.due(env.now + self._spread(CHECK if again else 2 * self._interval))
 
     def _spread(self, time: int) -> int:
@@ -321,6 +356,9 @@ class Exchange(Task):
             case WholeCopies():
                 session.told = message
             case BlocksQuery() | LeavesQuery() | EntriesQuery() | StretchesQuery():
+                if message.number != session.peer_descent:
+                    session.peer_descent = message.number
+                    session.count_descent()
                 if session.is_far and member < self._core.me:
                     self._yield_to(session)
                 self._answerer.queue_query(member, message)
@@ -337,7 +375,7 @@ class Exchange(Task):
         Both would send the same records over the sea.
         """
         descent, waits = session.descent, self._core.catch_up.waits_for(session.member)
-        if descent is not None and not descent.found and not waits:
+        if descent is not None and not (descent.found or waits or session.comparisons):
             session.descent = None
 
     def _on_digest(self, session: Session, theirs: ExchangeDigest) -> None:
@@ -354,7 +392,8 @@ class Exchange(Task):
             env.counters.exchange_equal += 1
             if session.equal_since < 0:
                 session.equal_since = env.now
-            self._note_met(session, env.now)
+            for comparison in self.lag.comparisons:
+                comparison.note_compared(session.member, session.partitions)
             session.failures = 0
             session.firsts = False
             if self._core.catch_up.busy:
@@ -382,7 +421,9 @@ class Exchange(Task):
     def _begin_descent(self, session: Session) -> None:
         """Start a descent, unless the peer has one under way with this node."""
         env = self.env
-        thorough = self._core.catch_up.waits_for(session.member)
+        waits = self._core.catch_up.waits_for(session.member)
+        requested = [] if session.firsts else self._requested(session)
+        thorough = waits or bool(requested)
         if self._answerer.is_asked_by(session.member) and not thorough:
             session.sooner(env.now + self._interval)
             return
@@ -393,14 +434,16 @@ class Exchange(Task):
                 each for each in session.partitions if self._is_first(each, session.member)
             ]
             spans = spans_of(session.compared, self.shift)
+        elif requested and not waits:
+            spans, session.compared = spans_of(requested, self.shift), requested
+        session.comparisons = self.lag.comparisons if thorough else []
         descent = Descent(
             self._reading, session.member, session.busy_leaves, self._number, spans,
-            thorough, self.go_on, self._first_partition(session) if thorough else 0,
+            thorough, self.go_on, self._first_partition(session) if waits else 0,
         )  # fmt: skip
         session.descent = descent
         session.losses = self._core.catch_up.losses
         session.epoch = self._core.ring.epoch
-        session.began = env.now
         env.counters.exchange_narrowed += 1
         session.due(env.now + STEP_PATIENCE)
         self.go_on(descent)
@@ -456,21 +499,14 @@ class Exchange(Task):
         session.failures = 0
         session.told = NO_COPIES
         was_part, session.firsts = session.firsts, session.firsts and descent.found > FEW
-        if not was_part:
-            self._note_met(session, session.began)
-        if descent.found or was_part or (descent.uncertain and self._core.catch_up.busy):
+        session.count_descent()
+        for comparison in session.comparisons:
+            comparison.note_compared(session.member, descent.settled(session.compared))
+        is_unfinished = (descent.uncertain and self._core.catch_up.busy) or self._requested(session)
+        if descent.found or was_part or is_unfinished:
             session.due(env.now + self._spread(CHECK))
         else:
             session.due(env.now + self._spread(self._interval))
-
-    def _note_met(self, session: Session, time: int) -> None:
-        """Note that what each side had at a time has arrived at the other one."""
-        session.met_at = time
-        if session.is_far:
-            links = self.env.links
-            self.lag.settle(
-                [each for each in self.sessions.values() if links[each.member].connected]
-            )
 
     def _caught_up(self, session: Session, partitions: list[int], losses: int, epoch: int) -> None:
         whole = self._find_whole(session, partitions)

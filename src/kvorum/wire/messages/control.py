@@ -35,6 +35,7 @@ from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from kvorum.wire.messages.exchange import Exchanging
 from kvorum.wire.messages.gossip import Gossiping
 from kvorum.wire.messages.handoff import Handoff
+from kvorum.wire.messages.lag import LagProbe, LagReport
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeys, LocalKeysAnswer
 from kvorum.wire.messages.logs import Logging
 from kvorum.wire.messages.members import Membership
@@ -49,7 +50,7 @@ Control = (
     | TopologyQuery | TopologyAnswer | TableQuery | TableList | TableAnswer | TableCreate
     | TableSet | TableDrop | StatusQuery | StatusAnswer | ExplainQuery | ExplainAnswer
     | LocalQuery | LocalAnswer | TopologyNews | Reaping | Membership | Deciding
-    | Gossiping | Tracing | Handoff | Exchanging
+    | Gossiping | Tracing | Handoff | Exchanging | LagProbe | LagReport
     | KeysQuery | KeysAnswer | LocalKeys | LocalKeysAnswer | StaleCopyMessage | BackupMessage
     | RangeQuery | RangeAnswer | BulkPut | BulkTaken | WaitQuery | WaitAnswer
     | Logging | UserMessage | ChangesQuery | ChangesAnswer | AfterQuery

@@ -1,0 +1,157 @@
+"""Computes the watermark of one source region and one target region from their members' reports.
+
+The **watermark** is a time such that the target region has every write that the source region
+acknowledged before it. It advances in two ways.
+
+**By streaming.** A node streams each write before it acknowledges the write. While no write is
+missed, the watermark follows the oldest unconfirmed write of any source node. A source node that
+does not report holds the watermark back, because it may have acknowledged writes that nobody else
+knows of.
+
+**By verification.** A **gap** is anything after which streaming proves nothing about earlier
+writes: a missed write, a node that restarted, lost records or left, or a monitor or region that is
+new. The watermark then stands still until all members have gone through the steps of ``Step``.
+These move each acknowledged write to an owner, from there to the target region, and onto a disk.
+The watermark then jumps to the time at which the verification began.
+
+If the target region may have lost data, the watermark is revoked and the lag is unknown.
+
+All times are on the monitor's clock. A report counts as of the time at which its probe was sent,
+so a delay in the network can only make the lag look larger.
+"""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+
+from kvorum.wire.messages.lag import LagReport, Step, TargetProgress
+
+
+@dataclass(frozen=True, slots=True)
+class _Reported:
+    """The last report of one member."""
+
+    report: LagReport
+    progress: TargetProgress
+
+    @property
+    def streamed_until(self) -> int:
+        """The time before which all of the member's writes were either confirmed or missed."""
+        return self.report.probe_sent_at - self.progress.in_flight_for
+
+
+class Watermark:
+    """The state of replication from the monitor's region to one target region."""
+
+    def __init__(
+        self, sources: Collection[int], targets: Collection[int], tasks: Iterator[int]
+    ) -> None:
+        """``sources`` and ``targets`` are the members of the two regions.
+
+        ``tasks`` yields positive numbers that this node has not used before.
+        """
+        self._sources = sources
+        self._targets = targets
+        self._tasks = tasks
+        self._reported: dict[int, _Reported] = {}
+        # Members that were added to the topology, and have not reported yet.
+        self._joining: set[int] = set()
+        self._has_gap = True
+        self._verifying_since = 0
+        self._has_newer_gap = False  # The running verification began before the latest gap.
+        self.time: int | None = None
+        self.is_revoked = False
+        self.step = Step.NONE
+        self.task = 0
+
+    def on_topology(self, sources: Collection[int], targets: Collection[int]) -> None:
+        """Continue with the members of a new topology."""
+        self._joining |= {*sources, *targets} - {*self._sources, *self._targets}
+        for before, after in ((self._sources, sources), (self._targets, targets)):
+            for member in before:
+                if member not in after:
+                    self._reported.pop(member, None)
+                    self._joining.discard(member)
+                    self.note_gap()
+        self._sources, self._targets = sources, targets
+        self._begin(Step.NONE)  # Records may move to a node that has finished its step.
+
+    def note_gap(self) -> None:
+        """Stop the watermark until a verification that begins after now has finished."""
+        self._has_gap = self._has_newer_gap = True
+
+    def on_report(self, member: int, report: LagReport, progress: TargetProgress) -> None:
+        """Take a report that a member has made under the monitor's topology."""
+        before = self._reported.get(member)
+        self._reported[member] = _Reported(report, progress)
+        is_target = member in self._targets
+        if is_target and not report.is_complete:
+            self._revoke()
+        if before is None:
+            has_no_past = member in self._joining and report.is_new_store and not progress.missed
+            self._joining.discard(member)
+            if not has_no_past:
+                self.note_gap()
+        elif (before.report.nonce, before.report.losses) != (report.nonce, report.losses):
+            self.note_gap()
+            self._begin(Step.NONE)  # The member may have lost what earlier steps gave it.
+            if is_target and report.is_new_store and before.report.nonce != report.nonce:
+                self._revoke()
+        elif before.progress.missed != progress.missed:
+            self.note_gap()
+
+    def _revoke(self) -> None:
+        self.time = None
+        self.is_revoked = True
+        self.note_gap()
+        self._begin(Step.NONE)
+
+    def advance(self, now: int) -> None:
+        """Advance the verification and the watermark as far as the reports allow."""
+        if self.step == Step.NONE:
+            if self._has_gap and self._can_verify():
+                self._verifying_since = now
+                self._has_newer_gap = False
+                self._begin(Step.DRAIN)
+        elif self._is_step_finished():
+            if self.step == Step.SYNC:
+                self._raise_to(self._verifying_since)
+                self._has_gap = self._has_newer_gap
+                self._begin(Step.NONE)
+            else:
+                self._begin(Step(self.step + 1))
+        if not self._has_gap:
+            self._follow_streams()
+
+    def _can_verify(self) -> bool:
+        """Return whether all members have reported, and the target region has been filled.
+
+        A region that is being filled fetches the records itself, and they should travel only once.
+        """
+        reported = self._reported
+        return all(member in reported for member in self._sources) and all(
+            member in reported and reported[member].report.is_complete for member in self._targets
+        )
+
+    def _begin(self, step: Step) -> None:
+        self.step = step
+        self.task = 0 if step == Step.NONE else next(self._tasks)
+
+    def _is_step_finished(self) -> bool:
+        members = self._targets if self.step == Step.SYNC else self._sources
+        return all(self._reported[member].progress.finished_task == self.task for member in members)
+
+    def _follow_streams(self) -> None:
+        reported = self._reported
+        if any(member not in reported for member in self._sources):
+            return
+        streamed_until = min(reported[member].streamed_until for member in self._sources)
+        # A region that does not answer may have lost its data, or know of members that the monitor
+        # does not.
+        answered_at = [
+            reported[member].report.probe_sent_at for member in self._targets if member in reported
+        ]
+        self._raise_to(min(streamed_until, max(answered_at)))
+
+    def _raise_to(self, time: int) -> None:
+        self.time = time if self.time is None else max(self.time, time)
+        self.is_revoked = False
