@@ -30,6 +30,7 @@ on every machine. The commands:
     propose a                                     a topology in which a has another weight
     show k                                        what each node holds, or keeps for others
     gossip                                        from here on, what members say of each other too
+    lag                                           from here on, the probes of the lag monitors too
 """
 
 from collections.abc import Callable
@@ -436,6 +437,10 @@ class Stage:
     def _do_gossip(self, words: list[str], options: dict[str, str]) -> None:
         assert self.world.story is not None
         self.world.story.with_gossip = True
+
+    def _do_lag(self, words: list[str], options: dict[str, str]) -> None:
+        assert self.world.story is not None
+        self.world.story.with_lag = True
 
     def _do_show(self, words: list[str], options: dict[str, str]) -> None:
         key = self._engine_key(words[0])

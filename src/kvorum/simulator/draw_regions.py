@@ -2,7 +2,8 @@
 
 It has what ``draw_plan`` draws for the seed, on both sides of a sea. Beside the faults there, whole
 regions are cut off, for a moment or for most of the run, lose their power or their disks, come and
-go.
+go. Some plans have an atomic table, which is in use while the second region is added or becomes the
+primary region.
 """
 
 from dataclasses import replace
@@ -11,8 +12,10 @@ from typing import Final
 
 from msgspec import structs
 
+from kvorum.model.quorum import Durability
+from kvorum.simulator.atomic import TABLE
 from kvorum.simulator.draw import CROWDS, DICE, MILLISECOND, draw_fault, draw_plan
-from kvorum.simulator.plan import SECOND, Distance, Plan, PlannedFault
+from kvorum.simulator.plan import SECOND, Distance, Plan, PlannedFault, TablePlan
 
 REGIONS: Final = ("eu", "us")
 FOUNDED: Final = ("", "us")  # The first one has had no name while it was alone.
@@ -26,6 +29,12 @@ GIVEN_UP_SHARE: Final = 0.15  # of the seeds in which one is given up as lost
 AWAY: Final = (3 * SECOND, 10 * SECOND)  # that a region is cut off which is given up
 DISK_LOSSES: Final = ("wiped_disk", "wiped_region", "rolled_back_disk", "flipped_bit")
 INSIDE: Final = ("cut_regions", "cut_regions", "cut_regions", "power_loss_of_region")
+
+# The shares of seeds with an atomic table: if the second region is added later, and otherwise.
+ATOMIC_SHARE_ADDED: Final = 0.8
+ATOMIC_SHARE: Final = 0.15
+# These may lose the Raft logs, after which the history of an atomic table is not linearizable.
+LOG_LOSSES: Final = ("wiped_region", "leave_region", "lose_region", "give_up_region")
 
 
 def draw_regions(seed: int) -> Plan:
@@ -65,8 +74,25 @@ def draw_regions(seed: int) -> Plan:
             faults = [each for each in faults if each.kind not in DISK_LOSSES]
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))
         faults.append(replace(draw_fault(plan, random, kind), duration=random.choice(AWAY)))
+    atomic = Random(f"{seed}/regions/atomic")
+    share = ATOMIC_SHARE_ADDED if plan.founds_region else ATOMIC_SHARE
+    if atomic.random() < share and not any(fault.kind in LOG_LOSSES for fault in faults):
+        _add_atomic_table(plan, atomic)
+        if atomic.random() < 0.3:
+            at = atomic.randrange(plan.duration // 2, plan.duration)
+            faults.append(PlannedFault(at, "move_home", atomic.randint(1, 2 * size)))
     plan.faults = tuple(sorted(faults, key=lambda one: one.at))
     return plan
+
+
+def _add_atomic_table(plan: Plan, random: Random) -> None:
+    """Direct half of the operations to an atomic table."""
+    majority = plan.n // 2 + 1
+    plan.tables += (TablePlan(TABLE, majority, majority, Durability.QUORUM, atomic=True),)
+    plan.work = tuple(
+        replace(work, table=TABLE) if work.kind != "drop" and random.random() < 0.5 else work
+        for work in plan.work
+    )
 
 
 def _stay_away(plan: Plan, random: Random) -> PlannedFault:

@@ -81,6 +81,7 @@ from kvorum.wire.messages.gossip import (
     TopologyTold,
     TopologyWanted,
 )
+from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
 from kvorum.wire.messages.logs import LogClaim, LogVote
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
@@ -131,6 +132,7 @@ class Story:
         self._actors: dict[bytes, str] = {}
         self._actor_counts: dict[int, int] = {}
         self.with_gossip = False  # tell what members say and believe of each other, too
+        self.with_lag = False  # whether the probes of lag monitors are told
 
     # Names.
 
@@ -203,6 +205,7 @@ class Story:
                 or _range(message, self._found)
                 or self._after(message)
                 or self._gossip(message, end)
+                or self._lag(message)
             )
             lines = [line] if line else []
         way = f"{self.host(end.host)} → {self.host(end.other.host)}"
@@ -221,6 +224,16 @@ class Story:
         if process is not None and not process.machine.paused and not end.path.cuts:
             members = process.node.members
         return _gossip(message, members, self.host)
+
+    def _lag(self, message: Control) -> str:
+        if self.with_lag and isinstance(message, LagProbe):
+            return "LagProbe: " + "; ".join(map(_target_state, message.targets))
+        if self.with_lag and isinstance(message, LagReport):
+            return "LagReport: " + "; ".join(
+                f"{progress.missed} missed{', step finished' if progress.finished_task else ''}"
+                for progress in message.targets
+            )
+        return ""
 
     def reported(self, machine: str, event: str, detail: dict[str, Any]) -> None:
         """Note what a node has told its operator."""
@@ -489,3 +502,9 @@ def _stated(statement: KeyStatement) -> str:
     if not statement.version:
         return "nothing"
     return "a version that may go" if statement.goes else "a version that is alive"
+
+
+def _target_state(target: TargetState) -> str:
+    lag = "unknown" if target.lag is None else f"{target.lag / 1_000_000:.2f} s"
+    step = f", step {Step(target.step).name}" if target.step else ""
+    return f"lag to {target.region} {lag}{step}"

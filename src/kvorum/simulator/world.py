@@ -25,6 +25,7 @@ from kvorum.simulator.checks.checkers import Checks
 from kvorum.simulator.checks.expiry import Expiry
 from kvorum.simulator.checks.given_up import GivenUp
 from kvorum.simulator.checks.history import History
+from kvorum.simulator.checks.lag import LagChecker
 from kvorum.simulator.checks.promptness import Promptness
 from kvorum.simulator.checks.renewal import Renewal
 from kvorum.simulator.machine import Machine
@@ -128,6 +129,9 @@ class World:
         self.promptness = Promptness(self) if plan.prompt else None
         self.users = Users(self) if plan.users else None
         self.atomic = Atomic(self) if any(table.atomic for table in plan.tables) else None
+        self.lag = LagChecker(self)
+        if is_judged and plan.regions:
+            self.lag.start()
         self._healers: dict[int, Callable[[], None]] = {}
         self._last_healer = 0
 

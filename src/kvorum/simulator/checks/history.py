@@ -89,6 +89,7 @@ class History(OutcomeWitness):
 
         def watched_delete(key: bytes) -> None:
             if key[0] == 1 and atomic is not None and atomic.owns(key):
+                atomic.on_delete(key, process.stored(key))
                 delete(key)
             elif key[0] == 1:
                 old = process.stored(key)

@@ -1,0 +1,173 @@
+"""Checks the replication lag that nodes report.
+
+**It is a bound.** Every write that a region acknowledged longer ago than the reported lag is in the
+other region. This is checked all the time, against the smallest lag that any node of either region
+reports. Writes that may have been on a disk that was later destroyed are exempt.
+
+**It returns to normal** once all nodes are up and reach each other, with or without load.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvorum.model.copy import record_of
+from kvorum.model.record import order_of
+from kvorum.model.regions import region_at, region_name
+from kvorum.simulator.checks.key_history import OK, Write
+from kvorum.simulator.plan import SECOND
+
+if TYPE_CHECKING:
+    from kvorum.simulator.atomic import AcknowledgedWrite
+    from kvorum.simulator.machine import Machine
+    from kvorum.simulator.process import Process
+    from kvorum.simulator.world import World
+
+CHECK_INTERVAL: Final = SECOND // 10
+NORMAL_LAG: Final = 2 * SECOND
+NORMAL_FOR: Final = 3 * SECOND  # The lag has recovered when it stays normal for this long.
+RECOVERY_TIME: Final = 60 * SECOND
+
+
+@dataclass(frozen=True, slots=True)
+class _Acknowledged:
+    """An acknowledged write of any kind of table."""
+
+    put_id: bytes
+    text: str
+    origin: "Machine"
+    sent_at: int
+    acked_at: int
+    is_at: "Callable[[Process], bool]"
+
+
+class LagChecker:
+    """The checker of the replication lag in one world."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        # By target region: its processes, and the writes that were found while these were running.
+        self._found: dict[str, tuple[list[Process], set[bytes]]] = {}
+
+    def start(self) -> None:
+        """Check the bound from now on, at short intervals."""
+        self.check_bound()
+        self._world.schedule.after(CHECK_INTERVAL, self.start)
+
+    def _lags(self) -> Iterator[tuple["Process", str, str, int | None]]:
+        """Yield each reported lag, with its reporter, source region and target region."""
+        for process in self._world.running:
+            ring, lag = process.node.ring, process.node.exchange.lag
+            if ring.epoch != self._world.ring.epoch:
+                continue  # It may mean an earlier region of the same name.
+            for other in ring.topology.regions:
+                if other != ring.region:
+                    yield process, ring.region, other, lag.between(ring.region, other)
+                    yield process, other, ring.region, lag.between(other, ring.region)
+
+    # The bound.
+
+    def check_bound(self) -> None:
+        """Look for all writes that are older than the reported lag in the other regions."""
+        claims: dict[tuple[str, str], tuple[int, str]] = {}
+        for process, source, target, lag in self._lags():
+            if lag is not None:
+                claim = process.moment_of(process.env.now - lag), process.machine.name
+                claims[source, target] = max(claim, claims.get((source, target), claim))
+        for (source, target), (watermark, reporter) in claims.items():
+            self._check_claim(source, target, watermark, reporter)
+
+    def _check_claim(self, source: str, target: str, watermark: int, reporter: str) -> None:
+        world = self._world
+        machines = [
+            machine
+            for machine in world.machines.values()
+            if region_at(world.ring.topology, machine.member) == target
+        ]
+        processes = [machine.process for machine in machines if machine.process is not None]
+        if len(processes) < len(machines):
+            return  # The write may be on the disk of a node that is down.
+        checked_with, found = self._found.get(target, ([], set()))
+        if checked_with != processes:
+            found = set()  # A restart may have lost writes.
+        self._found[target] = processes, found
+        destroyed_at = max(
+            max(machine.destroyed_at, machine.touched_at if machine.volatile else -1)
+            for machine in world.everybody.values()
+        )
+        for write in self._writes(found):
+            if write.origin.region != source or write.origin.is_given_up:
+                continue
+            if write.acked_at >= watermark or write.sent_at <= destroyed_at:
+                continue
+            found.add(write.put_id)
+            world.count("writes checked against the lag")
+            if not any(write.is_at(process) for process in processes):
+                world.fail(
+                    f"lag: {reporter} reports {(world.schedule.now - watermark) / SECOND:.3f} s, "
+                    f"but {region_name(target)} lacks {write.text}, which was acknowledged "
+                    f"{(world.schedule.now - write.acked_at) / SECOND:.3f} s ago"
+                )
+
+    def _writes(self, skipped: set[bytes]) -> Iterator[_Acknowledged]:
+        """Yield the acknowledged writes that still exist, except those with the given ids."""
+        world = self._world
+        for write in world.history.writes.values():
+            if write.put_id in skipped or write.outcome != OK or write.table.doomed:
+                continue
+            surviving = [copy.mint for copy in write.copies if copy.alive]
+            if surviving:
+                yield _Acknowledged(
+                    write.put_id,
+                    write.text,
+                    world.everybody[surviving[0].member],
+                    write.sent_at,
+                    write.acked_at,
+                    partial(self._holds, write),
+                )
+        for atomic in world.atomic.acknowledged if world.atomic is not None else ():
+            if atomic.put_id not in skipped:
+                yield _Acknowledged(
+                    atomic.put_id,
+                    atomic.text,
+                    atomic.leader,
+                    atomic.sent_at,
+                    atomic.acked_at,
+                    partial(self._holds_atomic, atomic),
+                )
+
+    def _holds(self, write: Write, process: "Process") -> bool:
+        return any(self._world.history.holds(process, mint) for mint in write.mints)
+
+    def _holds_atomic(self, write: "AcknowledgedWrite", process: "Process") -> bool:
+        assert self._world.atomic is not None
+        stored = process.stored(write.key)
+        if stored and order_of(record_of(stored))[0] >= write.index:
+            return True
+        return self._world.atomic.reaped.get(write.key, -1) >= write.index
+
+    # Recovery.
+
+    def _abnormal(self) -> str:
+        """Return a lag that is unknown or too large, in words; empty if there is none."""
+        for process, source, target, lag in self._lags():
+            if lag is None or lag > NORMAL_LAG:
+                value = "an unknown lag" if lag is None else f"a lag of {lag / SECOND:.1f} s"
+                route = f"from {region_name(source)} to {region_name(target)}"
+                return f"{process.machine.name} reports {value} {route}"
+        return ""
+
+    def check_recovery(self, load: Callable[[], None] | None = None) -> None:
+        """Run a healed world until the lag stays normal. ``load`` is called at each interval."""
+        schedule = self._world.schedule
+        deadline, normal_since = schedule.now + RECOVERY_TIME, schedule.now
+        while (abnormal := self._abnormal()) or (load and schedule.now < normal_since + NORMAL_FOR):
+            if abnormal and schedule.now > deadline:
+                self._world.fail(f"lag stays: {abnormal}, although everything is healed")
+                return
+            if abnormal:
+                normal_since = schedule.now
+            if load is not None:
+                load()
+            schedule.run_until(schedule.now + CHECK_INTERVAL)
