@@ -14,7 +14,7 @@ create an unlimited number of metrics.
 from typing import Final
 
 from kvorum.counters import OperationCounts
-from kvorum.errors import CONFLICT, NOT_ALLOWED, THROTTLED, without_assurance
+from kvorum.errors import BAD_CONTEXT, CONFLICT, NOT_ALLOWED, THROTTLED, without_assurance
 from kvorum.model.hashing import TABLE_ID_BYTES
 from kvorum.model.numbers import u32
 from kvorum.model.stored_keys import SPACE_LOG
@@ -77,7 +77,11 @@ def count_response(
         return
     kind = frame[LENGTH_BYTES]
     if kind == REFUSED:
-        _add_refusal(counts, frame[LENGTH_BYTES + 1])
+        code = frame[LENGTH_BYTES + 1]
+        # A change has no context. A leader's function uses this code to make its caller prepare
+        # the write and send it again, as for every new entry of a DynamoDB index.
+        is_retry = code == BAD_CONTEXT and payload[0] == PUT and payload[1] & CHANGE != 0
+        _add_refusal(counts, CONFLICT if is_retry else code)
     elif kind == UNKNOWN:
         counts.unknown += 1
     else:

@@ -8,7 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.admin.metrics import make_registry
 from tests.support.admin import standing_node
-from tests.support.dynamodb import DynamoNode, refused, suspended, table
+from tests.support.dynamodb import DynamoNode, index, refused, suspended, table
 from tests.support.http_node import request
 
 KEY = {"TableName": "items", "Key": {"id": {"S": "a"}}}
@@ -66,6 +66,19 @@ def test_request_that_the_http_layer_rejects_is_counted_once(node: DynamoNode) -
     assert client.take()[0].status == 413
     client.connection.connection_lost(None)
     assert sum(scraped(node, "requests_total", "operation", "outcome", "error").values()) == 2
+
+
+def test_indexed_writes_and_transactions_count_no_native_request_as_failed(
+    node: DynamoNode,
+) -> None:
+    client = node.boto3()
+    client.create_table(**table("indexed", "id", "g", GlobalSecondaryIndexes=[index("by-g", "g")]))
+    puts = [{"TableName": "indexed", "Item": {"id": {"S": n}, "g": {"S": n}}} for n in "ab"]
+    client.put_item(**puts[0])
+    client.transact_write_items(TransactItems=[{"Put": put} for put in puts])
+    counts = [each.put for each in node.one.env.counters.tables.values()]
+    assert sum(each.conflicts for each in counts) > 0
+    assert sum(each.refused + each.unknown for each in counts) == 0
 
 
 def test_duration_covers_the_whole_operation(node: DynamoNode) -> None:
