@@ -349,7 +349,7 @@ def test_async_feed_retries_until_the_cluster_is_back(cluster):
         async with jobs.changes("worker") as feed:
             cluster.kill("abc", at_once=True)
             waiting = asyncio.create_task(anext(feed))
-            await asyncio.sleep(0.05)
+            await asyncio.wait([waiting], timeout=0.05)
             assert not waiting.done()
             cluster.start("abc")
             cluster.sleep(5)
