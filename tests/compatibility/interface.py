@@ -33,6 +33,8 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
     broken = []
     for kind, offered in then.items():
         for name, promises in offered.items():
+            if name.endswith(" answers") and not promises:
+                continue  # A result type without attributes; it may have an exported name by now.
             if name not in now.get(kind, {}):
                 broken.append(f"{kind}: {name} is gone")
                 continue
