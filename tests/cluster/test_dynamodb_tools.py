@@ -348,6 +348,20 @@ def test_whole_restore_keeps_dynamodb_tables(api, terminal, tmp_path):
         other.close()
 
 
+def test_one_table_is_restored_into_a_new_cluster_with_its_limit(api, terminal, tmp_path):
+    name = f"dynamodb.{create(api)}"
+    load(terminal, tmp_path, name.removeprefix("dynamodb."), item("ann", 1))
+    assert terminal.types("table", "set", name, "--limit", "500/s") == 0
+    assert terminal.types("backup", "backups") == 0
+    with running_cluster(1, partitions=4) as new:
+        nodes = f"--nodes={new.addresses[0]}"
+        assert terminal.types("restore", "backups", "--table", name, nodes) == 0
+        assert terminal.types("export", "--table", name, nodes) == 0
+        assert terminal.document() == {"Item": item("ann", 1)}
+        assert terminal.types("table", "show", name, "--json", nodes) == 0
+        assert terminal.document()["limits"] == {"requests": 500}
+
+
 def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, terminal, tmp_path):
     name = create(api)
     load(terminal, tmp_path, name, *(item("ann", at) for at in (1, 2, 10)))

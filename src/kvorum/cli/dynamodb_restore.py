@@ -19,6 +19,7 @@ from kvorum.cli.import_rows import Row, RowValue
 from kvorum.cli.import_writing import ClusterFailed, Done
 from kvorum.cli.output import out
 from kvorum.client.blocking import Client
+from kvorum.client.users import encode_limits
 from kvorum.dynamodb.catalog import TABLES, TableRecord
 from kvorum.dynamodb.decisions import is_committed, place_of_decision
 from kvorum.dynamodb.functions import json_of
@@ -83,6 +84,9 @@ class TableRestore:
         if done.failed:
             raise CommandFailed(f"an item cannot be restored: {done.problems[0][1]}. {again}")
         run_operation(self._client, "FinishRestore", request, writes=True)
+        if limits := self._backup.manifest.table_limits.get(self._ids.get(record.stored_in, "")):
+            wanted = {"TableName": target, "Limits": encode_limits(limits)}
+            run_operation(self._client, "ConfigureStorage", wanted, writes=True)
         return Restored([PREFIX + target], done.written, list(self._damaged))
 
     def _description(self, name: str) -> TableRecord:

@@ -75,7 +75,7 @@ class NativePort(NodePart):
         return settings if is_atomic else None
 
     def _means_dynamodb_table(self, name: str) -> bool:
-        """Return whether a name such as ``dynamodb.carts`` has storage, and is no native table."""
+        """Return whether a name such as ``dynamodb.carts`` has storage, and is not native."""
         if not name.startswith(PREFIX) or self._registry.by_name(name) is not None:
             return False
         stored = (parse_storage_name(table.name) for table in self._registry.tables())
