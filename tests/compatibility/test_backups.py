@@ -1,11 +1,15 @@
 """Backups of every format come back whole. The folders are stored as their releases wrote them."""
 
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
-from kvorum.backup.folder import Backup, backups_in
+from kvorum.backup.folder import MARKER, Backup, Target, backups_in, check_backup
+from kvorum.backup.keeping import remove_older
+from kvorum.backup.making import make_backup
+from kvorum.backup.manifest import read_manifest
 from kvorum.backup.restoring import Restore
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract
@@ -35,3 +39,38 @@ def test_a_stored_backup_comes_back(name: str, first: int, tmp_path: Path) -> No
             assert [bool(table.get(f"new-{each}")) for each in range(3)] == [
                 each <= number for each in range(3)
             ]
+
+
+@pytest.mark.parametrize("name", ["format-1", "format-2", "with-users"])
+def test_stored_folder_accepts_new_backups_and_pruning(name: str, tmp_path: Path) -> None:
+    extract(FOLDER / f"{name}.tar.xz", tmp_path)
+    folder = tmp_path / name
+    stored = backups_in(folder)
+    last = read_manifest(stored[-1])
+    with Cluster() as cluster:
+        client = cluster.client()
+        client.table("default").set("new", b"value", w=3)
+        cluster_id = client.topology.cluster_id.hex()
+        marker = folder / MARKER
+        marker.write_text(marker.read_text().replace(last.cluster, cluster_id))
+        tomorrow = last.ended + timedelta(days=1)
+        make_backup(client, folder, "a test", now=lambda: tomorrow)
+    for keep, removed in ((timedelta(days=2), 0), (timedelta(hours=1), len(stored))):
+        with closing(Target(folder, cluster_id, lambda: tomorrow)) as target:
+            assert remove_older(target, keep) == removed
+        for path in backups_in(folder):
+            with closing(Backup(path)) as backup:
+                assert check_backup(backup) == (backup.manifest.records, 0, [])
+
+
+def test_stored_backup_restores_users_limits_and_revocations(tmp_path: Path) -> None:
+    extract(FOLDER / "with-users.tar.xz", tmp_path)
+    [path] = backups_in(tmp_path / "with-users")
+    with Cluster() as cluster, closing(Backup(path)) as backup:
+        client = cluster.client()
+        Restore(client, backup).run()
+        assert client.table("orders").get("alice").value == b"book"
+        assert [table.limits for table in client.tables()] == [{}, {"requests": 700}]
+        users = cluster._machine("a").process.node.tables.users
+        assert (users.users(), users.level("shop", "orders").name) == (["shop"], "WRITE")
+        assert (users.user("shop").first, users.known("leaked").first) == (2, 11)

@@ -146,8 +146,8 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
         )
     elif names:
         warnings.append(
-            "keys that were revoked after the newest backup in this folder are valid again. "
-            "Check them with kvorum user list"
+            "if you revoked a key after the newest backup in this folder, revoke it again. "
+            "kvorum user list shows the valid keys"
         )
     if not saved.has_removed:
         warnings.append(

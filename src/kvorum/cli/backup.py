@@ -86,8 +86,8 @@ def backup(
     if keep is not None and keep < every:
         advice = f". {ambiguity}" if ambiguity else ""
         raise SettingsInvalid(f"--keep: must not be shorter than --every{advice}")
-    if keep is not None and (count := keep.ambiguous_count):
-        out.note(f"--keep {count}m is read as {count} minutes; for months write {30 * count}d")
+    if keep is not None and (count := keep.ambiguous_count) and not every.ambiguous_count:
+        out.note(f"--keep {count}m is read as minutes; for months write {30 * count}d")
 
     def attempt() -> None:
         lead = _back_up(cluster, folder, incomplete, every, keep)
@@ -227,11 +227,13 @@ def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
         f"this backup is incomplete: {manifest.partitions_short:,} of {manifest.partitions:,} "
         f"partitions may lack writes that were acknowledged {where} were unreachable or catching up"
     )
-    earlier = [each for each in reversed(own_files(path.parent, ".json")) if each < path]
-    for other, found in readable_manifests(earlier):
-        if found.is_complete:
-            text += f". The last complete backup is {other.name}, ended {local_text(found.ended)}"
-            break
+    with suppress(OSError, SettingsInvalid):  # The warning matters more than this advice.
+        earlier = [each for each in reversed(own_files(path.parent, ".json")) if each < path]
+        for other, found in readable_manifests(earlier):
+            if found.is_complete:
+                ended = local_text(found.ended)
+                text += f". The last complete backup is {other.name}, ended {ended}"
+                break
     out.note(text)
 
 

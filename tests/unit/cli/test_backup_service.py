@@ -56,6 +56,15 @@ def test_it_keeps_what_it_should_until_a_signal_ends_it(
     assert terminal.types("backup", "verify", str(tmp_path)) == 0
 
 
+def test_service_reads_m_as_minutes(
+    terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
+) -> None:
+    hours(5.5 / 60)
+    assert terminal.types("backup", str(tmp_path), "--every", "1m", "--keep", "3m") == 0
+    assert len(terminal.said.splitlines()) == 6
+    assert len(backups_in(tmp_path)) == 3
+
+
 def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
     terminal: Terminal, hours: Callable[[float], None], cluster: Cluster, tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
