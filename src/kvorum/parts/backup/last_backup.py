@@ -42,12 +42,12 @@ class LastBackup:
 
     @property
     def ended(self) -> int:
-        """When the last complete backup ended, in seconds since 1970; 0 if there was none."""
+        """The time when the last complete backup ended, in seconds since 1970; 0 if there was none."""
         return self._report.ended
 
     @property
     def due(self) -> int:
-        """When the last complete backup becomes too old; 0 if there was none."""
+        """The time when the last complete backup becomes too old; 0 if there was none."""
         return self.ended + (2 * self._report.every or UNPLANNED_SECONDS) if self.ended else 0
 
     def describe(self, status: StatusAnswer) -> None:
