@@ -32,7 +32,6 @@ from kvorum.backup.restoring import Restore
 from kvorum.backup.service import Service
 from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.cli.backup_nodes import FollowedCluster
-from kvorum.cli.dynamodb_restore import TableRestore, is_dynamodb_table
 from kvorum.cli.moments import BackupChoice, Duration, local_text
 from kvorum.cli.options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
 from kvorum.cli.output import out, records_text, size_text
@@ -348,10 +347,16 @@ def restore(
         _warn_if_incomplete(found.path, found.manifest)
         work = Restore(client, found, out.count)
         try:
-            if table and is_dynamodb_table(found, table):
-                done = TableRestore(client, found, out.count).run(table, new_name)
+            if not table:
+                done = work.run()
             else:
-                done = work.run_table(table, new_name) if table else work.run()
+                # Imported here, so that backups don't load the DynamoDB API and the server.
+                from kvorum.cli.dynamodb_restore import TableRestore, is_dynamodb_table
+
+                if is_dynamodb_table(found, table):
+                    done = TableRestore(client, found, out.count).run(table, new_name)
+                else:
+                    done = work.run_table(table, new_name)
         except KeyboardInterrupt:
             out.note("interrupted; the same command begins again, and no value comes twice")
             raise

@@ -61,6 +61,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         "dynamodb": Command(
             "kvorum.cli.dynamodb_local:dynamodb",
             "Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.",
+            needs_posix=True,
         ),
         "init": Command("kvorum.cli.initialise:init", "Write the topology of a new cluster."),
         "serve": Command(
