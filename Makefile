@@ -3,7 +3,9 @@
 SHELL := /bin/bash
 BIN := .venv/bin
 SEEDS ?= 100
-FROM ?= 1
+# The tests run fixed seeds. "make sim" and "make torture" start from a fresh one unless FROM is given.
+FRESH_SEED := $(shell echo $$((RANDOM * 32768 + RANDOM)))
+FROM ?= $(FRESH_SEED)
 REQUIRE ?=
 STAGES ?=
 PYTHONS ?= $(shell for minor in 11 12 13 14; do \
@@ -77,7 +79,8 @@ system-packages:
 	@scripts/system-packages
 
 torture: setup
-	KVORUM_REQUIRE=all KVORUM_HYPOTHESIS_PROFILE=long $(BIN)/python -m scripts.stages --all
+	KVORUM_REQUIRE=all KVORUM_HYPOTHESIS_PROFILE=long KVORUM_FIRST_SEED=$(FROM) \
+		$(BIN)/python -m scripts.stages --all
 	$(BIN)/kvorum simulate --seeds 20000 --from $(FROM)
 
 clean:

@@ -128,7 +128,7 @@ def test_such_a_get_is_refused_in_a_cut() -> None:
         one.disconnect(member)
     one.get(r=1)
     are_behind(one)
-    assert "no copy in this region is complete yet" in one.client.refused().text
+    assert "no complete replica of the key yet" in one.client.refused().text
 
 
 def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
@@ -141,7 +141,7 @@ def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
     for member in (3, 5, 7):
         if one.asked(member):
             one.answers(member, NOTHING_BEHIND)
-    assert "no copy in this region is complete yet" in one.client.refused().text
+    assert "no complete replica of the key yet" in one.client.refused().text
 
 
 def test_copies_are_compared_with_the_owner_that_has_the_same_place_there() -> None:

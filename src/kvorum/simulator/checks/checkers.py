@@ -66,6 +66,7 @@ from kvorum.model.reaping import gone_at
 from kvorum.model.record import Value, order_of, split_values
 from kvorum.model.ring import Ring
 from kvorum.model.siblings import alive, seen_of
+from kvorum.protocol.requests.get import NO_COMPLETE_REPLICA
 from kvorum.simulator.checks.differences import differences, record_at
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.key_history import Copy, KeyHistory, Mint, Write
@@ -89,6 +90,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.world import World
 
 FRAME_HEAD: Final = 4
+FIRST_SYNC_US: Final = 6_000_000  # within which the regions of a new cluster must become readable
 LATE_MARGIN: Final = 1_000
 WALK: Final = 10 * SECOND  # until a partition is walked through again, and a round is over
 
@@ -427,8 +429,21 @@ class Checks:
         # A limit that is reached makes the outcome of open puts unknown, too.
         meant = isinstance(error, Overloaded | Throttled | TooManySiblings) or bool(self.drop_begun)
         meant = meant or (isinstance(error, OutcomeUnknown) and world.is_crowded)
+        meant = meant or self._is_refused_before_first_sync(error)
         if world.plan.patient and not (world.struck or meant or world.plan.volatile):
             world.fail(f"unavailable: {what} failed though nothing is wrong: {error}")
+
+    def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
+        """Return whether a read was refused because new regions had not compared their replicas.
+
+        Nodes that are started by hand cannot tell a new cluster from a region that has lost its
+        disks. They are right to refuse reads until the first round of anti-entropy has ended.
+        """
+        return (
+            self._world.plan.started_by_hand
+            and self._world.schedule.now < FIRST_SYNC_US
+            and NO_COMPLETE_REPLICA in str(error)
+        )
 
     def judge_moment(self, what: str, started_at: int) -> None:
         """Check that a request has ended by its deadline."""
