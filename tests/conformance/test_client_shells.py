@@ -176,7 +176,7 @@ def test_what_a_full_connection_holds_up_is_not_copied_for_each_later_frame(node
             received = b""
             while len(received) < len(expected):
                 received += theirs.recv(1 << 20)
-                sockets._dirty[channel] = connection
+                sockets.unflushed[channel] = connection
                 sockets.flush()
             assert received == expected
             assert connection.mask == selectors.EVENT_READ

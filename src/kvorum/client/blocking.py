@@ -242,7 +242,14 @@ class Client(StoreCalls):
 
     def _run(self, request: Request[T]) -> T:
         caller = threading.get_ident()
-        driver = self._driver_for(caller)
+        driver = self._driver
+        # The first check of ``_driver_for`` is repeated here to save a call on the hot path.
+        if (
+            driver.pid != getpid()
+            or driver.socket_class is not socket.socket
+            or caller in driver.callers
+        ):
+            driver = self._driver_for(caller)
         if not driver.run_alone(request, caller):
             call = BlockingCall()
             driver.submit([request], call, caller)

@@ -150,7 +150,7 @@ class Driver:
                 contact = request.contact
                 if contact is not None:
                     sockets.exchange(contact.channel, session)
-                if not session.closed:
+                if sockets.unflushed and not session.closed:
                     sockets.flush()
                 self._in_turn = False
                 if request.done:

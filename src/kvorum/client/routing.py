@@ -47,7 +47,7 @@ class Routes:
         # that a load balancer in front of several regions does not move the client back and forth.
         self._region_at: dict[Address, str] = {}
         # Given addresses of unknown region that would take precedence over the current choice.
-        self._undecided: list[Contact] = []
+        self.undecided: list[Contact] = []
         self.far: dict[int, None] = {}  # members of other regions
         self.atomic: dict[bytes, None] = {}  # ids of atomic tables: their leaders answer gets, too
         self._owned_by: list[tuple[int, ...]] = []  # the owners of each partition
@@ -122,13 +122,14 @@ class Routes:
         Regions that have left the cluster or were declared lost are skipped.
         """
         regions = topology.regions
-        self._undecided = []
+        self.undecided = []
         if self.wanted_region and region_from_text(self.wanted_region) in regions:
             return region_from_text(self.wanted_region)
         for contact in self.given:
             region = self._region_of(contact, topology)
             if region is None:
-                self._undecided.append(contact)
+                if len(regions) > 1:
+                    self.undecided.append(contact)
             elif region in regions:
                 return region
         current = self.region
@@ -178,7 +179,7 @@ class Routes:
         """
         if request.tried or request.target or not request.partition_key:
             return 0
-        awaited = self._undecided
+        awaited = self.undecided
         if chosen.member in self.far:
             near = [each for member, each in self._by_member.items() if member not in self.far]
             awaited = awaited + near

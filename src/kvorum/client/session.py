@@ -190,17 +190,19 @@ class Session(OpenRequests):
             self._open_wanted()
         if contact is None:
             self._wait(request)
-        elif not self.routes.far or not self._holds_for_region(request, contact):
+        elif contact.member in self.routes.far or self.routes.undecided:
+            self._send_or_hold(request, contact)
+        else:
             self._send(request, contact)
 
-    def _holds_for_region(self, request: Request[Any], contact: Contact) -> bool:
-        """Let a request wait if the client's own region is about to connect; True if it waits."""
+    def _send_or_hold(self, request: Request[Any], contact: Contact) -> None:
+        """Send a request that may leave the client's region, unless that is about to connect."""
         until = self.routes.hold_until(request, contact)
         if until <= self.shell.now:
-            return False
-        self._waiting[request.sequence] = request
-        self._look_by(request, until)
-        return True
+            self._send(request, contact)
+        else:
+            self._waiting[request.sequence] = request
+            self._look_by(request, until)
 
     def _send(self, request: Request[Any], contact: Contact) -> None:
         now = self.shell.now

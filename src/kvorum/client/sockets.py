@@ -87,7 +87,7 @@ class Sockets(Shell):
             is_direct and sys.platform == "linux" and AT_ONCE != 0 and not uses_greenlets()
         )
         self._connections: dict[int, Connection] = {}
-        self._dirty: dict[int, Connection] = {}
+        self.unflushed: dict[int, Connection] = {}  # those that ``flush`` has to write to
         self._failed: deque[tuple[int, str, bool]] = deque()  # to be told in the next turn
         # From other threads.
         self._resolved: deque[tuple[int, list[Endpoint] | Unreachable]] = deque()
@@ -146,7 +146,7 @@ class Sockets(Shell):
         connection = self._connections.get(channel)
         if connection is not None:  # Else it broke just now, and the session hears of it next.
             connection.queue.append(frame)
-            self._dirty[channel] = connection
+            self.unflushed[channel] = connection
 
     def close(self, channel: int) -> None:
         connection = self._connections.get(channel)
@@ -156,7 +156,7 @@ class Sockets(Shell):
             if connection.socket is not None:
                 self._close_socket(connection.socket)
                 connection.socket = None
-            self._dirty.pop(channel, None)
+            self.unflushed.pop(channel, None)
             del self._connections[channel]
 
     # What the client calls.
@@ -193,7 +193,7 @@ class Sockets(Shell):
                 self._finish_connect(connection, key.fileobj, session)
             else:
                 if mask & selectors.EVENT_WRITE:
-                    self._dirty[connection.channel] = connection
+                    self.unflushed[connection.channel] = connection
                 if mask & selectors.EVENT_READ:
                     self._receive(connection, session)
         while self._resolved:
@@ -211,8 +211,8 @@ class Sockets(Shell):
 
     def flush(self) -> None:
         """Write everything queued, each connection once."""
-        while self._dirty:
-            _, connection = self._dirty.popitem()
+        while self.unflushed:
+            _, connection = self.unflushed.popitem()
             if connection.socket is not None:
                 self._write(connection)
 
@@ -223,7 +223,7 @@ class Sockets(Shell):
         session hears that the node has not read the request (``_end``).
         """
         connection = self._connections[channel]
-        self._dirty.pop(channel, None)
+        self.unflushed.pop(channel, None)
         self._write(connection)
         assert connection.socket is not None
         try:
