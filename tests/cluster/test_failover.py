@@ -3,6 +3,7 @@
 Run pytest with ``-s`` to see the lag and the numbers of writes.
 """
 
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -108,6 +109,21 @@ def wait_until_replicated(client: kvorum.Client, moment: float) -> None:
     )
 
 
+def add_region(cluster: RunningCluster, writers: dict[str, Writer]) -> float:
+    """Add the region us, and return the moment up to which the primary says it is replicated."""
+    for name in "def":
+        port, dynamodb_port = free_ports(2)
+        ports = NodePorts(dynamodb=dynamodb_port)
+        cluster.add_node(name, Address("127.0.0.1", port), ports, region="us")
+    cluster.wait_until_ready(whole=True)
+    with cluster.connect() as operator:
+        # The lag has to catch up twice, so that the second time is due to streaming.
+        for _ in range(2):
+            wait_for_writes(writers)
+            wait_until_replicated(operator, time.monotonic())
+        return replicated_until(operator)[0]
+
+
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag() -> None:
@@ -129,17 +145,7 @@ def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag(
             }
             with writing(writers):
                 wait_for_writes(writers)
-                for name in "def":
-                    port, dynamodb_port = free_ports(2)
-                    ports = NodePorts(dynamodb=dynamodb_port)
-                    cluster.add_node(name, Address("127.0.0.1", port), ports, region="us")
-                cluster.wait_until_ready(whole=True)
-                # The lag has to catch up twice, so that the second time is due to streaming.
-                with cluster.connect() as operator:
-                    for _ in range(2):
-                        wait_for_writes(writers)
-                        wait_until_replicated(operator, time.monotonic())
-                    promised_until, _ = replicated_until(operator)
+                promised_until = add_region(cluster, writers)
                 for name in "abc":
                     cluster.kill(name)
 
@@ -160,9 +166,9 @@ def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag(
         for name, writer in writers.items():
             promised = writer.keys_before(max(promised_until, known_until))
             lost = writer.keys_before(float("inf")) - found[name]
-            print(
+            sys.stdout.write(
                 f"{name}: {len(writer.acknowledged)} acknowledged, {len(promised)} older than the "
-                f"lag, {len(lost)} lost; last lag {us.last_lag_us / 1e6:.2f} s"
+                f"lag, {len(lost)} lost; last lag {us.last_lag_us / 1e6:.2f} s\n"
             )
             assert len(promised) >= 3 * WRITES_PER_PHASE
             assert not promised & lost

@@ -109,6 +109,14 @@ def test_leader_with_outdated_remote_owners_is_caught(
     assert all(key.startswith("seats:") for key in late)
 
 
+def test_write_is_streamed_to_a_slow_owner_if_no_other_owner_answers() -> None:
+    stage = Stage()
+    stage.play("cluster a b n=1 r=1 w=1 regions=eu,us exchange=off")
+    stage.world.process(1).env.links[2].silent = True
+    stage.play("put a k=1", "deliver")
+    assert stage.world.machines[2].stored(stage._engine_key("k"))
+
+
 def test_node_that_skips_from_the_first_topology_notices_an_added_region() -> None:
     stage = Stage()
     region_is_added(stage)

@@ -27,7 +27,15 @@ class Crossing(Delivery):
     cannot make the reported lag untrue.
     """
 
-    __slots__ = ("_began_at", "_generation", "_owners", "_retries", "_stream", "_tried")
+    __slots__ = (
+        "_began_at",
+        "_generation",
+        "_owners",
+        "_retries",
+        "_stream",
+        "_tried",
+        "_was_sent",
+    )
 
     def __init__(self, core: Core, key: bytes, owners: list[Owner]) -> None:
         super().__init__(core, 0, key, core.ring.epoch)
@@ -35,6 +43,7 @@ class Crossing(Delivery):
         self._owners = owners
         self._tried = 0  # number of owners
         self._retries = 0
+        self._was_sent = False
         self._began_at = core.env.now
         self._stream = core.exchange.lag.stream_to(owners[0].member)
         self._stream.begin(self._began_at)
@@ -48,6 +57,13 @@ class Crossing(Delivery):
             self.peer = owner.member
             if owner.answers and self.send(copy, generation):
                 return
+        if not self._was_sent:
+            # An owner that is only slow is better than none: a missed write stops the lag's
+            # watermark until the regions have been compared.
+            for owner in self._owners:
+                self.peer = owner.member
+                if owner.link.alive and self.send(copy, generation):
+                    return
         self._finish(False)
 
     def send(self, copy: bytes, generation: int) -> bool:
@@ -59,7 +75,11 @@ class Crossing(Delivery):
         if link is None:
             return False  # The owner has left the cluster.
         self.wants_disk = not self._core.abilities.volatile.get(self.peer, False)
-        return link.put_entry(pack_put(self.key, copy, self._epoch, generation, OP_CROSSING), self)
+        entry = pack_put(self.key, copy, self._epoch, generation, OP_CROSSING)
+        if not link.put_entry(entry, self):
+            return False
+        self._was_sent = True
+        return True
 
     def end(self, status: int) -> None:
         """Finish if an owner has the record, and otherwise try the next owner."""

@@ -47,7 +47,7 @@ class LagChecker:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By target region: its processes, and the writes that were found while these were running.
+        # By target region: its processes, and the writes that were checked while these ran.
         self._found: dict[str, tuple[list[Process], set[bytes]]] = {}
 
     def start(self) -> None:
@@ -97,9 +97,11 @@ class LagChecker:
             for machine in world.everybody.values()
         )
         for write in self._writes(found):
-            if write.origin.region != source or write.origin.is_given_up:
+            origin = write.origin
+            if origin.region == target or origin.is_given_up or write.sent_at <= destroyed_at:
+                found.add(write.put_id)  # No lag promises anything about this write.
                 continue
-            if write.acked_at >= watermark or write.sent_at <= destroyed_at:
+            if origin.region != source or write.acked_at >= watermark:
                 continue
             found.add(write.put_id)
             world.count("writes checked against the lag")

@@ -23,7 +23,7 @@ class Step(IntEnum):
 
 
 class TargetState(msgspec.Struct, array_like=True, gc=False):
-    """What a lag monitor knows about one target region, and what it asks the receiver to do."""
+    """The watermark of one target region, and the step that the receiver should work on."""
 
     region: str
     # The target region has all writes that were acknowledged this long before
