@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 IS_POSIX: Final = hasattr(os, "fork")
 PROC: Final = "/proc"  # Only Linux has it.
+# Flags of os.open that Windows lacks.
+O_DIRECTORY: Final[int] = getattr(os, "O_DIRECTORY", 0)
+O_NOFOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
 
 # macOS reports no hard limit on open files, but may refuse a soft limit above this one (OPEN_MAX).
 MACOS_OPEN_FILES_MAX: Final = 10_240
@@ -217,6 +220,32 @@ def raise_open_files_limit() -> int:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
                 return limit
         return soft
+
+
+# Users
+
+
+def user_id() -> int:
+    """Return the effective user id of this process, or -1 on Windows, which has no such ids."""
+    if sys.platform != "win32" and IS_POSIX:
+        return os.geteuid()
+    return -1
+
+
+def user_name(uid: int) -> str:
+    """Return the name of a user, or the id as text if the name is unknown."""
+    if sys.platform != "win32" and IS_POSIX:
+        import pwd
+
+        with suppress(KeyError):
+            return pwd.getpwuid(uid).pw_name
+    return str(uid)
+
+
+def change_owner(descriptor: int, uid: int, gid: int) -> None:
+    """Give an open file to another user and group. This does nothing on Windows."""
+    if sys.platform != "win32" and IS_POSIX:
+        os.fchown(descriptor, uid, gid)
 
 
 # Sockets and event loops

@@ -11,13 +11,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, cast
 
-from kvorum.operating_system import IS_POSIX, sync_directory
+from kvorum.operating_system import (
+    IS_POSIX,
+    O_DIRECTORY,
+    O_NOFOLLOW,
+    change_owner,
+    sync_directory,
+    user_id,
+    user_name,
+)
 
 # The name of a backup, which is also the stem of each of its files.
 BACKUP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{3}Z")
 # The errors with which file systems reject an operation that they do not implement.
 UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
-_NO_SYMLINK: Final = getattr(os, "O_NOFOLLOW", 0)
 
 
 def own_files(folder: Path, suffix: str) -> list[Path]:
@@ -38,7 +45,7 @@ def open_private(path: Path, mode: str) -> BinaryIO:
         try:
             descriptor = os.open(name, flags | os.O_EXCL, 0o600)
         except FileExistsError:
-            return os.open(name, flags | _NO_SYMLINK, 0o600)
+            return os.open(name, flags | O_NOFOLLOW, 0o600)
         _give_to_folder_owner(descriptor, path.parent)
         return descriptor
 
@@ -51,17 +58,13 @@ def make_subfolder(path: Path) -> None:
         path.mkdir(mode=0o700)
     except FileExistsError:
         return
-    if not _is_root():
+    if user_id() != 0:
         return
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | _NO_SYMLINK)
+    descriptor = os.open(path, os.O_RDONLY | O_DIRECTORY | O_NOFOLLOW)
     try:
         _give_to_folder_owner(descriptor, path.parent)
     finally:
         os.close(descriptor)
-
-
-def _is_root() -> bool:
-    return IS_POSIX and os.geteuid() == 0
 
 
 def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
@@ -69,13 +72,13 @@ def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
 
     Otherwise one backup made with sudo would leave files that the backup service cannot read.
     """
-    if _is_root():
+    if user_id() == 0:
         # Some shares do not let root change owners. The file is valid all the same, and a user who
         # cannot read it later is told its name and owner.
         with suppress(OSError):
             owner = folder.stat()
             if owner.st_uid != 0:
-                os.fchown(descriptor, owner.st_uid, owner.st_gid)
+                change_owner(descriptor, owner.st_uid, owner.st_gid)
 
 
 def sync_folder(path: Path) -> None:
@@ -99,19 +102,10 @@ def describe_error(error: OSError, folder: Path) -> str:
     if IS_POSIX and isinstance(error, PermissionError):
         with suppress(OSError):  # If the owner is unknown, the plain message has to do.
             owner = path.stat().st_uid
-            if owner != os.geteuid():
+            if owner != user_id():
                 text += (
-                    f". It belongs to the user {_user_name(owner)}. Run the command as that user, "
+                    f". It belongs to the user {user_name(owner)}. Run the command as that user, "
                     f"or change the owner of the backup folder's files to "
-                    f"{_user_name(os.geteuid())} with chown"
+                    f"{user_name(user_id())} with chown"
                 )
     return text
-
-
-def _user_name(uid: int) -> str:
-    import pwd  # Windows does not have this module.
-
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
