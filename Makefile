@@ -42,7 +42,7 @@ lint: setup
 	$(BIN)/lint-imports --no-cache
 
 types: setup
-	$(BIN)/mypy
+	$(BIN)/python -m scripts.typecheck
 
 format: setup
 	$(BIN)/ruff check --fix .

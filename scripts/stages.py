@@ -5,7 +5,7 @@ and ``python -m scripts.stages drill`` only that one. Each test belongs to one s
 ``long`` to a long one. A failing stage does not stop the next ones.
 
 All stages but ``compiled`` run pure Python: that one installs kvorum as users do, from its git URL,
-and compares what the compiled build does with that.
+compiles it once, and compares the compiled build with pure Python.
 """
 
 import argparse
@@ -42,13 +42,13 @@ STAGES = (
         commands=(
             ("ruff", "check", "--quiet", "."),
             ("ruff", "format", "--check", "--quiet", "."),
-            ("mypy",),
+            ("python", "-m", "scripts.typecheck"),
             ("lint-imports", "--no-cache"),
         ),
     ),
     Stage(
         "unit",
-        folders=("unit", "property", "golden", "scripts", "tidy"),
+        folders=("unit", "property", "golden", "scripts", "tidy", "portable"),
         pytest_options=("-n", "2"),
     ),
     Stage("simulation", folders=("simulation",), pytest_options=("-n", "2", "-m", "not long")),

@@ -1,0 +1,42 @@
+"""Run mypy for Linux and macOS, and for the modules that must work on Windows."""
+
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parent.parent
+
+# Only nodes, and the commands that refuse to run on Windows, use these parts of src/kvorum. Every
+# other module, including a new one, must pass the check for Windows.
+POSIX_ONLY: Final = (
+    "admin/metrics.py",
+    "cli/compiling.py",
+    "cli/cores.py",
+    "cli/processes.py",
+    "cli/up.py",
+    "compiler/",
+    "server/",
+    "simulator/workers.py",
+    "storage/engines/",
+)
+OPTIONS: Final = {
+    "linux": [],
+    "darwin": [],
+    "win32": ["--follow-imports=silent", *(f"--exclude=src/kvorum/{path}" for path in POSIX_ONLY)],
+}
+
+
+def main() -> int:
+    failed = False
+    for platform, options in OPTIONS.items():
+        print(f"mypy for {platform}: ", end="", flush=True)
+        # mypy discards a cache that was made for another platform, so each gets its own.
+        cache = ".mypy_cache" if platform == sys.platform else f".mypy_cache/{platform}"
+        command = [sys.executable, "-m", "mypy", f"--platform={platform}", f"--cache-dir={cache}"]
+        failed |= subprocess.run([*command, *options], cwd=ROOT, check=False).returncode != 0
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,128 @@
+"""The first steps of a user, on Linux with the calls removed that macOS or Windows lack."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvorum.cli.commands import NAMES, Command
+from tests.support.cluster import running_cluster
+from tests.support.requirements import requires
+from tests.support.waiting import wait_until
+
+pytestmark = requires("linux")
+
+ROOT = Path(__file__).parents[2]
+BOTH_CLIENTS = """
+import asyncio, kvorum
+with kvorum.connect() as client:
+    client.table("default")["python"] = b"value"
+async def read():
+    async with kvorum.aconnect() as client:
+        print((await client.table("default")["python"]).decode())
+asyncio.run(read())
+"""
+
+
+def imitate(system, monkeypatch):
+    """Make the processes that the test starts from now on imitate a system."""
+    monkeypatch.setenv("IMITATED_SYSTEM", system)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/support/imitation"), prepend=os.pathsep)
+
+
+def python(*arguments, code=0, cwd=None):
+    done = subprocess.run(
+        [sys.executable, *map(str, arguments)], cwd=cwd, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stderr if code else done.stdout
+
+
+def kvorum(*words, code=0):
+    return python("-m", "kvorum", *words, code=code)
+
+
+@pytest.mark.parametrize("system", ["darwin", "win32"])
+def test_build_backend_gives_the_same_version_as_on_linux(system, monkeypatch):
+    expected = python("setup.py", "--version", cwd=ROOT)
+    imitate(system, monkeypatch)
+    assert "No such file" in python("-c", "open('/proc/self/stat')", code=1)
+    assert python("setup.py", "--version", cwd=ROOT) == expected
+
+
+def test_macos_runs_a_node_with_tls_clients_and_backups(tmp_path, monkeypatch):
+    imitate("darwin", monkeypatch)
+    secure = str(tmp_path / "cluster.pem")
+    kvorum("secure", "init", secure)
+    monkeypatch.setenv("KVORUM_SECURE", secure)
+    with running_cluster(1, "lmdb", secure=secure) as cluster:
+        monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])
+        assert "(disk)" in kvorum("put", "key", "value")
+        assert python("-c", BOTH_CLIENTS) == "value\n"
+        kvorum("backup", tmp_path / "backups")
+        kvorum("backup", "verify", tmp_path / "backups")
+        with cluster.connect() as client:
+            [status] = client.statuses().values()
+        assert status.disk_free_bytes > 0
+        assert status.memory_bytes > 0
+        node = cluster.processes["a"]
+        node.log.rename(node.log.with_suffix(".1"))
+        node.signal(signal.SIGHUP)
+        wait_until(node.log.exists, "the node did not reopen its log")
+        assert node.stop() == 0
+
+
+@pytest.mark.long
+def test_macos_runs_the_demo(monkeypatch):
+    imitate("darwin", monkeypatch)
+    result = json.loads(kvorum("demo", "--json", "--records", "1000"))
+    assert (result["acknowledged"], result["lost"], result["differing"]) == (1000, 0, 0)
+
+
+@pytest.mark.parametrize("tool", ["ps", "lsof"])
+def test_macos_inspects_processes_without_proc(tool, tmp_path, monkeypatch):
+    program = {
+        "ps": "while time.process_time() < 1.2: pass\n"  # Linux's ps shows whole seconds.
+        "print(busy_seconds(os.getpid()) >= 1 and busy_seconds(2**22 + 1) == 0)",
+        "lsof": "with open('file', 'w'): held = has_file_open(os.getpid(), 'file')\n"
+        "print(held and not has_file_open(os.getpid(), 'file'))",
+    }[tool]
+    imitate("darwin", monkeypatch)
+    imports = "import os, time\nfrom kvorum.operating_system import busy_seconds, has_file_open\n"
+    assert python("-c", imports + program, cwd=tmp_path) == "True\n"
+
+
+def test_windows_runs_clients_and_client_commands(tmp_path, monkeypatch):
+    with running_cluster(1) as cluster:
+        monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])
+        imitate("win32", monkeypatch)
+        assert python("-c", BOTH_CLIENTS) == "value\n"
+        assert kvorum("get", "python") == "value\n"
+        kvorum("status")
+        kvorum("export", tmp_path / "records.jsonl")
+        kvorum("import", tmp_path / "records.jsonl")
+        kvorum("backup", tmp_path / "backups")
+        kvorum("restore", tmp_path / "backups", "--table", "default", "--as", "copy")
+        assert kvorum("get", "python", "--table", "copy") == "value\n"
+        kvorum("bench", "--keys", "100", "--seconds", "0.2")
+
+
+def test_windows_passes_the_portable_tests(monkeypatch):
+    imitate("win32", monkeypatch)
+    plugins = ["--disable-plugin-autoload", "-p", "kvorum", "-p", "timeout"]
+    python("-m", "pytest", *plugins, "--noconftest", "--timeout=0", "tests/portable", cwd=ROOT)
+
+
+def test_windows_is_sent_to_wsl_for_nodes(monkeypatch):
+    imitate("win32", monkeypatch)
+    names = [name for name, one in NAMES.items() if isinstance(one, Command) and one.needs_posix]
+    assert {"up", "serve", "demo"} <= set(names)
+    for name in names:
+        message = kvorum(name, code=2)
+        assert f"kvorum {name} needs Linux or macOS. On Windows, run it in WSL" in message
+    program = "from kvorum.testing import Processes\nwith Processes(): pass"
+    assert "run it in WSL or in a container" in python("-c", program, code=1)
