@@ -28,13 +28,14 @@ from kvorum.backup.folder import (
 from kvorum.backup.keeping import remove_older
 from kvorum.backup.making import clock_lead, make_backup, tell_nodes
 from kvorum.backup.manifest import Manifest, read_manifest
-from kvorum.backup.restoring import Restore
+from kvorum.backup.restoring import Restore, Restored
 from kvorum.backup.service import Service
 from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.cli.backup_nodes import FollowedCluster
 from kvorum.cli.moments import BackupChoice, Duration, local_text
 from kvorum.cli.options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
 from kvorum.cli.output import out, records_text, size_text
+from kvorum.client.blocking import Client
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 
 CLOCK_TOLERANCE: Final = timedelta(minutes=10)
@@ -347,16 +348,7 @@ def restore(
         _warn_if_incomplete(found.path, found.manifest)
         work = Restore(client, found, out.count)
         try:
-            if not table:
-                done = work.run()
-            else:
-                # Imported here, so that backups don't load the DynamoDB API and the server.
-                from kvorum.cli.dynamodb_restore import TableRestore, is_dynamodb_table
-
-                if is_dynamodb_table(found, table):
-                    done = TableRestore(client, found, out.count).run(table, new_name)
-                else:
-                    done = work.run_table(table, new_name)
+            done = _restore_table(work, client, found, table, new_name) if table else work.run()
         except KeyboardInterrupt:
             out.note("interrupted; the same command begins again, and no value comes twice")
             raise
@@ -374,6 +366,18 @@ def restore(
             f"{len(done.damaged):,} parts of the backup are damaged, and records are missing: "
             + "; ".join(done.damaged[:PROBLEMS_MAX])
         )
+
+
+def _restore_table(
+    work: Restore, client: Client, found: Backup, table: str, new_name: str
+) -> Restored:
+    """Restore one native table or one DynamoDB table."""
+    # Imported here, so that backups don't load the DynamoDB API and the server.
+    from kvorum.cli.dynamodb_restore import TableRestore, is_dynamodb_table
+
+    if is_dynamodb_table(found, table):
+        return TableRestore(client, found, out.count).run(table, new_name)
+    return work.run_table(table, new_name)
 
 
 def _restore_only_users(source: Path, at: BackupChoice | None, nodes: str) -> None:

@@ -18,7 +18,6 @@ from kvorum.cli.processes import TOPOLOGY_FILE
 from kvorum.cli.settings import SettingsFile, read_address, read_config, write_whole
 from kvorum.client.addresses import Address
 from kvorum.client.logins import SECURE_VARIABLE
-from kvorum.dynamodb.functions import register_functions
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.service import DynamoApi
 from kvorum.errors import SettingsInvalid
@@ -100,7 +99,6 @@ def dynamodb(
         Service(addresses["--listen"], lambda node, address: _LoadedApi(node, address, loader)),
         Service(addresses["--admin"], AdminPort),
     ]
-    register_functions()
     exit_code = 0
     with Signals() as signals:
         settings = read_config(config)

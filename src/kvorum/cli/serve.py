@@ -20,7 +20,6 @@ from kvorum.cli.settings import (
 )
 from kvorum.client.addresses import Address
 from kvorum.config import MEANINGS
-from kvorum.dynamodb.functions import register_functions
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.topology import Topology
@@ -158,7 +157,6 @@ def serve(
         shared = _given(topology=topology, join=join, **place._replace(zone="")._asdict(), **same)
         return run_nodes(commands_of(name, cores, place.zone, data, shared, addresses))
     secured = _secure_options(secure, certificate, key, audit)
-    register_functions()
     with Signals(has_parent=parent_fd >= 0) as signals, _naming_who_runs(data):
         services = _services(addresses)
         settings = read_config(config)

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from kvorum.dynamodb.functions import register_functions
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
@@ -38,7 +39,8 @@ class NativePort(NodePart):
 
     @classmethod
     def add_to(cls, turns: Turns) -> None:
-        """Add this part to a node that does not accept connections yet."""
+        """Add this part, and the API's leader functions, to a node that has no connections yet."""
+        register_functions()
         part = cls(turns)
         turns.node.parts.append(part)
         turns.node.questions.update(part.questions())
