@@ -14,6 +14,7 @@ import msgspec
 from kvorum.model.regions import home_of
 from kvorum.model.tables import TableSettings
 from kvorum.model.topology import Topology
+from kvorum.parts.moves.succession import RECOVERED
 
 # Seconds by which the first description may be older than the catalog table that was made for it.
 CATALOG_CREATION_SECONDS: Final = 10
@@ -28,6 +29,14 @@ class Lineage(msgspec.Struct, frozen=True):
     removals: int
     # Changes whenever the primary region does, even if the role returns to a region of that name.
     primary: str
+    # How often ``kvorum topology recover`` has run. It follows the loss of most voters, for example
+    # when the primary region comes back with empty disks and is refilled from another region.
+    recoveries: int = 0
+
+    def precedes(self, other: "Lineage") -> bool:
+        """Return whether ``other`` comes from a newer topology of the same cluster."""
+        is_behind = self.removals < other.removals or self.recoveries < other.recoveries
+        return self.catalog == other.catalog and is_behind
 
 
 def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
@@ -35,7 +44,7 @@ def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
     region = home_of(topology.members, topology.voters)
     moved_in = 0 if topology.home_change is None else topology.home_change.epoch
     primary = f"{region}/{moved_in}/{topology.removals.count(region)}"
-    return Lineage(catalog.id.hex(), len(topology.removals), primary)
+    return Lineage(catalog.id.hex(), len(topology.removals), primary, topology.epoch // RECOVERED)
 
 
 def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
@@ -43,15 +52,16 @@ def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
 
     Neither a planned move of the primary region nor the loss of another region loses writes.
     """
-    if before.catalog != now.catalog:
+    if before.catalog != now.catalog or before.recoveries < now.recoveries:
         return True
     return before.removals < now.removals and before.primary != now.primary
 
 
 def may_have_lost_writes_since(created: float, now: Lineage, catalog: TableSettings) -> bool:
-    """Return the same for a table of an earlier release, whose description has no lineage.
+    """Return whether a table without a lineage, from an earlier release, may have lost writes.
 
     ``created`` is the table's creation time in seconds since 1970. If the table is older than the
     settings of the catalog table, a restore has created the catalog table.
     """
-    return now.removals > 0 or catalog.version[0] / 1_000_000 > created + CATALOG_CREATION_SECONDS
+    is_restored = catalog.version[0] / 1_000_000 > created + CATALOG_CREATION_SECONDS
+    return is_restored or now.removals > 0 or now.recoveries > 0

@@ -15,6 +15,7 @@ from kvorum.dynamodb.indexes import LEFT_AFTER, digest_of, place_of
 from kvorum.dynamodb.lineage import Lineage, lineage_of, may_have_lost_writes
 from kvorum.model.topology import HomeChange
 from kvorum.model.users import Level
+from kvorum.parts.moves.succession import RECOVERED
 from kvorum.wire.messages import TableSet
 from tests.support.dynamodb import (
     DynamoNode,
@@ -256,7 +257,7 @@ def test_backup_of_an_earlier_release_is_repaired() -> None:
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 
-def test_only_the_loss_of_the_primary_region_needs_a_repair() -> None:
+def test_only_changes_of_the_topology_that_can_lose_writes_need_a_repair() -> None:
     node = with_items(indexed=False)
     settings = node.one.node.registry.by_name("dynamodb")
     assert settings is not None
@@ -268,6 +269,8 @@ def test_only_the_loss_of_the_primary_region_needs_a_repair() -> None:
     assert may_have_lost_writes(lineage(), lineage(removals=("",)))
     assert not may_have_lost_writes(lineage(), lineage(removals=("us",)))
     assert not may_have_lost_writes(lineage(), lineage(home_change=moved))
+    assert not may_have_lost_writes(lineage(), lineage(epoch=5000))
+    assert may_have_lost_writes(lineage(), lineage(epoch=RECOVERED + 2))
     # The primary region may have moved to "us" and been lost there.
     assert may_have_lost_writes(lineage(), lineage(home_change=moved, removals=("us",)))
 
