@@ -101,7 +101,6 @@ def check_requests(cluster: RunningCluster, port: int, counter: str, at_least: i
         made = sum(pool.map(browse, USERS))
     with cluster.connect() as client:
         total = client.counters("hits")[counter].read()
-    print(f"{made} requests, {len(workers)} workers, counter {total}")
     assert total == made
 
 
