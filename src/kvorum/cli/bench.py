@@ -123,8 +123,8 @@ def _follow(load: Load, pipes: list[Connection]) -> list[Measured]:
     ready = operations = errors = 0
     begun = 0.0
     while waiting:
-        for pipe in wait(waiting):
-            assert isinstance(pipe, Connection)
+        readable = wait(waiting)
+        for pipe in [pipe for pipe in waiting if pipe in readable]:
             try:
                 told = pipe.recv()
             except EOFError:
