@@ -85,9 +85,7 @@ def status(
     if moves := moves_text(moves_of(topology, statuses)):
         out.line(moves)
     out.line(_tables_text(tables))
-    out.line(_software_text(statuses))
-    if pure := [name for name, each in answers_in(statuses).items() if is_pure(each.software)]:
-        out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
+    _show_software(statuses)
     if backup := _backup_text(statuses, time()):
         out.line(backup)
     _show_hints(statuses)
@@ -130,6 +128,13 @@ def _tables_text(tables: list[TableDescription]) -> str:
     if not parts and all(table.records is None for table in tables):
         return "records and their size: the node that was asked does not know"
     return f"records and their size: {', '.join(parts)}" if parts else "no table has a record"
+
+
+def _show_software(statuses: Statuses) -> None:
+    """Show the versions and engines, and name the nodes that are not compiled."""
+    out.line(_software_text(statuses))
+    if pure := [name for name, each in answers_in(statuses).items() if is_pure(each.software)]:
+        out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
 
 
 def _software_text(statuses: Statuses) -> str:
