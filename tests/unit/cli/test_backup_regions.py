@@ -106,6 +106,16 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
     assert b"incomplete" not in terminal.said
 
 
+def test_leaving_region_that_has_not_handed_over_its_writes_is_missing(cluster, tmp_path):
+    client = cluster.client("a")
+    cluster.cut("us")
+    cluster.client("d").table("default").set("order", b"paid")
+    client.change_member("us", "leave", of_region=True)
+    assert client.learn_topology().regions == ("eu",)
+    _, manifest = make_backup(client, tmp_path, "test", takes_short=True)
+    assert manifest.missing_regions[-1:] == ["us"]
+
+
 def test_node_that_missed_the_report_learns_of_the_last_backup(cluster, tmp_path):
     cluster.kill("f")
     client = cluster.client("a")

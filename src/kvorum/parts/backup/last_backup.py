@@ -42,7 +42,7 @@ class LastBackup:
 
     @property
     def ended(self) -> int:
-        """The time when the last complete backup ended, in seconds since 1970; 0 if there was none."""
+        """The time when the last complete backup ended, in seconds since 1970, or 0."""
         return self._report.ended
 
     @property
