@@ -21,7 +21,7 @@ from kvorum.model.stored_keys import SPACE_LOG
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, count_duration
 from kvorum.wire.codec import decode_control
-from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOWN
+from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOWN, FrameInvalid
 from kvorum.wire.messages.after import AfterQuery
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.requests import (
@@ -63,7 +63,9 @@ def allowing_for_write(frame: bytes) -> bytes:
 
 
 def refuse(core: Core, client: ClientPort, payload: bytes, code: int, text: str) -> None:
-    """Refuse and count a get or put that has not been admitted."""
+    """Refuse and count a get or put that has not been admitted. Raises ``FrameInvalid``."""
+    if len(payload) < GET_HEAD_BYTES:
+        raise FrameInvalid("a request is cut short")
     count_refusal(core, client, payload, code)
     client.send(refused_frame(u32(payload, REQUEST_NUMBER_OFFSET), code, text))
 

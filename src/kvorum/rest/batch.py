@@ -165,8 +165,11 @@ class Batch(NodeRequest):
                 code, put_id = "outcome_unknown", str(sent.put_id)
             _show_problem(result, code, text, put_id)
         self._open.clear()
-        for result in self._results[self._next :]:
-            _show_problem(result, "overloaded", f"{text}: it was not begun")
+        for index in range(self._next, len(self._operations)):
+            # A write with the caller's own id may be the retry of one that was applied.
+            given_id = self._operations[index].put_id or ""
+            code = "outcome_unknown" if given_id else "overloaded"
+            _show_problem(self._results[index], code, f"{text}: it was not begun", given_id)
         self._next = len(self._operations)
         self._finish_batch()
 

@@ -7,6 +7,7 @@ import pytest
 from kvorum.client.requests import make_put
 from kvorum.config import NodeConfig
 from kvorum.errors import (
+    BAD_CONTEXT,
     CONFLICT,
     NOT_OWNER,
     OUT_OF_TIME,
@@ -16,7 +17,9 @@ from kvorum.errors import (
     OutcomeUnknown,
     QuorumNotMet,
 )
+from kvorum.parts.atomic.functions import FUNCTIONS, Changed
 from kvorum.parts.atomic.tables import AtomicTables
+from kvorum.protocol.copies.minting import NotWritten
 from kvorum.protocol.outcomes import allowing_for_write
 from kvorum.wire.requests import (
     CHANGE,
@@ -147,6 +150,21 @@ def test_adds_are_not_deletes_and_conflicts_are_not_failures() -> None:
     cluster.advance(11_000_000)
     samples = one.node.samples.after(0)
     assert (sum(each.puts for each in samples), sum(each.failed for each in samples)) == (1, 0)
+
+
+def test_function_calls_are_counted_by_their_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    def locked(value: bytes | None, argument: bytes) -> Changed:
+        raise NotWritten(BAD_CONTEXT, "a transaction has locked the item")
+
+    monkeypatch.setitem(FUNCTIONS, b"test.put", locked)
+    monkeypatch.setitem(FUNCTIONS, b"test.delete", lambda value, argument: Changed(None, b""))
+    cluster = Cluster(1, 1)
+    table = cluster.create("items", resolution="atomic")
+    for name in (b"test.put", b"test.delete"):
+        cluster[1].put(flags=TOMBSTONE | CHANGE, content_type=name, table=table, sloppy=DEFAULT)
+        wait_for_response(cluster, 1)
+        cluster[1].client.take()
+    assert counted(cluster[1]) == {("put", "conflict"): 1, ("delete", "ok"): 1}
 
 
 def test_client_reports_a_refusal_after_a_possible_write_as_unknown() -> None:
