@@ -316,8 +316,8 @@ class Tables:
             unlike = unlike or self._other_limits(held.id, wish.limits)
             if unlike:
                 raise BadRequest(
-                    f"table {wish.name!r} exists with other settings: {unlike}. Every setting "
-                    "except resolution can be changed with set_table() or kvorum table set"
+                    f"table {wish.name!r} exists with other settings (set_table() or kvorum table "
+                    f"set changes any but resolution): {unlike}"
                 )
             client.send(encode(self.described(client, wish.request, [held])))
             return
