@@ -5,6 +5,7 @@
 
 import asyncio
 import os
+import sys
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -124,4 +125,4 @@ def test_no_refused_write_is_visible_after_moves_of_the_primary_region(tmp_path:
                 for (key, outcome), each in zip(writer.puts.items(), found, strict=True):
                     if outcome != "unknown":
                         assert each.value == (1 if outcome == "ok" else None), f"{key}: {outcome}"
-    print(f"{MOVES} moves; writes by outcome: {dict(totals)}")
+    sys.stdout.write(f"{MOVES} moves; writes by outcome: {dict(totals)}\n")

@@ -166,7 +166,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "watch": Command(
             "kvorum.cli.listing:watch",
-            "Print the changes of an atomic table as they come, a line each, until Ctrl-C.",
+            "Print the changes of an atomic table as they happen, one per line, until Ctrl-C.",
         ),
         "export": Command(
             "kvorum.cli.exporting:export",
@@ -178,7 +178,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "backup": Command(
             "kvorum.cli.backup:backup",
-            "Copy all tables into a folder, while the cluster runs and clients write.",
+            "Copy all tables and users into a folder, while the cluster runs and clients write.",
         ),
         "backup verify": Command(
             "kvorum.cli.backup:verify",
