@@ -88,7 +88,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
         unheard=unheard,
         behind_us=behind,
         kept_bytes=sum(one.kept_bytes for one in told),
-        text=_text(topology, statuses, there, whole) or _behind_text(behind, bool(unheard)),
+        text=_text(topology, statuses, there, whole) or _behind_text(behind),
         last_lag_us=last_lag_into(topology, answers, name),
     )
 
@@ -109,10 +109,10 @@ def _text(
     return f"{about_text(seconds_to_move(to_come, statuses))} to go; others help with reads"
 
 
-def _behind_text(behind: int, is_cut_off: bool) -> str:
+def _behind_text(behind: int) -> str:
     if behind < LONG:
         return f"{behind / 1_000_000:.1f} s" if behind >= 0 else "unknown"
-    return duration_text(behind) + ("" if is_cut_off else "; comparing copies")
+    return duration_text(behind)
 
 
 def _unheard_at(topology: Topology, name: str, there: dict[int, StatusAnswer]) -> list[str]:

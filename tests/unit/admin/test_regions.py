@@ -98,7 +98,7 @@ def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer
         return {**seen, "a": change(there, peers=before.peers)}
 
     assert regions_of(TWO, of_us(90_000))[1].text == "0.1 s"
-    assert regions_of(TWO, of_us(90_000_000))[1].text == "1 min 30 s; comparing copies"
+    assert regions_of(TWO, of_us(90_000_000))[1].text == "1 min 30 s"
     assert kept_text(of_us(90_000_000, 10**9)) == ""
     assert kept_text(of_us(24 * 3_600_000_000, 10**9)) == (
         "deletes kept for us: 1.0 GB; at this rate the disk of a is full in 1,000 days"
