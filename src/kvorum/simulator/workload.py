@@ -263,7 +263,8 @@ class SimulatedClient(SimulatedShell):
         error = request.error
         if error is not None:
             self.world.count(f"get {type(error).__name__}")
-            self.world.checks.judge_error(operation.name, error)
+            key = self._engine_key(request)
+            self.world.checks.judge_error(operation.name, error, key, operation.started_at)
             self.world.schedule.tell(f"{self.name} {operation.kind} {operation.name}: {error}")
             return
         found = request.outcome()
@@ -337,9 +338,9 @@ class SimulatedClient(SimulatedShell):
             self.held[operation.name] = stored.context
         elif isinstance(error, OutcomeUnknown):
             write.outcome = UNKNOWN
-            world.checks.judge_error(write.text, error)
+            world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
         else:
-            world.checks.judge_error(write.text, error)
+            world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
             write.outcome = REFUSED
             if write.mints:
                 world.fail(f"refused appears: {write.text} was written, and refused: {error}")

@@ -66,6 +66,7 @@ from kvorum.model.reaping import gone_at
 from kvorum.model.record import Value, order_of, split_values
 from kvorum.model.ring import Ring
 from kvorum.model.siblings import alive, seen_of
+from kvorum.protocol.requests.forward import NO_OWNER_ANSWERS
 from kvorum.protocol.requests.get import NO_COMPLETE_REPLICA
 from kvorum.simulator.checks.differences import differences, record_at
 from kvorum.simulator.checks.history import History
@@ -104,6 +105,15 @@ class Checks:
         self.dropped_at: dict[str, int] = {}  # tables, since when every node knows
         self.drop_begun: dict[str, None] = {}  # tables whose records may vanish now
         self.lost_tables: dict[str, None] = {}  # no node knows them any more, outside the promise
+        # By member and partition: when the member first adopted a reap generation for its replica.
+        self._initialized_at: dict[tuple[int, int], int] = {}
+
+    def on_generations_adopted(self, process: "Process") -> None:
+        """Record which replicas of a node have finished initializing."""
+        member, now = process.machine.member, self._world.schedule.now
+        for partition, generation in enumerate(process.node.partitions.taken):
+            if generation >= 0:
+                self._initialized_at.setdefault((member, partition), now)
 
     # Answers to puts, as they leave the coordinator.
 
@@ -422,7 +432,7 @@ class Checks:
                     f"{copy.mint.write.text}, which {copy.machine.name} holds"
                 )
 
-    def judge_error(self, what: str, error: KvorumError) -> None:
+    def judge_error(self, what: str, error: KvorumError, key: bytes, started_at: int) -> None:
         """Check an error: before the first fault only limits and missing disks may cause one."""
         world = self._world
         # The drop of a table fails its open requests in several ways.
@@ -430,6 +440,7 @@ class Checks:
         meant = isinstance(error, Overloaded | Throttled | TooManySiblings) or bool(self.drop_begun)
         meant = meant or (isinstance(error, OutcomeUnknown) and world.is_crowded)
         meant = meant or self._is_refused_before_first_sync(error)
+        meant = meant or self._is_refused_while_initializing(error, key, started_at)
         if world.plan.patient and not (world.struck or meant or world.plan.volatile):
             world.fail(f"unavailable: {what} failed though nothing is wrong: {error}")
 
@@ -443,6 +454,29 @@ class Checks:
             self._world.plan.started_by_hand
             and self._world.schedule.now < FIRST_SYNC_US
             and NO_COMPLETE_REPLICA in str(error)
+        )
+
+    def _is_refused_while_initializing(
+        self, error: KvorumError, key: bytes, started_at: int
+    ) -> bool:
+        """Return whether a request began while all of its owners in a region were initializing.
+
+        A node that is started by hand serves an empty replica only after the other regions have
+        reported their reap generations, because only they may know of earlier deletes. The nodes
+        that started first reach the others only with their next connection attempt.
+        """
+        world = self._world
+        if not (world.plan.started_by_hand and world.far_rings and key):
+            return False
+        if world.schedule.now >= FIRST_SYNC_US or NO_OWNER_ANSWERS not in str(error):
+            return False
+        partition = world.ring.partition_of_engine_key(key)
+        return any(
+            all(
+                self._initialized_at.get((owner, partition), started_at) >= started_at
+                for owner in ring.owners(partition)
+            )
+            for ring in (world.ring, *world.far_rings)
         )
 
     def judge_moment(self, what: str, started_at: int) -> None:
