@@ -69,6 +69,7 @@ class Session:
         "failures",
         "firsts",
         "firsts_descents",
+        "has_deferred",
         "is_far",
         "losses",
         "member",
@@ -83,6 +84,7 @@ class Session:
         self.is_far = is_far  # in another region
         self.firsts = is_far  # the next descent compares only what both own first
         self.firsts_descents = 0  # descents of either side since ``firsts`` was set
+        self.has_deferred = False  # The last descent was skipped (``Exchange._defers``).
         self.peer_descent = -1  # the number of the member's latest descent
         self.compared: list[int] = []  # partitions that the present descent compares
         self.comparisons: list[Comparison] = []  # the requests that the present descent serves
@@ -419,12 +421,12 @@ class Exchange(Task):
     # Descents.
 
     def _begin_descent(self, session: Session) -> None:
-        """Start a descent, unless the peer has one under way with this node."""
+        """Start a descent, unless the peer has one under way, or it can wait for a later round."""
         env = self.env
         waits = self._core.catch_up.waits_for(session.member)
         requested = [] if session.firsts else self._requested(session)
         thorough = waits or bool(requested)
-        if self._answerer.is_asked_by(session.member) and not thorough:
+        if not thorough and (self._answerer.is_asked_by(session.member) or self._defers(session)):
             session.sooner(env.now + self._interval)
             return
         self._number += 1
@@ -447,6 +449,17 @@ class Exchange(Task):
         env.counters.exchange_narrowed += 1
         session.due(env.now + STEP_PATIENCE)
         self.go_on(descent)
+
+    def _defers(self, session: Session) -> bool:
+        """Decide whether to skip this descent with a peer in another region.
+
+        Under load the digests of two regions always differ by the writes in flight, and a descent
+        sends many hashes to find nothing. So while streaming works, every second descent is
+        skipped. The others still find lasting differences, such as damaged records.
+        """
+        may_defer = not session.has_deferred and not session.firsts
+        session.has_deferred = may_defer and self.lag.is_streaming_to(session.member)
+        return session.has_deferred
 
     def _first_partition(self, session: Session) -> int:
         """Return where to begin with a peer that may have what this node lacks.

@@ -13,7 +13,7 @@ No wall clock is used. The monitor gives a watermark relative to the member's ow
 """
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvorum.protocol.copies.partition import Part
 from kvorum.protocol.core import Core
@@ -21,6 +21,8 @@ from kvorum.protocol.exchange.comparison import Comparison
 from kvorum.protocol.exchange.lag_monitor import LagMonitor, monitor_of
 from kvorum.protocol.exchange.stream import RegionStream
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
+
+CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is taken to deliver all writes.
 
 Route = tuple[str, str]  # a source region and a target region
 
@@ -99,6 +101,16 @@ class Lag:
             self.note_unsent()  # The write goes to an owner of an earlier topology.
             return RegionStream()
         return stream
+
+    def is_streaming_to(self, member: int) -> bool:
+        """Return whether writes are in flight to a member's region, and neither region lags."""
+        ring = self._core.ring
+        peer = ring.member(member)
+        stream = None if peer is None else self._streams.get(peer.region)
+        if peer is None or stream is None or not stream.in_flight_for(self._core.env.now):
+            return False
+        lags = self.between(ring.region, peer.region), self.between(peer.region, ring.region)
+        return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
 
     def note_unsent(self) -> None:
         """Note that a write may be acknowledged without being streamed to the other regions."""
