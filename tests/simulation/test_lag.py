@@ -9,7 +9,9 @@ from itertools import count
 
 import pytest
 
-from kvorum.protocol.exchange.exchange import Exchange
+from kvorum.parts.atomic.applying import Applying
+from kvorum.parts.atomic.seat import Seat
+from kvorum.protocol.exchange.exchange import Exchange, Session
 from kvorum.protocol.members.handshake import Handshakes
 from kvorum.simulator.checks.lag import NORMAL_LAG
 from kvorum.simulator.moves import let_in
@@ -233,3 +235,43 @@ def test_lag_does_not_depend_on_wall_clocks(node: str) -> None:
     begin(stage, TWO)
     stage.play(f"skew {node} 60m", "pass 2s")
     assert 0 < region_seen_by(stage, "b").incoming_lag < SECOND
+
+
+def test_every_second_descent_is_skipped_while_streaming_works(monkeypatch: Patch) -> None:
+    stage = Stage()
+    begin(stage, TWO)
+    for sender, receiver in ((1, 2), (2, 1)):  # Some write is always in flight.
+        stage.world.network.path(sender, receiver).distance = 70_000
+    load, honest, skipped = steady_load(stage), Exchange._defers, []
+
+    def defers(self: Exchange, session: Session) -> bool:
+        is_skipped = honest(self, session)
+        if session.member == 2:
+            skipped.append(is_skipped)
+        return is_skipped
+
+    monkeypatch.setattr(Exchange, "_defers", defers)
+    for _ in range(500):
+        load()
+        stage.play("pass 100ms")
+    assert skipped[:4] == [True, False, True, False]
+
+
+def test_follower_applies_entries_that_it_could_not_apply_at_first(monkeypatch: Patch) -> None:
+    """The idle leader does not repeat its commit index, so the follower must ask for it."""
+    stage = Stage()
+    begin(stage, SIX)
+    honest = Applying.apply
+
+    def apply(self: Applying, seat: Seat, upto: int, is_old: bool = False) -> None:
+        if seat.lead is not None:
+            honest(self, seat, upto, is_old)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Applying, "apply", apply)
+        stage.play("put a seats:k=1", "pass 5s")
+    stage.play("stop b", "start b")  # A restart makes the monitor verify the lag.
+    stage.world.lag.check_recovery()
+    stage.play("pass 5s")
+    assert 0 < region_seen_by(stage, "a").behind < NORMAL_LAG
+    assert stage.world.failures == []
