@@ -22,6 +22,7 @@ from tests.support.recording import OneNode
 NONE = 0
 # Fields of the status that are not figures: names, ids and texts, labels of others, or lists.
 NO_FIGURES = (
+    "backup_missing_regions",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",
     "reaping_blocked", "background_share", "commands",

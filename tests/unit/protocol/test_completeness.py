@@ -28,6 +28,7 @@ FROM_MEMBERS = {
     "EntriesQuery", "EntriesAnswer", "StretchesQuery", "StretchesAnswer",
     "WordTold", "WordQuery", "Prepare", "Promise", "Accept", "Accepted",
     "LogClaim", "LogVote", "LogWake", "LogTerms", "ChangesQuery", "ChangesAnswer",
+    "LagProbe", "LagReport",
     "ControlRefused",  # to a node that asks for one of its programs
 }  # fmt: skip
 TO_CLIENTS = {
