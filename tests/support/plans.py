@@ -121,10 +121,14 @@ def draw_region_ranges(seed: int) -> Plan:
 
 
 def _with_ranges(plan: Plan) -> Plan:
+    """Turn the gets of a plan into range reads. Atomic tables have a workload of their own."""
+    atomic = {table.name for table in plan.tables if table.atomic}
     plan.keys = 9
     plan.work = tuple(
-        replace(each, kind="range") if each.kind in ("get", "reread") else each
-        for each in plan.work
+        replace(work, kind="range")
+        if work.kind in ("get", "reread") and work.table not in atomic
+        else work
+        for work in plan.work
     )
     return plan
 
