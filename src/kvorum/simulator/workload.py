@@ -29,6 +29,7 @@ from kvorum.client.requests import (
 from kvorum.errors import OutcomeUnknown
 from kvorum.model.hashing import engine_key
 from kvorum.model.quorum import Durability
+from kvorum.model.ring import Ring
 from kvorum.model.users import OWNER, key_of
 from kvorum.simulator.checks.after import judge_after
 from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
@@ -306,14 +307,30 @@ class SimulatedClient(SimulatedShell):
             found = decode_found(payload)
             name = f"{table.name}/{partition_key}"
             name += f"/{sort_key.decode()}" if sort_key else ""
-            world.checks.judge_get(prefix + sort_key, table, name, operation.started_at, found)
+            if self._is_judged(found.coordinator):
+                world.checks.judge_get(prefix + sort_key, table, name, operation.started_at, found)
             self.held[name] = found.context
         world.schedule.tell(f"{self.name} range {operation.name}: {len(shown)} rows")
         # What is left out does not say who was asked: perhaps former owners, who knew no better.
+        ring = self._ring_that_answered(request)
         agreed = world.agrees_since(operation.started_at)
-        if agreed and answer.resume is None and not answer.flags & (MAY_MISS | FALLBACK_READ):
+        if ring is None or not agreed:
+            return
+        if answer.resume is None and not answer.flags & (MAY_MISS | FALLBACK_READ):
             r = min(request.question.r or table.r, world.plan.n)
-            world.checks.judge_left_out(prefix, shown, table, operation.started_at, r)
+            world.checks.judge_left_out(prefix, shown, table, operation.started_at, ring, r)
+
+    def _ring_that_answered(self, request: Request[Any]) -> Ring | None:
+        """Return the ring of the region that answered a range, or None if it cannot be judged.
+
+        A range need only show the writes of its own region. An empty response names no node, and
+        the session may no longer know which connection it came from.
+        """
+        if not self.world.plan.regions:
+            return self.world.ring
+        if request.contact is None or not self._is_judged(request.contact.member):
+            return None
+        return self.world.ring_near(request.contact.member)
 
     def _engine_key(self, request: Request[Any]) -> bytes:
         sort_key = request.sort_key if isinstance(request, Get | Put) else b""

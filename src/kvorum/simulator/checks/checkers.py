@@ -324,7 +324,13 @@ class Checks:
                 yield copy
 
     def judge_left_out(
-        self, prefix: bytes, shown: dict[bytes, None], table: TablePlan, started_at: int, r: int
+        self,
+        prefix: bytes,
+        shown: dict[bytes, None],
+        table: TablePlan,
+        started_at: int,
+        ring: Ring,
+        r: int,
     ) -> None:
         """Check the keys that a range over ``r`` owners has not shown: they must be deleted."""
         if table.ttl_seconds or table.name in self.drop_begun:
@@ -336,7 +342,7 @@ class Checks:
             for mint in history.mints:
                 if mint.write.tombstone:
                     gone |= mint.bit
-            self._judge_missed(history, "a key left out", started_at, self._world.ring, r, gone)
+            self._judge_missed(history, "a key left out", started_at, ring, r, gone)
 
     def _judge_missed(
         self, history: KeyHistory, name: str, started_at: int, ring: Ring, asked: int,
