@@ -45,7 +45,7 @@ def test_the_port_and_the_command_line_say_the_same(cluster: RunningCluster) -> 
     status = ask(admin, "/api/status").json()
     told = said("status")
     assert isinstance(told, dict)
-    assert [*status, "tables", "margin"] == list(told)
+    assert [*status, "tables", "margin", "outages"] == list(told)
     assert list(status["nodes"]["a"]) == list(told["nodes"]["a"])
 
 
