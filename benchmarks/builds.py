@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple
 import psutil
 from rich.console import Console
 
-from benchmarks.clusters import kvorum_cluster
-from benchmarks.load import Load, Step
-from benchmarks.macro import DURABILITIES, LOADS, settle
-from benchmarks.results import append, show
+from benchmarks.harness.clusters import kvorum_cluster
+from benchmarks.harness.load import Load, Step
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import DURABILITIES, LOADS, settle
 from scripts import compiled
 
 ENGINE: Final = "memory"

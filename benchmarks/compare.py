@@ -20,12 +20,12 @@ from typing import Any, Final, NamedTuple
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.clusters import ClusterFailed, kvorum_cluster
-from benchmarks.load import Load, Step
-from benchmarks.macro import DURABILITIES, LIMIT, LOADS, VALUE_BYTES, settle
-from benchmarks.macro import Plan as Macro
-from benchmarks.results import ROOT, append
-from kvorum.cli.outcome import INTERRUPTED
+from benchmarks.harness.clusters import ClusterFailed, kvorum_cluster
+from benchmarks.harness.load import Load, Step
+from benchmarks.harness.results import ROOT, append
+from benchmarks.requests.macro import DURABILITIES, LIMIT, LOADS, VALUE_BYTES, settle
+from benchmarks.requests.macro import Plan as Macro
+from kvorum.cli.framework.error_handling import INTERRUPTED
 
 GATE_RATIO_MAX: Final = 1.10
 WARM_SECONDS: Final = 0.1

@@ -1,6 +1,6 @@
 """What failure detection costs, how fast it is, and how often it is wrong: from simulation alone.
 
-Membership without stores and clients (``gossip_world.py``), on virtual time, so the figures do not
+Membership without stores and clients (``benchmarks/harness/gossip_world.py``), on virtual time, so the figures do not
 depend on the machine but for the CPU time. A crash is either silent, as of a machine that loses
 power, or of a process only, whose connections end.
 """
@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from rich.console import Console
 
-from benchmarks.gossip_world import SECOND, GossipNode, GossipWorld
-from benchmarks.results import append, show
-from kvorum.model.members import State
+from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
+from benchmarks.harness.results import append, show
+from kvorum.model.cluster.member_status import State
 
 WARM: Final = 20 * SECOND  # in which the first words of all members get around
 CRASH_PATIENCE: Final = 60 * SECOND

@@ -17,10 +17,10 @@ import psutil
 from rich.console import Console
 
 import kvorum
-from benchmarks.clusters import NODES, Cluster, kvorum_cluster
-from benchmarks.load import Load, Step
-from benchmarks.macro import DURABILITIES, cpu_seconds, settle
-from benchmarks.results import append, show
+from benchmarks.harness.clusters import NODES, Cluster, kvorum_cluster
+from benchmarks.harness.load import Load, Step
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import DURABILITIES, cpu_seconds, settle
 from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
 from kvorum.model.quorum import DurabilityName
 from scripts import compiled

@@ -12,16 +12,17 @@ from typing import Any, Final
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks import components, coordination
-from benchmarks.cases import Case, Repeat
-from benchmarks.results import append, commit, machine
+from benchmarks.harness import micro_cases
+from benchmarks.harness.micro_case import Case, Repeat
+from benchmarks.harness.results import append, commit, machine
+from benchmarks.requests import coordination
 
 DEFAULT_SECONDS: Final = 0.5
 RUNS: Final = 7
 FIRST_CALLS: Final = 64
 CASES: Final = [
     found
-    for module in (components, coordination)
+    for module in (micro_cases, coordination)
     for found in vars(module).values()
     if isinstance(found, Case)
 ]

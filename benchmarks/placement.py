@@ -1,7 +1,7 @@
 """How much a cluster moves while it grows, and how well it is balanced then.
 
 Members join one after the other, and each plan begins where the last one ended. Nothing here
-depends on the machine but the CPU time of the largest plan. ``strategies.py`` compares the balance
+depends on the machine but the CPU time of the largest plan. ``evaluate/partitioning_strategies.py`` compares the balance
 with that of other ways to partition the ring.
 """
 
@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple
 
 from rich.console import Console
 
-from benchmarks.results import append, show
-from kvorum.evaluate import strategies
-from kvorum.model.placement.check import check_plan
+from benchmarks.harness.results import append, show
+from kvorum.evaluate import partitioning_strategies
+from kvorum.model.cluster.topology import Member
 from kvorum.model.placement.rebalance import Placed, least_moves, rebalance
 from kvorum.model.placement.report import judge_placement
-from kvorum.model.topology import Member
+from kvorum.model.placement.validate import check_plan
 
 N: Final = 3
 SHAPES: Final[dict[str, tuple[Sequence[str], Sequence[int]]]] = {  # zones and weights in turn
@@ -34,7 +34,7 @@ class Plan(NamedTuple):
     counts: tuple[int, ...] = (4, 5, 10, 30, 100)  # the cluster grows from 3 to the last of them
     partitions: int = 1024
     large: tuple[int, int] = (1000, 16_384)  # members and partitions of the largest plan
-    ways: strategies.Plan = strategies.Plan()
+    ways: partitioning_strategies.Plan = partitioning_strategies.Plan()
 
 
 def some_members(count: int, zones: Sequence[str], weights: Sequence[int]) -> list[Member]:
@@ -99,8 +99,8 @@ def run(
     large = [join_large(*plan.large)]
     show("growth", growth, console)
     show("one join into a large cluster", large, console)
-    ways = strategies.measure(plan.ways)
-    show(strategies.FIGURE, ways, console)
+    ways = partitioning_strategies.measure(plan.ways)
+    show(partitioning_strategies.FIGURE, ways, console)
     append("placement", growth + large + ways, results)
-    (picture or results / "placement.svg").write_text(strategies.picture(ways))
+    (picture or results / "placement.svg").write_text(partitioning_strategies.picture(ways))
     return growth + large + ways

@@ -22,24 +22,24 @@ from unittest.mock import patch
 
 from rich.console import Console
 
-from benchmarks.clusters import NODES, Cluster, kvorum_cluster
-from benchmarks.load import Load, Step
-from benchmarks.macro import DURABILITIES, VALUE_BYTES, settle
-from benchmarks.results import append, show
-from kvorum.client.addresses import Address
-from kvorum.client.requests import make_put
+from benchmarks.harness.clusters import NODES, Cluster, kvorum_cluster
+from benchmarks.harness.load import Load, Step
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import DURABILITIES, VALUE_BYTES, settle
+from kvorum.client.net.addresses import Address
+from kvorum.client.ops.requests import make_put
 from kvorum.model.quorum import Durability
-from kvorum.simulator import plan as simulator
-from kvorum.simulator.network import End
-from kvorum.simulator.plan import FIRST_CLIENT, SECOND, Distance, TablePlan
-from kvorum.simulator.shell import SimulatedShell
+from kvorum.simulator.plans import plan as simulator
+from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, TablePlan
+from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.network import End
+from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.world import World
 from scripts import compiled
-from tests.support.copies import Wanted
-from tests.support.network_cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
-from tests.support.traffic import Request
-from tests.support.updates import THREADS, Updates, joined
+from tests.support.network.cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
+from tests.support.processes.traffic import Request
+from tests.support.processes.updates import THREADS, Updates, joined
+from tests.support.replica_comparison import Wanted
 
 EU: Final = ["a", "c", "e", CLIENT]
 US: Final = ["b", "d", "f", OTHER_CLIENT]

@@ -19,12 +19,11 @@ import msgspec
 from rich.console import Console
 
 from benchmarks.gossip import percentile
-from benchmarks.gossip_world import SECOND, GossipNode, GossipWorld
+from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
+from benchmarks.harness.results import append, show
 from benchmarks.placement import some_members
-from benchmarks.results import append, show
-from kvorum.model.placement.check import check_plan
-from kvorum.model.placement.rebalance import Placed, rebalance
-from kvorum.model.topology import (
+from kvorum.features.rebalancing.transitions import Steps, objection, succeed
+from kvorum.model.cluster.topology import (
     ENTROPY_BYTES,
     Member,
     PartitionEntry,
@@ -32,10 +31,11 @@ from kvorum.model.topology import (
     encode_topology,
     make_topology,
 )
-from kvorum.parts.moves.succession import Steps, objection, succeed
-from kvorum.protocol.topology import following
-from kvorum.protocol.topology.changes import make_change
-from kvorum.protocol.topology.following import Following
+from kvorum.model.placement.rebalance import Placed, rebalance
+from kvorum.model.placement.validate import check_plan
+from kvorum.protocol.topology import sync
+from kvorum.protocol.topology.diff import make_change
+from kvorum.protocol.topology.sync import Following
 from kvorum.wire.codec import encode
 
 N: Final = 3
@@ -107,7 +107,7 @@ def measure_plan(plan: Plan) -> dict[str, Any]:
 @contextmanager
 def worked_once() -> Iterator[None]:
     """Let nodes that make or apply the same change share the result: a thousand of them fit."""
-    honest = {name: getattr(following, name) for name in ("apply_change", "make_change")}
+    honest = {name: getattr(sync, name) for name in ("apply_change", "make_change")}
 
     def once(work: Callable[..., Any]) -> Callable[..., Any]:
         known: dict[tuple[int, int], Any] = {}
@@ -122,12 +122,12 @@ def worked_once() -> Iterator[None]:
         return run
 
     for name, work in honest.items():
-        setattr(following, name, once(work))
+        setattr(sync, name, once(work))
     try:
         yield
     finally:
         for name, work in honest.items():
-            setattr(following, name, work)
+            setattr(sync, name, work)
 
 
 class SpreadingWorld(GossipWorld):

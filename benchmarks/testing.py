@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from rich.console import Console
 
-from benchmarks.results import append, show
+from benchmarks.harness.results import append, show
 
 FIGURE: Final = "tests with a cluster each"
 # The example of docs/testing.md: four nodes, a cut, a write on both sides, and its end.

@@ -10,14 +10,14 @@ from typing import Any, Final, NamedTuple
 
 from rich.console import Console
 
-from benchmarks.results import append, show
-from kvorum.client.addresses import Address
-from kvorum.client.requests import Get, Put, make_get, make_put
+from benchmarks.harness.results import append, show
+from kvorum.client.net.addresses import Address
+from kvorum.client.ops.requests import Get, Put, make_get, make_put
 from kvorum.model.quorum import Durability
-from kvorum.simulator.plan import FIRST_CLIENT, SECOND, Distance, Plan, TablePlan
-from kvorum.simulator.shell import SimulatedShell
+from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, Plan, TablePlan
+from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.world import World
 
 N: Final = 3
 TABLE: Final = "default"

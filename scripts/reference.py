@@ -9,9 +9,9 @@ from typing import Final
 
 from kvorum import config
 from kvorum.admin import metrics
-from kvorum.cli.commands import NAMES, Command
-from kvorum.cli.parameters import Parameter, parameters_of
-from kvorum.cli.usage import argument_text, paragraphs_of
+from kvorum.cli.framework.help import argument_text, paragraphs_of
+from kvorum.cli.framework.parser import Parameter, parameters_of
+from kvorum.cli.framework.registry import NAMES, Command
 from kvorum.counters import MEANINGS
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"

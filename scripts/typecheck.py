@@ -11,13 +11,13 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 # other module, including a new one, must pass the check for Windows.
 POSIX_ONLY: Final = (
     "admin/metrics.py",
-    "cli/compiling.py",
-    "cli/cores.py",
-    "cli/processes.py",
-    "cli/up.py",
+    "cli/node/compile.py",
+    "cli/node/multi_core.py",
+    "cli/node/child_processes.py",
+    "cli/local/up.py",
     "compiler/",
     "server/",
-    "simulator/workers.py",
+    "simulator/worker_pool.py",
     "storage/engines/",
 )
 OPTIONS: Final = {

@@ -1,6 +1,6 @@
 // The frames of kvorum's native protocol, as far as the limit node and the load generator need
-// them. The layouts are those of src/kvorum/wire/requests.py, wire/link.py, model/record.py,
-// model/copy.py and model/context.py; docs/reference/storage.md describes them.
+// them. The layouts are those of src/kvorum/wire/client_frames.py, wire/batch_client.py, model/records/record.py,
+// model/records/stored_record.py and model/records/causal_context.py; docs/reference/storage.md describes them.
 //
 // Everything on the wire is little-endian, and so is every machine this is meant for: heads are
 // packed structs laid over the bytes. Actors, dots and the counters in them are big-endian, so
@@ -135,9 +135,9 @@ _Static_assert(sizeof(put_head) == 68, "as in requests.py");
 _Static_assert(sizeof(get_head) == 20, "as in requests.py");
 _Static_assert(sizeof(put_ok_head) == 16 && sizeof(get_ok_head) == 16, "as in requests.py");
 _Static_assert(sizeof(value_head) == 56 && sizeof(record_head) == 8, "as in record.py");
-_Static_assert(sizeof(holding_head) == 20, "as in copy.py");
-_Static_assert(sizeof(context_head) == 28, "as in context.py");
-_Static_assert(sizeof(entry_head) == 20 && sizeof(batch_head) == 8, "as in link.py");
+_Static_assert(sizeof(holding_head) == 20, "as in stored_record.py");
+_Static_assert(sizeof(context_head) == 28, "as in causal_context.py");
+_Static_assert(sizeof(entry_head) == 20 && sizeof(batch_head) == 8, "as in batch_client.py");
 
 static inline uint16_t load16(const uint8_t *at) { uint16_t x; memcpy(&x, at, 2); return x; }
 static inline uint32_t load32(const uint8_t *at) { uint32_t x; memcpy(&x, at, 4); return x; }

@@ -16,7 +16,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum import libraries as libraries  # Selects the pure or the compiled build, so it is first.
-from kvorum.encodings import bare
 from kvorum.errors import (
     BadContext,
     BadRequest,
@@ -35,15 +34,10 @@ from kvorum.errors import (
     UndecodableValue,
     UnknownTable,
 )
+from kvorum.text_encoding import bare
 
 if TYPE_CHECKING:
-    from kvorum.client.arguments import JSON, TEXT, Codec
-    from kvorum.client.async_feed import AsyncChangeFeed
-    from kvorum.client.asynchronous import AsyncClient, AsyncTable
-    from kvorum.client.blocking import Client, Table
-    from kvorum.client.changes import Change
-    from kvorum.client.details import AsideCopy, LocalCopy, TableDescription
-    from kvorum.client.elements import (
+    from kvorum.client.api.crdt_types import (
         AsyncCounter,
         AsyncElementTable,
         AsyncMap,
@@ -53,28 +47,37 @@ if TYPE_CHECKING:
         Map,
         Set,
     )
+    from kvorum.client.arguments import JSON, TEXT, Codec
+    from kvorum.client.async_client import AsyncClient, AsyncTable
+    from kvorum.client.async_feed import AsyncChangeFeed
+    from kvorum.client.changes import Change
     from kvorum.client.feed import ChangeFeed
+    from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
     from kvorum.client.listing import Record
-    from kvorum.client.store import Ack, Found, Sibling, Stored
+    from kvorum.client.results import Ack, Found, Sibling, Stored
+    from kvorum.client.sync_client import Client, Table
 
 # Imported when they are first asked for: who uses one client need not wait for the other's
 # libraries, and a command that uses neither waits for none.
 _PLACES: Final = {
-    "AsyncTable": "kvorum.client.asynchronous",
-    "AsyncClient": "kvorum.client.asynchronous",
-    "Client": "kvorum.client.blocking",
-    "Table": "kvorum.client.blocking",
+    "AsyncTable": "kvorum.client.async_client",
+    "AsyncClient": "kvorum.client.async_client",
+    "Client": "kvorum.client.sync_client",
+    "Table": "kvorum.client.sync_client",
     "Change": "kvorum.client.changes",
     "ChangeFeed": "kvorum.client.feed",
     "AsyncChangeFeed": "kvorum.client.async_feed",
     "Record": "kvorum.client.listing",
-    **dict.fromkeys(("Counter", "ElementTable", "Map", "Set"), "kvorum.client.elements"),
+    **dict.fromkeys(("Counter", "ElementTable", "Map", "Set"), "kvorum.client.api.crdt_types"),
     **dict.fromkeys(
-        ("AsyncCounter", "AsyncElementTable", "AsyncMap", "AsyncSet"), "kvorum.client.elements"
+        ("AsyncCounter", "AsyncElementTable", "AsyncMap", "AsyncSet"),
+        "kvorum.client.api.crdt_types",
     ),
     **dict.fromkeys(("JSON", "TEXT", "Codec"), "kvorum.client.arguments"),
-    **dict.fromkeys(("Ack", "Found", "Sibling", "Stored"), "kvorum.client.store"),
-    **dict.fromkeys(("AsideCopy", "LocalCopy", "TableDescription"), "kvorum.client.details"),
+    **dict.fromkeys(("Ack", "Found", "Sibling", "Stored"), "kvorum.client.results"),
+    **dict.fromkeys(
+        ("AsideCopy", "LocalCopy", "TableDescription"), "kvorum.client.inspection_results"
+    ),
 }
 
 # What ``connect`` and ``aconnect`` make in the stead of each kind of client: a test that has a
@@ -121,7 +124,7 @@ def connect(
     Requests go to ``region``, or to the one that ``KVORUM_REGION`` names, or else to the region of
     the first address. Other regions are used only while no node of that region responds.
     """
-    from kvorum.client.blocking import Client
+    from kvorum.client.sync_client import Client
 
     kind: type[Client] = made_by.get(Client, Client)
     return kind(
@@ -149,7 +152,7 @@ def aconnect(
     Use it as ``async with kvorum.aconnect() as client``, or as ``client = await kvorum.aconnect()``
     with a later ``await client.close()``.
     """
-    from kvorum.client.asynchronous import AsyncClient
+    from kvorum.client.async_client import AsyncClient
 
     kind: type[AsyncClient] = made_by.get(AsyncClient, AsyncClient)
     return kind(
@@ -166,7 +169,7 @@ def aconnect(
 def _nodes(addresses: str | list[str] | None) -> str | list[str]:
     if addresses is not None:
         return addresses
-    from kvorum.client.addresses import DEFAULT_NODES
+    from kvorum.client.net.addresses import DEFAULT_NODES
 
     return bare(os.environ.get("KVORUM_NODES", "")) or DEFAULT_NODES
 

@@ -11,30 +11,15 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
-from benchmarks import (
-    atomic,
-    backups,
-    beside,
-    clients,
-    compare,
-    dynamodb,
-    dynamodb_start,
-    fill,
-    growth,
-    http,
-    idle,
-    importing,
-    macro,
-    merges,
-    micro,
-    testing,
-    upkeep,
-)
+from benchmarks import compare, growth, micro, testing
 from benchmarks.__main__ import app
-from benchmarks.cases import Case
-from benchmarks.clusters import limit_cluster
-from benchmarks.load import Load, Step
-from benchmarks.results import ROOT, machine
+from benchmarks.harness.clusters import limit_cluster
+from benchmarks.harness.load import Load, Step
+from benchmarks.harness.micro_case import Case
+from benchmarks.harness.results import ROOT, machine
+from benchmarks.maintenance import backups, idle, importing, refill, upkeep
+from benchmarks.maintenance import small_table as beside
+from benchmarks.requests import atomic, clients, crdts, dynamodb, dynamodb_start, http, macro
 from tests.support.requirements import requires
 
 KEYS = 2000
@@ -161,9 +146,9 @@ def test_a_small_table_is_measured_alone_and_beside_others(tmp_path: Path):
 
 @pytest.mark.usefixtures("_unsettled")
 def test_adds_are_measured_beside_puts(tmp_path: Path):
-    plan = merges.Plan(engines=("memory",), requests=100, rounds=1)
+    plan = crdts.Plan(engines=("memory",), requests=100, rounds=1)
 
-    rows = merges.run(plan, Console(quiet=True), tmp_path)
+    rows = crdts.run(plan, Console(quiet=True), tmp_path)
 
     assert len(rows) == 7
     assert all(row["cpu_ms"] > 0 for row in rows)
@@ -213,7 +198,7 @@ def test_the_api_of_dynamodb_is_measured(tmp_path: Path):
 
 
 def test_a_node_that_lost_its_disk_is_filled_by_the_others(tmp_path: Path):
-    rows = fill.run(fill.Plan(records=500, rounds=1), Console(quiet=True), tmp_path)
+    rows = refill.run(refill.Plan(records=500, rounds=1), Console(quiet=True), tmp_path)
 
     (row,) = rows
     assert 500 <= row["taken"] < 750

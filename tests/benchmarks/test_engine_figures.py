@@ -6,8 +6,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from kvorum.cli.bench_engine import MEASURES
 from kvorum.cli.main import run
+from kvorum.cli.tools.bench_engine import MEASURES
 
 
 def test_every_measure_has_a_figure_and_a_panel(

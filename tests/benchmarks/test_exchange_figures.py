@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from benchmarks.exchange import DIFFERS, EQUAL, SECOND, Cluster, Plan, Shape, run
+from benchmarks.maintenance.anti_entropy import DIFFERS, EQUAL, SECOND, Cluster, Plan, Shape, run
 
 
 def test_the_exchange_benchmark_gives_figures_within_reason(tmp_path: Path):

@@ -4,7 +4,7 @@ from typing import Any
 
 from rich.console import Console
 
-from benchmarks.macro import GATE, GATE_RATIO_MAX, METRICS, gate, rows_of
+from benchmarks.requests.macro import GATE, GATE_RATIO_MAX, METRICS, gate, rows_of
 
 NODES, SHAPE, LOAD = GATE
 

@@ -7,8 +7,8 @@ from threading import Thread
 
 import pytest
 
-from benchmarks.programs import program
-from benchmarks.stores import STORES, Store
+from benchmarks.harness.c_programs import program
+from benchmarks.harness.other_stores import STORES, Store
 
 REDIS, ETCD, CASSANDRA = "Redis, 2 replicas, WAIT 1", "etcd", "Cassandra, QUORUM"
 CQL_RESULT = bytes([0x84, 0, 0, 0, 8, 0, 0, 0, 4, 0, 0, 0, 1])  # kind 8, four bytes

@@ -7,11 +7,11 @@ from xml.etree import ElementTree
 from rich.console import Console
 
 from benchmarks.placement import SHAPES, Plan, run
-from kvorum.evaluate import strategies
+from kvorum.evaluate import partitioning_strategies
 
 
 def test_the_placement_benchmark_gives_figures_within_reason(tmp_path: Path):
-    ways = strategies.Plan((3, 12), (8,), draws=3)
+    ways = partitioning_strategies.Plan((3, 12), (8,), draws=3)
     plan = Plan((4, 9), partitions=128, large=(40, 256), ways=ways)
 
     rows = run(plan, Console(quiet=True), tmp_path)
@@ -23,9 +23,11 @@ def test_the_placement_benchmark_gives_figures_within_reason(tmp_path: Path):
     for row in growth:
         assert row["least_possible"] <= row["copies_moved"] < 1.2 * row["least_possible"]
         assert row["balance"] > 0.85
-    small, large = (row for row in rows if row["figure"] == strategies.FIGURE)
-    assert [small[way] for way in strategies.WAYS] == [1, 1, 1, 1], "all own everything"
-    tokens, _, shares, planned = (large[way] for way in strategies.WAYS)
+    small, large = (row for row in rows if row["figure"] == partitioning_strategies.FIGURE)
+    assert [small[way] for way in partitioning_strategies.WAYS] == [1, 1, 1, 1], (
+        "all own everything"
+    )
+    tokens, _, shares, planned = (large[way] for way in partitioning_strategies.WAYS)
     assert 0.4 < tokens < shares < planned <= 1
     picture = ElementTree.parse(tmp_path / "placement.svg").getroot()
-    assert len(picture.findall("{*}circle")) == len(strategies.WAYS)
+    assert len(picture.findall("{*}circle")) == len(partitioning_strategies.WAYS)

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import RunningCluster, shared_cluster
+from tests.support.processes.cluster import RunningCluster, shared_cluster
 
 QUICK = {"test_restarts.py"}  # which goes with every change
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.path.parent == Path(__file__).parent and item.path.name not in QUICK:
+        if item.path.is_relative_to(Path(__file__).parent) and item.path.name not in QUICK:
             item.add_marker(pytest.mark.long)
 
 

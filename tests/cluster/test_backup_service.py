@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from kvorum.errors import InUse
-from tests.support.cluster import running_cluster
+from tests.support.processes.cluster import running_cluster
 
 
 def test_a_service_ends_at_sigterm_and_is_alone_in_its_folder(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import RunningCluster
+from tests.support.processes.cluster import RunningCluster
 from tests.support.requirements import requires
 
 

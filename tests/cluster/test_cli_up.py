@@ -14,12 +14,12 @@ import psutil
 import pytest
 
 import kvorum
-from kvorum.cli.outcome import IN_USE, NodeFailed
-from kvorum.cli.processes import LocalCluster, free_ports
-from tests.support.cluster import KVORUM, RunningCluster, running_cluster, up
-from tests.support.ports import free_row
+from kvorum.cli.framework.error_handling import IN_USE, NodeFailed
+from kvorum.cli.node.child_processes import LocalCluster, free_ports
+from tests.support.command_line import kvorum as typed
+from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster, up
+from tests.support.processes.ports import free_row
 from tests.support.requirements import requires
-from tests.support.typed import kvorum as typed
 from tests.support.waiting import wait_until
 
 

@@ -18,7 +18,7 @@ from uuid import uuid4
 import pytest
 import yaml
 
-from tests.support.container import texts_of
+from tests.support.processes.container import texts_of
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 

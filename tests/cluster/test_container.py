@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.settings import DEFAULT_PORTS
-from kvorum.client.addresses import DEFAULT_PORT
-from tests.support.container import copy_context, documented_run, texts_of
-from tests.support.ports import free_row
-from tests.support.typed import kvorum
+from kvorum.cli.node.settings import DEFAULT_PORTS
+from kvorum.client.net.addresses import DEFAULT_PORT
+from tests.support.command_line import kvorum
+from tests.support.processes.container import copy_context, documented_run, texts_of
+from tests.support.processes.ports import free_row
 from tests.support.waiting import wait_until
 
 # Without the last, pip would take kvorum out of the environment that this test runs in.

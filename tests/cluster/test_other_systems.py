@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.commands import NAMES, Command
-from tests.support.cluster import running_cluster
+from kvorum.cli.framework.registry import NAMES, Command
+from tests.support.processes.cluster import running_cluster
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 

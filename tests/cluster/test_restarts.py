@@ -12,9 +12,9 @@ import pytest
 
 from kvorum.model.quorum import DurabilityName
 from kvorum.wire.messages import StatusAnswer
-from tests.support.broken_node import break_nodes
-from tests.support.cluster import RunningCluster, running_cluster
-from tests.support.writers import Writers
+from tests.support.processes.broken_node import break_nodes
+from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.writers import Writers
 
 CONFIG = {"flush_bytes": 100_000, "request_timeout_ms": 2000}  # So that overlays often move.
 # Of nodes that are killed: what one has afterwards is what it had itself.

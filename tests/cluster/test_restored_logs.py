@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from tests.support.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import RunningCluster, running_cluster
 
 SEATS = [f"seat {number}" for number in range(20)]
 

@@ -21,16 +21,16 @@ import pytest
 
 import kvorum
 from kvorum.cli import main
-from kvorum.client.contact import IDLE_AFTER
-from kvorum.client.logins import login_url, pem_of, read_ca
+from kvorum.client.core.node_connection import IDLE_AFTER
+from kvorum.client.net.credentials import login_url, pem_of, read_ca
 from kvorum.client.users import Right, UserChanged
 from kvorum.model.users import OWNER, key_of
-from kvorum.server.certificates import ClusterFile, issue, new_cluster, read_cluster_file
+from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
 from kvorum.sessions import SessionTable
 from kvorum.wire.messages import ROLE_CONTROL, Reject, Welcome
 from tests.support.clients import CLIENTS, connected
-from tests.support.cluster import RunningCluster, shared_cluster
-from tests.support.stranger import Stranger, member_hello
+from tests.support.processes.cluster import RunningCluster, shared_cluster
+from tests.support.processes.raw_client import Stranger, member_hello
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parent.parent.parent

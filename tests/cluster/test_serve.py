@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from kvorum.cli.processes import NodeProcess
-from kvorum.client.blocking import Client
+from kvorum.cli.node.child_processes import NodeProcess
+from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, OutcomeUnknown
-from tests.support.broken_node import break_nodes
-from tests.support.cluster import running_cluster
-from tests.support.typed import kvorum
+from tests.support.command_line import kvorum
+from tests.support.processes.broken_node import break_nodes
+from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 EXIT_BROKEN = 70

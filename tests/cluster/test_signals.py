@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.processes import free_ports
-from kvorum.client.blocking import Client
+from kvorum.cli.node.child_processes import free_ports
+from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
 from kvorum.wire.messages import StatusAnswer
-from tests.support.broken_node import break_nodes
-from tests.support.cluster import running_cluster
-from tests.support.ports import free_row
+from tests.support.command_line import kvorum as typed
+from tests.support.processes.broken_node import break_nodes
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.ports import free_row
 from tests.support.requirements import requires
-from tests.support.typed import kvorum as typed
 from tests.support.waiting import wait_until
 
 # Runs a command as a terminal's own: standard input is one.

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum.server.certificates import new_cluster
-from tests.support.cluster import RunningCluster, running_cluster
+from kvorum.server.tls.certificates import new_cluster
+from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.requirements import requires
 
-APP = Path(__file__).resolve().parent.parent / "support" / "web_app.py"
+APP = Path(__file__).resolve().parent.parent / "support" / "processes" / "web_app.py"
 USERS = [f"user{number}" for number in range(8)]
 
 

@@ -65,7 +65,7 @@ class CommandLine:
 def serve(folder: Path) -> None:
     """Run the command lines that come in, one after the other."""
     package = import_module("kvorum.cli")
-    for module in pkgutil.iter_modules(package.__path__, "kvorum.cli."):
+    for module in pkgutil.walk_packages(package.__path__, "kvorum.cli."):
         import_module(module.name)
     with contextlib.redirect_stdout(io.StringIO()), contextlib.suppress(SystemExit):
         sys.argv = ["kvorum", "get", "--help"]  # It imports the rest, which is put off until then.

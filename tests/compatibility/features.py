@@ -20,8 +20,8 @@ from typing import Any
 import boto3
 
 import kvorum
-from kvorum.client.logins import login_url, read_ca
-from tests.support.ports import free_row
+from kvorum.client.net.credentials import login_url, read_ca
+from tests.support.processes.ports import free_row
 
 YEAR = 2016
 # Runs the command line with a clock that is so many nanoseconds behind.

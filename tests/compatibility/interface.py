@@ -162,7 +162,7 @@ def hints_of(annotated: Any) -> dict[str, Any]:
     """Return type hints, of which some may name what is imported for type checkers alone."""
     missing: dict[str, Any] = {}
     client = importlib.import_module("kvorum.client")
-    for module in pkgutil.iter_modules(client.__path__, "kvorum.client."):
+    for module in pkgutil.walk_packages(client.__path__, "kvorum.client."):
         importlib.import_module(module.name)  # The package loads some late.
     while True:
         try:
@@ -187,8 +187,8 @@ def is_ours(found: Any) -> bool:
 
 def command_interface() -> Promises:
     """List every command with its options, the words they take, and what must be given."""
-    from kvorum.cli.commands import NAMES, Command
-    from kvorum.cli.parameters import REQUIRED, parameters_of
+    from kvorum.cli.framework.parser import REQUIRED, parameters_of
+    from kvorum.cli.framework.registry import NAMES, Command
 
     found = {"kvorum": ["--version"]}
     for name, command in NAMES.items():

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.backup.folder import MARKER, Backup, Target, backups_in, check_backup
-from kvorum.backup.keeping import remove_older
-from kvorum.backup.making import make_backup
+from kvorum.backup.create import make_backup
 from kvorum.backup.manifest import read_manifest
-from kvorum.backup.restoring import Restore
+from kvorum.backup.repository import MARKER, Backup, Target, backups_in, check_backup
+from kvorum.backup.restore import Restore
+from kvorum.backup.retention import remove_older
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract
 

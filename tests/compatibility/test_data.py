@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from kvorum.model.topology import decode_topology
+from kvorum.model.cluster.topology import decode_topology
 from tests.compatibility.make import SETTINGS, extract, shown
-from tests.support.cluster import RunningCluster
-from tests.support.ports import free_row
+from tests.support.processes.cluster import RunningCluster
+from tests.support.processes.ports import free_row
 from tests.support.waiting import wait_until
 
 

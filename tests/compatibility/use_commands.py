@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.compatibility.command_line import CommandLine
 from tests.compatibility.interface import Promises
-from tests.support.cluster import RunningCluster
+from tests.support.processes.cluster import RunningCluster
 
 NOT_FOUND, SIBLINGS, IN_USE = 3, 5, 6
 

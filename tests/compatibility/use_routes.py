@@ -7,9 +7,9 @@ from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import uuid4
 
-from kvorum.client.addresses import Address
+from kvorum.client.net.addresses import Address
 from tests.compatibility.interface import Promises
-from tests.support.http import Answer, ask
+from tests.support.processes.http import Answer, ask
 
 PLACE = {"table": "http", "key": "a/b"}
 SORTED = {**PLACE, "sort_key": "é"}

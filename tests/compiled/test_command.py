@@ -20,7 +20,7 @@ import pytest
 
 from kvorum.compiler import installing
 from kvorum.errors import CommandFailed
-from tests.support.installations import Environment, copy_working_tree
+from tests.support.processes.installations import Environment, copy_working_tree
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from scripts import compiled
-from tests.support.installations import Environment, copy_working_tree, git_url
+from tests.support.processes.installations import Environment, copy_working_tree, git_url
 from tests.support.requirements import requires
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]

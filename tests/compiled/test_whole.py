@@ -10,8 +10,8 @@ import pytest
 import urllib3
 
 from scripts import compiled
-from tests.support.cluster import running_cluster
-from tests.support.dynamodb import index, table
+from tests.support.fakes.dynamodb import index, table
+from tests.support.processes.cluster import running_cluster
 from tests.support.requirements import requires
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
@@ -57,7 +57,7 @@ def test_the_client_does_the_same_compiled(monkeypatch: pytest.MonkeyPatch) -> N
 # A thread looks through an item, and this one counts how often it runs meanwhile.
 LOOK_THROUGH = """
 import sys, threading, time
-from kvorum.dynamodb.values import checked_item, size_of
+from kvorum.dynamodb.schema.attribute_values import checked_item, size_of
 sys.setswitchinterval(0.0005)
 item = {"x": {"L": [{"N": "1"} for _ in range(100_000)]}}
 worker = threading.Thread(target=lambda: size_of(checked_item(item)))

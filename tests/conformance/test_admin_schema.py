@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from kvorum.admin.routes import openapi
-from kvorum.client.addresses import Address
-from tests.support.cluster import running_cluster
-from tests.support.http import ask
+from kvorum.client.net.addresses import Address
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.http import ask
 from tests.support.schemas import check_answer, run_schemathesis
 from tests.support.waiting import wait_until
 

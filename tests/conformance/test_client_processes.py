@@ -16,12 +16,12 @@ from collections.abc import Iterator
 import pytest
 
 import kvorum
-from kvorum.client import sockets
-from kvorum.client.blocking import NESTING_MAX
-from kvorum.client.session import Session
-from kvorum.client.sockets import Sockets
+from kvorum.client.core.session import Session
+from kvorum.client.net import sockets
+from kvorum.client.net.sockets import Sockets
+from kvorum.client.sync_client import NESTING_MAX
 from kvorum.wire.framing import PUT
-from tests.support.fake_node import FakeNode
+from tests.support.fakes.fake_node import FakeNode
 
 PRELUDE = """
 import asyncio, ctypes, gc, os, signal, sys, time

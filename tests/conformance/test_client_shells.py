@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 import kvorum
-from kvorum.client import addresses
-from kvorum.client.addresses import DEFAULT_NODES, Address
-from kvorum.client.driver import BlockingCall
-from kvorum.client.requests import make_put
-from kvorum.client.sockets import Sockets
+from kvorum.client.net import addresses
+from kvorum.client.net.addresses import DEFAULT_NODES, Address
+from kvorum.client.net.driver import BlockingCall
+from kvorum.client.net.sockets import Sockets
+from kvorum.client.ops.requests import make_put
 from tests.support.clients import CLIENTS, connected
-from tests.support.fake_node import FakeNode
-from tests.support.scripted import Asked
+from tests.support.fakes.fake_node import FakeNode
+from tests.support.fakes.scripted_session import Asked
 
 
 @pytest.fixture

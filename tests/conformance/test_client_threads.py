@@ -12,13 +12,13 @@ from random import Random
 import pytest
 
 import kvorum
-from kvorum.client import sockets
-from kvorum.client.driver import BlockingCall
-from kvorum.client.session import Session
-from kvorum.client.sockets import Event, Sockets
+from kvorum.client.core.session import Session
+from kvorum.client.net import sockets
+from kvorum.client.net.driver import BlockingCall
+from kvorum.client.net.sockets import Event, Sockets
 from kvorum.wire.framing import PUT
-from tests.support.fake_node import FakeNode
-from tests.support.scripted import Asked
+from tests.support.fakes.fake_node import FakeNode
+from tests.support.fakes.scripted_session import Asked
 
 
 @pytest.fixture

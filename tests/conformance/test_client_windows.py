@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import kvorum
-from kvorum.client.addresses import Address
-from kvorum.client.sockets import Sockets
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.sockets import Sockets
 from tests.support.clients import CLIENTS, connected
-from tests.support.fake_node import FakeNode
+from tests.support.fakes.fake_node import FakeNode
 from tests.support.waiting import wait_until
 
 

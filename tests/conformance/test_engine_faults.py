@@ -13,12 +13,12 @@ from random import Random
 
 import pytest
 
-from kvorum.server.engines import open_engine
+from kvorum.server.disk.engine_registry import open_engine
 from kvorum.storage.engine import EngineFailed, EngineFull
-from tests.support.engine_child import batch, fill, judge
-from tests.support.mariadb import MariaDb, database_of, running_mariadb
+from tests.support.processes.engine_child import batch, fill, judge
+from tests.support.processes.mariadb import MariaDb, database_of, running_mariadb
+from tests.support.processes.shim import READS, SYNCS, WRITES, Shim
 from tests.support.requirements import require, requires
-from tests.support.shim import READS, SYNCS, WRITES, Shim
 from tests.support.waiting import wait_until
 
 ON_FILES = ("lmdb", "rocksdb", "sqlite", pytest.param("bdb", marks=requires("bdb")))
@@ -28,7 +28,7 @@ FLIPS = 12
 
 def start(*arguments: str) -> "subprocess.Popen[str]":
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.support.engine_child", *arguments],
+        [sys.executable, "-m", "tests.support.processes.engine_child", *arguments],
         stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[2],
     )  # fmt: skip
 
@@ -214,7 +214,7 @@ def test_another_program_that_locks_the_file_is_waited_for(tmp_path: Path) -> No
 
 NO_FILES = """
 import os, resource, sys
-from kvorum.server.engines import find_engine, open_engine
+from kvorum.server.disk.engine_registry import find_engine, open_engine
 from kvorum.storage.engine import EngineFull
 find_engine(sys.argv[1])
 limits = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -266,7 +266,7 @@ def test_a_file_that_is_cut_short_never_gives_a_wrong_value(filled: tuple[str, P
 SMALL_DISK = """
 import json, sys
 from random import Random
-from kvorum.server.engines import open_engine
+from kvorum.server.disk.engine_registry import open_engine
 from kvorum.storage.engine import EngineFull
 def value(n):
     return Random(n).randbytes(300_000)
@@ -290,7 +290,7 @@ engine.close()
 
 FAILING_DISK = """
 import sys
-from kvorum.server.engines import open_engine
+from kvorum.server.disk.engine_registry import open_engine
 from kvorum.storage.engine import StorageError
 def values():
     for n in range(9):

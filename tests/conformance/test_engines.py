@@ -23,7 +23,7 @@ from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.engines.mysql import MysqlEngine
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.engines.sqlite import SqliteEngine
-from tests.support.mariadb import MariaDb, running_mariadb
+from tests.support.processes.mariadb import MariaDb, running_mariadb
 from tests.support.requirements import missing, require
 
 Open = Callable[[Path], Engine]

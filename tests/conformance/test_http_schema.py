@@ -6,7 +6,7 @@ rules of the document must be refused; and nothing may be answered 500, which st
 
 from pathlib import Path
 
-from tests.support.cluster import running_cluster
+from tests.support.processes.cluster import running_cluster
 from tests.support.schemas import run_schemathesis
 
 LIMITS = {"value_bytes_max": 65_536}

@@ -14,7 +14,7 @@ import pytest
 import kvorum
 from kvorum.client import listing
 from tests.support.clients import CLIENTS, SimulatedCluster, connected
-from tests.support.cluster import RunningCluster, running_cluster, shared_cluster
+from tests.support.processes.cluster import RunningCluster, running_cluster, shared_cluster
 
 _keys = count(1)
 

@@ -23,8 +23,8 @@ from typing import Self
 
 import pytest
 
-from tests.support.cluster import running_cluster
-from tests.support.ports import free_row
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.ports import free_row
 from tests.support.waiting import Stopwatch, wait_until
 
 ROOT = Path(__file__).resolve().parent.parent.parent

@@ -4,7 +4,7 @@ import ast
 import re
 from pathlib import Path
 
-from kvorum.model import stored_keys
+from kvorum.model import keyspace as stored_keys
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 STORAGE = (ROOT / "docs" / "reference" / "storage.md").read_text()
@@ -26,7 +26,7 @@ def named_keys() -> dict[str, str]:
 def test_all_names_of_stored_keys_stand_in_one_module() -> None:
     keys = named_keys()
     assert len(keys) >= 10
-    assert set(keys.values()) == {"stored_keys.py"}
+    assert set(keys.values()) == {"model/keyspace.py"}
 
 
 def test_each_space_has_its_row() -> None:

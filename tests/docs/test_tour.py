@@ -1,6 +1,6 @@
 """The tour of the source names code that exists, and shows what nodes really do.
 
-Code is named in one form, `wire/link.py:Link.take_frames`, below src/kvorum. Later on a page or the
+Code is named in one form, `wire/batch_client.py:Link.take_frames`, below src/kvorum. Later on a page or the
 next ones `Link.take_frames` is enough.
 """
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.protocol.part import NodePart
+from kvorum.protocol.feature import NodePart
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TOUR = ROOT / "docs" / "internals" / "tour"
@@ -86,7 +86,7 @@ def title_of(page: str) -> str:
 
 
 def test_the_traces_are_those_of_golden_scripts() -> None:
-    scripts = [path.read_text() for path in (ROOT / "tests" / "scripts").glob("*.script")]
+    scripts = [path.read_text() for path in (ROOT / "tests" / "scripts").rglob("*.script")]
     traces = [trace for page in PAGES for trace in TRACE.findall(text_of(page))]
     assert len(traces) >= 3
     assert [trace for trace in traces if not any(trace in script for script in scripts)] == []
@@ -104,6 +104,6 @@ def test_the_architecture_has_every_part() -> None:
 
 
 def test_code_that_is_gone_is_noticed() -> None:
-    assert "Link.take_frames" in defined_in("wire/link.py")
-    assert "Link.gone" not in defined_in("wire/link.py")
+    assert "Link.take_frames" in defined_in("wire/batch_client.py")
+    assert "Link.gone" not in defined_in("wire/batch_client.py")
     assert not defined_in("wire/gone.py")

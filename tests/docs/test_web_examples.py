@@ -9,8 +9,8 @@ from pathlib import Path
 from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
 
-from tests.support.cluster import running_cluster
-from tests.support.ports import free_row
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.ports import free_row
 from tests.support.waiting import wait_until
 
 EXAMPLES = Path(__file__).resolve().parent.parent.parent / "examples"

@@ -14,7 +14,7 @@ from typing import Any
 
 from kvorum.simulator.checks.linearizable import ADD, PUT, READ, Held, Operation, objection
 from tests.drill.test_networks import cut_off, kill, mend, pause
-from tests.support.network_cluster import CLIENT, NetworkCluster, network_cluster
+from tests.support.network.cluster import CLIENT, NetworkCluster, network_cluster
 from tests.support.requirements import requires
 from tests.support.waiting import FairClock, wait_until
 
@@ -113,7 +113,7 @@ def test_rivals_have_one_history_whatever_befalls_their_leader(tmp_path: Path) -
     file = tmp_path / "told"
     with network_cluster() as cluster, file.open("w") as telling, FairClock() as clock:
         rivals = subprocess.Popen(
-            [*cluster.hosts.enter(CLIENT), sys.executable, "-m", "tests.support.rivals",
+            [*cluster.hosts.enter(CLIENT), sys.executable, "-m", "tests.support.processes.contending_clients",
              ",".join(cluster.addresses), str(CLIENTS)],
             stdin=subprocess.PIPE, stdout=telling,
         )  # fmt: skip

@@ -17,7 +17,7 @@ from random import Random
 
 import pytest
 
-from tests.support.network_cluster import NetworkCluster, Probes, network_cluster
+from tests.support.network.cluster import NetworkCluster, Probes, network_cluster
 from tests.support.requirements import requires
 
 pytestmark = requires("root", "namespaces", "packet-filter")

@@ -17,9 +17,9 @@ from random import Random
 import pytest
 
 from tests.drill.test_cuts import Path, entitled
-from tests.support.network_cluster import NetworkCluster, Probes, network_cluster
+from tests.support.network.cluster import NetworkCluster, Probes, network_cluster
+from tests.support.processes.traffic import Request
 from tests.support.requirements import requires
-from tests.support.traffic import Request
 
 pytestmark = requires("root", "namespaces", "packet-filter")
 

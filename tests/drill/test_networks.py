@@ -14,8 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.copies import Wanted
-from tests.support.network_cluster import (
+from tests.support.network.cluster import (
     CLIENT,
     OTHER_CLIENT,
     NetworkCluster,
@@ -23,6 +22,7 @@ from tests.support.network_cluster import (
     network_cluster,
     share_within,
 )
+from tests.support.replica_comparison import Wanted
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 

@@ -10,9 +10,9 @@ import time
 
 import pytest
 
-from tests.support.network_cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
+from tests.support.network.cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
+from tests.support.processes.updates import Updates, joined
 from tests.support.requirements import requires
-from tests.support.updates import Updates, joined
 
 pytestmark = requires("root", "namespaces", "packet-filter")
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.network_cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
+from tests.support.network.cluster import CLIENT, OTHER_CLIENT, NetworkCluster, network_cluster
 from tests.support.requirements import requires
 
 pytestmark = requires("root", "namespaces", "packet-filter")

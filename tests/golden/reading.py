@@ -5,19 +5,19 @@ from typing import Any
 
 import msgspec
 
-from kvorum.model.context import check_context, context_clock, context_seen
-from kvorum.model.copy import checked_record_offset, own_dot, partition_key_of
-from kvorum.model.hint import decode_hint
-from kvorum.model.record import Value, check_record, head_of, split_values
-from kvorum.model.siblings import seen_of
-from kvorum.model.topology import decode_topology
-from kvorum.model.version import Seen
+from kvorum.model.cluster.topology import decode_topology
+from kvorum.model.records.causal_context import check_context, context_clock, context_seen
+from kvorum.model.records.hint import decode_hint
+from kvorum.model.records.merge import seen_of
+from kvorum.model.records.record import Value, check_record, head_of, split_values
+from kvorum.model.records.stored_record import checked_record_offset, own_dot, partition_key_of
+from kvorum.model.records.version_vector import Seen
 from kvorum.storage.identity import read_identity
-from kvorum.wire import framing, requests
+from kvorum.wire import client_frames, framing
+from kvorum.wire.batch_client import Link, ReplyHandler
 from kvorum.wire.batch_server import Answers, BatchServer
 from kvorum.wire.codec import decode_control, decode_hello, decode_reply
 from kvorum.wire.framing import FrameReader
-from kvorum.wire.link import Link, ReplyHandler
 from kvorum.wire.messages.ranges import decode_slice_query
 from tests.golden.samples import KEY
 
@@ -75,20 +75,20 @@ def cut(body: bytes, *lengths: int) -> list[bytes]:
 def read_request(framed: bytes) -> Said:
     payload = payload_of(framed)
     if payload[0] == framing.PUT:
-        head = requests.unpack_put(payload, 0)
-        rest = cut(payload[requests.PUT_HEAD_BYTES :], head[2], head[8], head[10], head[7])
+        head = client_frames.unpack_put(payload, 0)
+        rest = cut(payload[client_frames.PUT_HEAD_BYTES :], head[2], head[8], head[10], head[7])
     elif payload[0] == framing.GET:
-        head = requests.unpack_get(payload, 0)
-        rest = cut(payload[requests.GET_HEAD_BYTES :], head[2])
+        head = client_frames.unpack_get(payload, 0)
+        rest = cut(payload[client_frames.GET_HEAD_BYTES :], head[2])
     elif payload[0] == framing.PUT_OK:
-        head = requests.unpack_put_ok(payload, 0)
-        rest = cut(payload[requests.PUT_OK_HEAD_BYTES :], requests.ACK_BYTES * head[2])
+        head = client_frames.unpack_put_ok(payload, 0)
+        rest = cut(payload[client_frames.PUT_OK_HEAD_BYTES :], client_frames.ACK_BYTES * head[2])
     elif payload[0] == framing.GET_OK:
-        head = requests.unpack_get_ok(payload, 0)
-        rest = cut(payload[requests.GET_OK_HEAD_BYTES :], 2 * head[5], head[6])
+        head = client_frames.unpack_get_ok(payload, 0)
+        rest = cut(payload[client_frames.GET_OK_HEAD_BYTES :], 2 * head[5], head[6])
     else:
-        head = requests.unpack_failure(payload, 0)
-        rest = [payload[requests.FAILURE_HEAD_BYTES :]]
+        head = client_frames.unpack_failure(payload, 0)
+        rest = [payload[client_frames.FAILURE_HEAD_BYTES :]]
     return {"head": head, "rest": rest}
 
 

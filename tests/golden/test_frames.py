@@ -5,7 +5,7 @@ import typing
 import msgspec
 import pytest
 
-from kvorum.wire.messages.control import Control
+from kvorum.wire.messages.union import Control
 from tests.golden import kept, make
 from tests.golden.reading import payload_of, read
 from tests.golden.samples import CONTROL_MESSAGES, HANDSHAKE, samples

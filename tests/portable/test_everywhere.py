@@ -12,7 +12,7 @@ import sys
 import pytest
 
 import kvorum
-from kvorum.cli.commands import NAMES, Command
+from kvorum.cli.framework.registry import NAMES, Command
 
 
 def run(*words, cwd=None):

@@ -3,17 +3,17 @@
 import pytest
 from hypothesis import given
 
-from kvorum.backup import restoring
-from kvorum.model.record import check_record, head_of
-from kvorum.model.siblings import merge
+from kvorum.backup import restore
+from kvorum.model.records.merge import merge
+from kvorum.model.records.record import check_record, head_of
 from tests.support.records import records
 
 
 @given(records.filter(lambda record: head_of(record)[4] > 0))
 def test_the_parts_of_a_record_merge_into_it_again(record: bytes) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(restoring, "PART_BYTES", 0)
-        first, *others = restoring.parts_of(record)
+        patch.setattr(restore, "PART_BYTES", 0)
+        first, *others = restore.parts_of(record)
     assert len(others) == head_of(record)[4] - 1
     for other in others:
         check_record(other)

@@ -5,7 +5,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.members import Belief, Members, State, doubted, rank, refuted
+from kvorum.model.cluster.member_status import Belief, Members, State, doubted, rank, refuted
 
 ME = 1
 beliefs = st.builds(

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.clock import HybridClock, median_offset
+from kvorum.model.records.hybrid_clock import HybridClock, median_offset
 
 walls = st.integers(0, 1_000)
 

@@ -5,7 +5,7 @@ from typing import Annotated, Any, get_args
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.cli.parameters import parse
+from kvorum.cli.framework.parser import parse
 from kvorum.model.quorum import DurabilityName
 
 DASHES = ["", "-", "-5", "-.5", "--", "--many", "-m", "\udcff"]

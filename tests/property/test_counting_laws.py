@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.client.store import Stored
+from kvorum.client.results import Stored
 from kvorum.model.quorum import disk_acks_needed
-from kvorum.wire.link import OP_GET, OP_HINT, OVERLOADED, UNWRITABLE
-from tests.support.recording import OneNode, Unknown
+from kvorum.wire.batch_client import OP_GET, OP_HINT, OVERLOADED, UNWRITABLE
+from tests.support.fakes.recording import OneNode, Unknown
 
 ACTIONS = ("ok", "ok and mark", "unwritable", "overloaded", "lose", "silence", "back")
 steps = st.lists(st.tuples(st.integers(0, 9), st.sampled_from(ACTIONS)), max_size=24)

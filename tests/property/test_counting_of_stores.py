@@ -4,11 +4,18 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvorum.model import counting
-from kvorum.model.counting import SUM_MAX, amount_of, as_one_value, cleared, counted, total_of
-from kvorum.model.record import Value, check_record, split_values
-from kvorum.model.siblings import merge
-from kvorum.model.version import make_actor, make_dot
+from kvorum.model.records import crdt_counter
+from kvorum.model.records.crdt_counter import (
+    SUM_MAX,
+    amount_of,
+    as_one_value,
+    cleared,
+    counted,
+    total_of,
+)
+from kvorum.model.records.merge import merge
+from kvorum.model.records.record import Value, check_record, split_values
+from kvorum.model.records.version_vector import make_actor, make_dot
 
 STORES = st.integers(0, 2)
 ADDS = st.tuples(st.just("add"), STORES, st.integers(-3, 5))
@@ -45,7 +52,7 @@ class Copy:
 
 @pytest.fixture(autouse=True)
 def _few_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(counting, "VALUES_USUAL", 2)
+    monkeypatch.setattr(crdt_counter, "VALUES_USUAL", 2)
 
 
 @given(st.lists(ADDS | DELETES | MERGES | CRASHES, max_size=40))

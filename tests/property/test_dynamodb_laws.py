@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.dynamodb import long_json
-from kvorum.dynamodb.conditions import parse_condition
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.paths import parse_projection
-from kvorum.dynamodb.places import Places
-from kvorum.dynamodb.updates import parse_update
+from kvorum.dynamodb.expressions.conditions import parse_condition
+from kvorum.dynamodb.expressions.document_paths import parse_projection
+from kvorum.dynamodb.expressions.placeholders import Places
+from kvorum.dynamodb.expressions.updates import parse_update
+from kvorum.dynamodb.schema import incremental_json
 
 VALUES: dict[str, Any] = {":0": {"N": "0"}, ":1": {"N": "1"}, ":s": {"SS": ["a"]}}
 ITEM: dict[str, Any] = {"a": {"N": "0"}, "b": {"L": [{"N": "1"}]}, "c": {"M": {"a": {"N": "1"}}}}
@@ -99,9 +99,9 @@ def test_long_json_stands_for_the_same_as_short_json(
     item: Any, indent: int | None, is_ascii: bool, place: int, typo: str
 ) -> None:
     text = json.dumps(item, indent=indent, ensure_ascii=is_ascii)
-    assert long_json.read(text.encode()) == item
+    assert incremental_json.read(text.encode()) == item
     wrong = (text[:place] + typo + text[place + 1 :]).encode()
-    assert meaning_of(long_json.read, wrong) == meaning_of(msgspec.json.decode, wrong)
+    assert meaning_of(incremental_json.read, wrong) == meaning_of(msgspec.json.decode, wrong)
 
 
 @pytest.mark.parametrize("parse", [parse_condition, parse_update, parse_projection])

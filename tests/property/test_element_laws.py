@@ -6,8 +6,8 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.copy import NO_OWN, longer_successor, own_dot, pack_copy, with_own
-from kvorum.model.elements import (
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import (
     changed,
     decode_change,
     pack_field,
@@ -15,10 +15,16 @@ from kvorum.model.elements import (
     unpack_field,
     written,
 )
-from kvorum.model.quorum import Resolution
-from kvorum.model.record import NO_PUT_ID, Value, check_record, split_values, supersedes
-from kvorum.model.siblings import merge, shown_values
-from kvorum.model.version import make_actor, make_dot
+from kvorum.model.records.merge import merge, shown_values
+from kvorum.model.records.record import NO_PUT_ID, Value, check_record, split_values, supersedes
+from kvorum.model.records.stored_record import (
+    NO_OWN,
+    longer_successor,
+    own_dot,
+    pack_copy,
+    with_own,
+)
+from kvorum.model.records.version_vector import make_actor, make_dot
 
 REPLICAS = range(3)
 NAMES = st.sampled_from([b"", b"book", b"pen", b"lamp"])

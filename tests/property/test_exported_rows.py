@@ -5,14 +5,14 @@ import io
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.cli.doubts import Doubts
-from kvorum.cli.exporting import COLUMNS, csv_line, csv_lines, record_line
-from kvorum.cli.import_fields import lines_of
-from kvorum.cli.import_rows import Columns, Row, read_rows
+from kvorum.cli.data.export import COLUMNS, csv_line, csv_lines, record_line
+from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.readers import lines_of
+from kvorum.cli.importer.row_mapping import Columns, Row, read_rows
 from kvorum.client.listing import Record
-from kvorum.client.store import Found
-from kvorum.model.record import Value, pack_value
-from kvorum.wire.requests import FOUND
+from kvorum.client.results import Found
+from kvorum.model.records.record import Value, pack_value
+from kvorum.wire.client_frames import FOUND
 
 CELLS = st.binary(max_size=8) | st.text("'=+-@\t\r\n ,;\"1a\0\ufeff", max_size=5).map(str.encode)
 

@@ -8,12 +8,12 @@ seen the same and kept different values, need not obey any law.)
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.copy import NO_OWN, own_dot, pack_copy, record_of
-from kvorum.model.hint import Hint, decode_hint, joined
-from kvorum.model.record import check_record, supersedes
-from kvorum.model.siblings import merge
+from kvorum.model.records.hint import Hint, decode_hint, joined
+from kvorum.model.records.merge import merge
+from kvorum.model.records.record import check_record, supersedes
+from kvorum.model.records.stored_record import NO_OWN, own_dot, pack_copy, record_of
+from tests.support.fakes.replicas import histories
 from tests.support.records import dots
-from tests.support.replicas import histories
 
 
 def hint(record: bytes, w: int, disks: int, created: int, owners: set[int]) -> Hint:

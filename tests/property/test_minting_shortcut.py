@@ -7,11 +7,11 @@ clocks, of which the short way may use one more, everything they hold must be eq
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.copy import own_dot, record_of
-from kvorum.model.record import Value, split_values, values_offset
-from kvorum.protocol.copies.minting import Minter
+from kvorum.model.records.record import Value, split_values, values_offset
+from kvorum.model.records.stored_record import own_dot, record_of
+from kvorum.protocol.replicas.version_writer import Minter
+from tests.support.fakes.replicas import KEY, MINTED, PARTITION_KEY, SIBLINGS, OneReplica
 from tests.support.records import records
-from tests.support.replicas import KEY, MINTED, PARTITION_KEY, SIBLINGS, OneReplica
 
 
 class LongWay(Minter):

@@ -8,21 +8,21 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from kvorum.model.copy import NO_OWN, pack_copy
-from kvorum.model.hashing import (
+from kvorum.model.key_hashing import (
     SECOND_HASH_OFFSET,
     SPACE_HINTS,
     SPACE_RECORDS,
     TABLE_ID_OFFSET,
 )
-from kvorum.model.record import first_record
-from kvorum.protocol.copies import inventory, places
-from kvorum.protocol.copies.inventory import Inventory
-from kvorum.protocol.copies.table_walk import TableWalk
-from kvorum.storage.buffer import VolatileBuffer
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.protocol.replicas import table_positions, table_stats
+from kvorum.protocol.replicas.table_scanner import TableWalk
+from kvorum.protocol.replicas.table_stats import Inventory
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.identity import Identity
 from kvorum.storage.store import Store
+from kvorum.storage.write_buffer import VolatileBuffer
 from tests.support.records import dot, value
 
 TABLES = (b"table  a", b"table  b")
@@ -112,7 +112,9 @@ def thresholds(**changed: int) -> Iterator[None]:
     """Change constants, since few records are to be treated as many."""
     with pytest.MonkeyPatch.context() as patch:
         for name, number in changed.items():
-            patch.setattr(places if hasattr(places, name) else inventory, name, number)
+            patch.setattr(
+                table_positions if hasattr(table_positions, name) else table_stats, name, number
+            )
         yield
 
 

@@ -3,11 +3,8 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum.model.placement.rebalance import first_placement
-from kvorum.model.placement.report import judge_placement
-from kvorum.model.placement.walk import walk_fallbacks
-from kvorum.model.ring import Ring
-from kvorum.model.topology import (
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import (
     Member,
     TopologyInvalid,
     decode_topology,
@@ -15,6 +12,9 @@ from kvorum.model.topology import (
     founding_view,
     make_topology,
 )
+from kvorum.model.placement.legacy_fallbacks import walk_fallbacks
+from kvorum.model.placement.rebalance import first_placement
+from kvorum.model.placement.report import judge_placement
 from tests.support.members import ENTROPY, some_topology
 
 

@@ -3,12 +3,12 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum.client.requests import decode_found
-from kvorum.client.store import Found
+from kvorum.client.ops.requests import decode_found
+from kvorum.client.results import Found
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
-from kvorum.wire.requests import TOMBSTONE
-from tests.support.wired import Cluster
+from tests.support.fakes.wired_nodes import Cluster
 
 KEY = b"alice"
 MEMBERS = (1, 2, 3)

@@ -11,19 +11,19 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from kvorum.model.context import context_of_record
-from kvorum.model.copy import NO_OWN, record_of, with_own
-from kvorum.model.record import Value, highest_clock, split_values
-from kvorum.model.siblings import seen_of
+from kvorum.model.records.causal_context import context_of_record
+from kvorum.model.records.merge import seen_of
+from kvorum.model.records.record import Value, highest_clock, split_values
+from kvorum.model.records.stored_record import NO_OWN, record_of, with_own
+from kvorum.model.records.version_vector import Seen
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.model.version import Seen
-from kvorum.protocol.copies.minting import NotWritten
-from kvorum.protocol.requests.replica import Replica
+from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.protocol.requests.replica_handler import Replica
 from kvorum.storage.engines.memory import DurableMemoryEngine
-from kvorum.wire.link import LATER, NOT_READY, OK, STALE_GENERATION
+from kvorum.wire.batch_client import LATER, NOT_READY, OK, STALE_GENERATION
+from tests.support.fakes.recording import OneNode, generation_of
+from tests.support.fakes.replicas import mint
 from tests.support.members import some_topology
-from tests.support.recording import OneNode, generation_of
-from tests.support.replicas import mint
 
 SEEDS = settings().max_examples * 5 // 8  # as many as the profile asks for
 PARTITION_KEY = b"alice"

@@ -3,9 +3,9 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum.model.placement.check import check_plan
+from kvorum.model.cluster.topology import Member
 from kvorum.model.placement.rebalance import Placed, least_moves, rebalance
-from kvorum.model.topology import Member
+from kvorum.model.placement.validate import check_plan
 
 
 class Change:

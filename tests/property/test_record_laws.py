@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvorum.model.context import (
+from kvorum.model.records.causal_context import (
     ContextInvalid,
     check_context,
     context_of_dot,
@@ -16,8 +16,19 @@ from kvorum.model.context import (
     has_seen,
     same_seen,
 )
-from kvorum.model.copy import NO_OWN, extended, pack_copy, plain_successor, rewritten
-from kvorum.model.record import (
+from kvorum.model.records.merge import (
+    alive,
+    context_after_put,
+    encode,
+    encode_shown,
+    merge,
+    seen_of,
+    shown_values,
+    update,
+    update_lww,
+    without_data,
+)
+from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
     RecordInvalid,
@@ -32,19 +43,15 @@ from kvorum.model.record import (
     supersedes,
     supersedes_at,
 )
-from kvorum.model.siblings import (
-    alive,
-    context_after_put,
-    encode,
-    encode_shown,
-    merge,
-    seen_of,
-    shown_values,
-    update,
-    update_lww,
-    without_data,
+from kvorum.model.records.stored_record import (
+    NO_OWN,
+    extended,
+    pack_copy,
+    plain_successor,
+    rewritten,
 )
-from kvorum.model.version import ACTOR_BYTES, Seen, descends, is_canonical
+from kvorum.model.records.version_vector import ACTOR_BYTES, Seen, descends, is_canonical
+from tests.support.fakes.replicas import KEY, histories
 from tests.support.records import (
     dot,
     dot_lists,
@@ -56,7 +63,6 @@ from tests.support.records import (
     value,
     value_of,
 )
-from tests.support.replicas import KEY, histories
 
 NEW_DOT = dot(7, 1)
 

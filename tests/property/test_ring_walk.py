@@ -9,10 +9,10 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.dynamodb.exchange import Call, Steps
-from kvorum.dynamodb.ring_walk import place_on_ring, walk_ring
-from kvorum.model.hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
-from kvorum.parts.atomic.slices import SliceRead
+from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
+from kvorum.features.atomic.leader_scan import SliceRead
+from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 
 OWN, OTHER = b"own", b"other"
 SLICE = 64  # records, of whatever table, that a node reads for one answer

@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum.simulator.disk import Disk
-from kvorum.storage.commit import Commit, drain
+from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import SCAN_BYTES, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
-from kvorum.storage.log import Log, SyncTicket
-from kvorum.storage.replay import DELETE, DROP, PUT, LogDamaged, replay, segment_name
+from kvorum.storage.flush import Commit, drain
 from kvorum.storage.store import Store
-from tests.support.stores import store_on
+from kvorum.storage.wal import Log, SyncTicket
+from kvorum.storage.wal_replay import DELETE, DROP, PUT, LogDamaged, replay, segment_name
+from tests.support.fakes.stores import store_on
 
 DATA_ID = b"datadata"
 Entry = tuple[int, bytes, bytes]

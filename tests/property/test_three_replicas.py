@@ -2,7 +2,7 @@
 
 The model knows no vectors: a replica is the set of all writes it has heard of, a context is such
 a set too, and what is alive is what no other write of the set has seen. The replicas are the
-real minting and merging (``tests/support/replicas.py``), and after every step they must say
+real minting and merging (``tests/support/fakes/replicas.py``), and after every step they must say
 exactly what the model says. That is more than that nothing is lost and nothing comes back: a
 context that claimed a write its holder had not seen would differ as well.
 """
@@ -17,11 +17,11 @@ from hypothesis.stateful import (
     rule,
 )
 
-from kvorum.model.context import context_seen
-from kvorum.model.record import Value, supersedes
-from kvorum.model.siblings import alive, merge, seen_of
+from kvorum.model.records.causal_context import context_seen
+from kvorum.model.records.merge import alive, merge, seen_of
+from kvorum.model.records.record import Value, supersedes
+from tests.support.fakes.replicas import OneReplica
 from tests.support.records import dots_of
-from tests.support.replicas import OneReplica
 
 NOTHING: frozenset[int] = frozenset()
 COUNT = 3

@@ -1,6 +1,6 @@
 """Each checker notices the node that breaks its rule: a judge that never convicts is no judge.
 
-A break is one small, plausible mistake in the real code: ``mistakes.py``, and the modules with
+A break is one small, plausible mistake in the real code: ``tests/simulation/mistakes/core.py``, and the modules with
 ``_mistakes`` in their names. What hardly any seed comes upon is told in ``test_histories.py``.
 """
 
@@ -9,19 +9,12 @@ import re
 import pytest
 from msgspec import structs
 
-from kvorum.simulator.checks import checkers
-from kvorum.simulator.draw import draw_plan
-from kvorum.simulator.plan import SECOND, PlannedFault
+from kvorum.simulator.checks import invariants
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
-from tests.simulation import (
-    access_mistakes,
-    atomic_mistakes,
-    cut_mistakes,
-    outcome_mistakes,
-    test_region_expiry,
-    test_regions,
-)
-from tests.simulation.mistakes import (
+from tests.simulation.mistakes import access, atomic, network, outcomes
+from tests.simulation.mistakes.core import (
     PROOFS,
     Break,
     Draw,
@@ -29,12 +22,13 @@ from tests.simulation.mistakes import (
     moves_without_waiting_for_words,
     queues_without_end,
 )
+from tests.simulation.regions import test_expiry, test_histories
 from tests.simulation.test_histories import HISTORIES
 from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
 from tests.support.seeds import assert_convicted
 
 # Each module adds its own to the proofs.
-assert all((access_mistakes, atomic_mistakes, cut_mistakes, outcome_mistakes))
+assert all((access, atomic, network, outcomes))
 CONVICTED_SOON = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
 
@@ -88,9 +82,9 @@ def test_a_move_that_waits_for_nobody_is_convicted(monkeypatch: Patch) -> None:
 
 
 def test_every_checker_has_its_proof() -> None:
-    named = set(re.findall(r"``([a-z][a-z ]+)``", checkers.__doc__))
+    named = set(re.findall(r"``([a-z][a-z ]+)``", invariants.__doc__))
     by_seeds = {checker for _, checker, *_ in PROOFS}
     assert by_seeds <= named
-    histories = (*HISTORIES, *test_regions.HISTORIES, *test_region_expiry.HISTORIES)
+    histories = (*HISTORIES, *test_histories.HISTORIES, *test_expiry.HISTORIES)
     told = {checker for *_, checker in histories}
     assert named <= by_seeds | told | {"link bounds"}

@@ -11,12 +11,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-from kvorum.cli import simulate
+from kvorum.cli.framework.error_handling import INTERRUPTED, OK, REFUSED, USAGE
 from kvorum.cli.main import run
-from kvorum.cli.outcome import INTERRUPTED, OK, REFUSED, USAGE
-from kvorum.faults import POINTS
+from kvorum.cli.tools import simulate
+from kvorum.fault_points import POINTS
 from kvorum.simulator import run as simulated
-from tests.simulation.mistakes import answers_at_the_first_ack
+from tests.simulation.mistakes.core import answers_at_the_first_ack
 from tests.support.waiting import wait_until
 
 

@@ -4,17 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum.client.contact import IDLE_AFTER
+from kvorum.client.core.node_connection import IDLE_AFTER
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background import Task
-from kvorum.simulator.connections import messages_in
-from kvorum.simulator.draw import draw_plan
-from kvorum.simulator.plan import SECOND, Plan, PlannedWork, TablePlan
-from kvorum.simulator.process import Process
+from kvorum.protocol.background_scheduler import Task
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
+from kvorum.simulator.runtime.connections import messages_in
+from kvorum.simulator.runtime.process import Process
+from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.workload import SimulatedClient
-from kvorum.simulator.world import World
+from kvorum.simulator.workloads.key_value import SimulatedClient
 from kvorum.wire.framing import ANSWERS, BATCH, MARK, PUT
 from tests.support.seeds import first_seed
 

@@ -3,10 +3,10 @@
 import re
 from pathlib import Path
 
-from kvorum.simulator.draw import draw_plan
+from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_plan
-from kvorum.simulator.story import STATUS_NAMES
-from kvorum.wire import link
+from kvorum.simulator.trace_formatter import STATUS_NAMES
+from kvorum.wire import batch_client
 from tests.support.seeds import first_seed, traces
 
 COUNT = 2
@@ -24,10 +24,10 @@ def test_a_seed_gives_the_same_trace_in_processes_that_hash_differently() -> Non
 
 def test_each_answer_of_a_replica_has_its_word_in_the_story() -> None:
     """A status without one would end whoever keeps a trace."""
-    document = Path(link.__file__).read_text()
+    document = Path(batch_client.__file__).read_text()
     statuses = document[document.index("\nOK: Final") : document.index("\nCOUNT_MAX")]
     names = re.findall(r"^([A-Z_]+): Final = \d+", statuses, re.MULTILINE)
     assert len(names) == len(STATUS_NAMES)
     for name in names:
-        word = STATUS_NAMES[getattr(link, name)]
+        word = STATUS_NAMES[getattr(batch_client, name)]
         assert name.split("_")[0].lower() in word

@@ -10,16 +10,16 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.model.copy import record_of
-from kvorum.model.record import Value, split_values
-from kvorum.parts.deletes.reaping import KEYS_MAX, Reaping, Round
-from kvorum.protocol.copies import merging
-from kvorum.protocol.copies.generations import Generations
-from kvorum.protocol.copies.minting import Minter
-from kvorum.protocol.requests.replica import Replica
-from kvorum.storage.buffer import Buffer
+from kvorum.features.tombstones.reap_rounds import KEYS_MAX, Reaping, Round
+from kvorum.model.records.record import Value, split_values
+from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.replicas import merge_remote
+from kvorum.protocol.replicas.reap_generations import Generations
+from kvorum.protocol.replicas.version_writer import Minter
+from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.storage.write_buffer import Buffer
 from kvorum.wire.messages.reaping import GenerationQuery, ReapRaise, ReapStatement
-from tests.simulation.mistakes import (
+from tests.simulation.mistakes.core import (
     Break,
     Patch,
     applies_changes_to_any_topology,
@@ -35,7 +35,7 @@ from tests.simulation.mistakes import (
     takes_every_start_for_its_own,
     waits_for_a_sync_that_never_comes,
 )
-from tests.support.replicas import dot_after_a_seen_one
+from tests.support.fakes.replicas import dot_after_a_seen_one
 from tests.support.scripts import NAMES, Stage, ends_as
 
 History = Callable[[Stage], None]
@@ -84,7 +84,7 @@ def counted(stage: Stage, counter: str) -> int:
     return sum(getattr(process.env.counters, counter) for process in stage.world.running)
 
 
-# Rules broken on purpose; those that ``mistakes.py`` has come from there.
+# Rules broken on purpose; those that ``tests/simulation/mistakes/core.py`` has come from there.
 
 
 def reaps_without_whoever_is_away(patch: Patch) -> None:
@@ -168,7 +168,7 @@ def acknowledges_what_it_has_not_written(patch: Patch) -> None:
 
 def keeps_one_of_two(patch: Patch) -> None:
     """Of two concurrent records the greater wins, as if they had an order."""
-    patch.setattr(merging, "merge", max)
+    patch.setattr(merge_remote, "merge", max)
 
 
 def never_fills_up(patch: Patch) -> None:

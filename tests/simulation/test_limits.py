@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvorum.model.limits import BYTES, REQUESTS, subject_of
+from kvorum.model.rate_limits import BYTES, REQUESTS, subject_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import Register, UserRegistry
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.tables.limits import Limits
-from kvorum.simulator.draw import draw_plan
+from kvorum.protocol.tables.rate_limiter import Limits
+from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_seed
-from tests.support.recording import RecordingPort
+from tests.support.fakes.recording import RecordingPort
 from tests.support.seeds import assert_convicted, first_seed
 
 SEEDS = 2

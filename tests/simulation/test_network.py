@@ -1,8 +1,8 @@
 """The simulated network: what is on its way arrives, and it is known when."""
 
-from kvorum.simulator.network import End, Network, Receiver
-from kvorum.simulator.plan import Plan
-from kvorum.simulator.schedule import Schedule
+from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.runtime.network import End, Network, Receiver
+from kvorum.simulator.runtime.scheduler import Schedule
 from kvorum.simulator.trace import Trace
 
 DELAY = 1_000

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from kvorum.model.quorum import Durability
-from kvorum.simulator.draw import CROWDS, INSIDE, OUTSIDE, draw_plan
-from kvorum.simulator.draw_regions import draw_regions
-from kvorum.simulator.faults import FAULTS
-from kvorum.simulator.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
-from kvorum.simulator.planfile import PlanInvalid, read_plan, write_plan
+from kvorum.simulator.faults.node_faults import FAULTS
+from kvorum.simulator.plans.generate import CROWDS, INSIDE, OUTSIDE, draw_plan
+from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.run import MEETING, Run, run_plan
 from tests.support.plans import draw_cuts, draw_home
 

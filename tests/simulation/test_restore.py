@@ -5,18 +5,18 @@ from typing import Any
 import pytest
 
 from kvorum.client.arguments import PutOptions
-from kvorum.client.requests import Put
-from kvorum.model.copy import NO_OWN, own_dot, record_of
-from kvorum.model.hashing import engine_key
+from kvorum.client.ops.requests import Put
+from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.model.siblings import encode
+from kvorum.model.records.merge import encode
+from kvorum.model.records.stored_record import NO_OWN, own_dot, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.simulator.checks.checkers import Checks
-from kvorum.simulator.plan import SECOND, Plan, TablePlan
+from kvorum.simulator.checks.invariants import Checks
+from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
+from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.workload import SimulatedClient
-from kvorum.simulator.world import World
-from kvorum.wire.requests import TOMBSTONE, WHOLE_RECORD
+from kvorum.simulator.workloads.key_value import SimulatedClient
+from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from tests.support.records import dot, seen_of_dots, value
 
 SIBLINGS = [dot(2, 1), dot(3, 5)]

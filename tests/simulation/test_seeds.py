@@ -3,9 +3,9 @@
 import pytest
 
 from kvorum.operating_system import usable_cores
-from kvorum.simulator.draw_regions import draw_regions
+from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.run import Result, Totals, run_seed, run_seeds
-from tests.simulation.mistakes import Draw
+from tests.simulation.mistakes.core import Draw
 from tests.support.plans import (
     draw_afters,
     draw_atomic,

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.cli.framework.error_handling import OK, REFUSED, USAGE
 from kvorum.cli.main import run
-from kvorum.cli.outcome import OK, REFUSED, USAGE
-from kvorum.simulator.draw import draw_plan
-from kvorum.simulator.planfile import read_plan
-from kvorum.simulator.shrink import kind_of
-from tests.simulation.mistakes import answers_at_the_first_ack
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.plan_file import read_plan
+from kvorum.simulator.plans.shrink import kind_of
+from tests.simulation.mistakes.core import answers_at_the_first_ack
 
 
 def test_a_plan_shrinks_to_the_few_entries_that_matter(

@@ -16,12 +16,12 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background import REST, WINDOW, Background, Task
-from kvorum.simulator.moves import join
-from kvorum.simulator.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.protocol.background_scheduler import REST, WINDOW, Background, Task
+from kvorum.simulator.faults.membership_changes import join
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.workload import Operation, SimulatedClient
-from kvorum.simulator.world import World
+from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
 
 RECORDS: Final = 2_000
 RATE: Final = 900

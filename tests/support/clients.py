@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import kvorum
-from kvorum.client.asynchronous import AsyncClient
+from kvorum.client.async_client import AsyncClient
 from kvorum.testing import Cluster
 
 CLIENTS = ("blocking", "asyncio")

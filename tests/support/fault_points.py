@@ -1,6 +1,6 @@
 """Fault points that a test opens by name."""
 
-from kvorum.faults import POINTS, Faults
+from kvorum.fault_points import POINTS, Faults
 
 
 class Died(Exception):

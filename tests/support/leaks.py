@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from tests.support.waiting import Stopwatch
 
 if TYPE_CHECKING:
-    from kvorum.cli.processes import NodeProcess
+    from kvorum.cli.node.child_processes import NodeProcess
 
 PATIENCE_SECONDS = 2.0
 spared: "list[NodeProcess]" = []  # of clusters that tests share: each of them may start one again

@@ -5,8 +5,7 @@ from typing import Any
 
 import msgspec
 
-from kvorum.model.quorum import Durability
-from kvorum.model.topology import (
+from kvorum.model.cluster.topology import (
     ENTROPY_BYTES,
     Member,
     Topology,
@@ -14,6 +13,7 @@ from kvorum.model.topology import (
     make_topology,
     topology_hash,
 )
+from kvorum.model.quorum import Durability
 
 ENTROPY = bytes(range(ENTROPY_BYTES))
 

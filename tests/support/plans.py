@@ -5,9 +5,9 @@ from random import Random
 from typing import Final
 
 from kvorum.model.quorum import Durability
-from kvorum.simulator.draw import CUTS, DICE, MILLISECOND, draw_fault, draw_plan
-from kvorum.simulator.draw_regions import REGIONS, SEA, draw_regions
-from kvorum.simulator.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.plans.generate import CUTS, DICE, MILLISECOND, draw_fault, draw_plan
+from kvorum.simulator.plans.generate_multi_region import REGIONS, SEA, draw_regions
+from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
 WORK_INTERVAL: Final = 25 * MILLISECOND  # between two operations of a client in cuts
 

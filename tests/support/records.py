@@ -6,9 +6,9 @@ under one dot.
 
 from hypothesis import strategies as st
 
-from kvorum.model.record import first_record, pack_value
-from kvorum.model.siblings import encode
-from kvorum.model.version import Seen, make_actor, make_dot
+from kvorum.model.records.merge import encode
+from kvorum.model.records.record import first_record, pack_value
+from kvorum.model.records.version_vector import Seen, make_actor, make_dot
 
 HASH_KEY = b"a cluster's key."
 TABLE_ID = b"a table!"

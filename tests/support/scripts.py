@@ -41,19 +41,19 @@ from pathlib import Path
 
 from msgspec import structs
 
-from kvorum.client.requests import Put
+from kvorum.client.ops.requests import Put
 from kvorum.config import NodeConfig
-from kvorum.model.copy import record_of
-from kvorum.model.hashing import engine_key
+from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.transitions import succeed
+from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.parts.moves.moves import Moves
-from kvorum.parts.moves.succession import succeed
-from kvorum.simulator.machine import PLENTY, Snapshot
-from kvorum.simulator.plan import Plan, TablePlan
+from kvorum.model.records.stored_record import record_of
+from kvorum.simulator.plans.plan import Plan, TablePlan
 from kvorum.simulator.run import Run
-from kvorum.simulator.story import Story
-from kvorum.simulator.workload import Operation, SimulatedClient
-from kvorum.simulator.world import World, checker_of
+from kvorum.simulator.runtime.machine import PLENTY, Snapshot
+from kvorum.simulator.simulation import World, checker_of
+from kvorum.simulator.trace_formatter import Story
+from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
 
 MILLISECOND = 1_000
 BEGIN = 1_500  # microseconds in which a request reaches its node, and the node acts

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.simulator.plan import Plan
+from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
 
 FIRST_FIXED_SEED = 1_000_000

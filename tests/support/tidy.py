@@ -20,7 +20,7 @@ DETERMINISTIC = (
     "src/kvorum/protocol/",
     "src/kvorum/storage/",
     "src/kvorum/simulator/",
-    "src/kvorum/client/session.py",
+    "src/kvorum/client/core/session.py",
 )
 # Tests that run on virtual time or on none.
 WITHOUT_SLEEP = ("tests/unit/", "tests/property/", "tests/scripts/", "tests/simulation/")
@@ -212,13 +212,13 @@ def unused_modules(sources: dict[str, ast.Module]) -> list[str]:
 
 
 def module_name(path: Path) -> str:
-    """``src/kvorum/model/ring.py`` is ``kvorum.model.ring``; a package is named by its folder."""
+    """``src/kvorum/model/cluster/ring.py`` is ``kvorum.model.cluster.ring``; a package is named by its folder."""
     parts = path.with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
 def _imports(tree: ast.Module) -> Iterator[str]:
-    """What is imported, also by its place: ``"kvorum.cli.up:up"``."""
+    """What is imported, also by its place: ``"kvorum.cli.local.up:up"``."""
     for node in _nodes(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             place, colon, _ = node.value.partition(":")

@@ -63,4 +63,4 @@ def test_no_room_uses_a_component_of_a_higher_one() -> None:
 
 def test_a_call_upward_is_found() -> None:
     source = "self._core.requests.sweep()\ncore.records.get(key)\n"
-    assert calls_upward("copies", source) == ["1: self._core.requests"]
+    assert calls_upward("replicas", source) == ["1: self._core.requests"]

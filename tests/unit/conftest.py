@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.http_node import Client, HttpNode
-from tests.support.recording import OneNode
+from tests.support.fakes.http_node import Client, HttpNode
+from tests.support.fakes.recording import OneNode
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from kvorum.compiler.building import missing_tools
 from kvorum.compiler.modules import INDEPENDENT, MYPY_VERSION, compiled_modules
 from kvorum.compiler.translation import compile_in_parallel
 from scripts import backend, compiled
-from tests.support.typed import kvorum
+from tests.support.command_line import kvorum
 
 
 def test_whatever_a_compiled_module_imports_is_there_when_it_is_compiled() -> None:

@@ -8,7 +8,7 @@ import pytest
 from kvorum.config import MEANINGS, NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
 from kvorum.model.tables import MAX_RECORD_BYTES
-from kvorum.wire.link import ANSWER_BYTES_MAX
+from kvorum.wire.batch_client import ANSWER_BYTES_MAX
 
 hints = get_type_hints(NodeConfig)
 HINT_BYTES = ("hint_bytes_max", "hint_bytes_per_peer_max")

@@ -17,10 +17,10 @@ import yaml
 
 import kvorum
 from kvorum.admin.metrics import describe
-from kvorum.cli.backup import backup
-from kvorum.cli.parameters import parameters_of, parse
-from kvorum.cli.serve import serve
-from tests.support.container import CONTAINERFILE, instructions
+from kvorum.cli.data.backup import backup
+from kvorum.cli.framework.parser import parameters_of, parse
+from kvorum.cli.node.serve import serve
+from tests.support.processes.container import CONTAINERFILE, instructions
 from tests.support.requirements import requires
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

@@ -10,7 +10,7 @@ from contextlib import closing
 import pytest
 
 from kvorum import operating_system
-from kvorum.server.filesystem import DiskFolder
+from kvorum.server.disk.filesystem import DiskFolder
 
 F_FULLFSYNC = 51
 

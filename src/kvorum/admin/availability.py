@@ -4,10 +4,10 @@ These tables need a majority of each partition's owners in the primary region. O
 available without it, so a cluster can look healthy in every other respect during such an outage.
 """
 
-from kvorum.admin.margins import Tables, is_atomic
-from kvorum.client.details import Statuses, answers_in
-from kvorum.model.regions import entries_of, home_of, region_name
-from kvorum.model.topology import Topology
+from kvorum.admin.fault_tolerance import Tables, is_atomic
+from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.model.cluster.regions import entries_of, home_of, region_name
+from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import StatusAnswer
 
 

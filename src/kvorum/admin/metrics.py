@@ -21,9 +21,9 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from kvorum.admin import dynamodb_metrics
-from kvorum.build import BUILD
+from kvorum.build_info import BUILD
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
-from kvorum.protocol.background import WHOLE
+from kvorum.protocol.background_scheduler import WHOLE
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.wire.messages import StatusAnswer

@@ -6,9 +6,9 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from kvorum.admin.availability import atomic_outages
-from kvorum.admin.margins import Margin, Tables, margin_of
-from kvorum.admin.moves import Moves, moves_of, moves_text
-from kvorum.admin.regions import Region, beyond_cuts, cut_text, regions_of
+from kvorum.admin.fault_tolerance import Margin, Tables, margin_of
+from kvorum.admin.rebalance_progress import Moves, moves_of, moves_text
+from kvorum.admin.region_status import Region, beyond_cuts, cut_text, regions_of
 from kvorum.admin.status import (
     Belief,
     NodeState,
@@ -20,11 +20,11 @@ from kvorum.admin.status import (
     problems_of,
     states_of,
 )
-from kvorum.client.details import Statuses
+from kvorum.client.inspection_results import Statuses
 from kvorum.errors import KvorumError
-from kvorum.http.schemas import No, Yes, either
-from kvorum.model.regions import region_name
-from kvorum.model.topology import Topology
+from kvorum.http.openapi_schemas import No, Yes, either
+from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.topology import Topology
 from kvorum.server.environment import Event
 from kvorum.wire.messages import StatusAnswer
 

@@ -11,8 +11,24 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvorum.admin.api import Api
-from kvorum.admin.bodies import (
+from kvorum.admin.data_browser import (
+    RECORDS_MAX,
+    ChangeWish,
+    DeleteWish,
+    Keys,
+    Records,
+    change,
+    delete,
+    show_keys,
+    show_records,
+)
+from kvorum.admin.explain import Explained
+from kvorum.admin.handlers import Api
+from kvorum.admin.json_views import Found, Stored, Table
+from kvorum.admin.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
+from kvorum.admin.repair_status import Repairs
+from kvorum.admin.request_history import History
+from kvorum.admin.schemas import (
     HTML,
     JSON,
     NUMBER_MAX,
@@ -27,27 +43,10 @@ from kvorum.admin.bodies import (
     TableName,
     answer_of,
 )
-from kvorum.admin.browsing import (
-    RECORDS_MAX,
-    ChangeWish,
-    DeleteWish,
-    Keys,
-    Records,
-    change,
-    delete,
-    show_keys,
-    show_records,
-)
-from kvorum.admin.documents import Found, Stored, Table
-from kvorum.admin.explanation import Explained
-from kvorum.admin.history import History
-from kvorum.admin.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
-from kvorum.admin.repairs import Repairs
 from kvorum.admin.status import SilentNode, SpeakingNode, Status
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer
-from kvorum.http.problems import HttpProblem
-from kvorum.http.queries import parse_query
-from kvorum.http.schemas import (
+from kvorum.http.openapi_schemas import (
     Document,
     answer,
     body_of,
@@ -57,6 +56,7 @@ from kvorum.http.schemas import (
     schema_of,
     schemas_of,
 )
+from kvorum.http.query_string import parse_query
 
 SCRIPT: Final = "text/javascript; charset=utf-8"
 PAGES: Final = {  # path: file, media type

@@ -5,16 +5,16 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from kvorum.admin.documents import duration_text
-from kvorum.admin.moves import Moves, lacking, moves_of, unheard_regions
-from kvorum.admin.regions import CONNECTS_WITHIN, Region, beyond_cuts, regions_of
-from kvorum.client.details import Statuses, answers_in
+from kvorum.admin.json_views import duration_text
+from kvorum.admin.rebalance_progress import Moves, lacking, moves_of, unheard_regions
+from kvorum.admin.region_status import CONNECTS_WITHIN, Region, beyond_cuts, regions_of
+from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
-from kvorum.http.schemas import No, Yes, documented, either
-from kvorum.model.members import State
+from kvorum.http.openapi_schemas import No, Yes, documented, either
+from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.regions import entries_of
+from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
-from kvorum.model.regions import entries_of
-from kvorum.model.topology import Member, Topology
 from kvorum.wire.messages import OperationStatus, PeerStatus, RegionStatus, StatusAnswer
 
 HINTS_OVERDUE: Final = 600_000_000  # microseconds that a hint may wait before people are told

@@ -7,12 +7,14 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh3_128_hexdigest
 
-from kvorum.backup.contents import BackupDamaged
+from kvorum.backup.data_file import BackupDamaged
 from kvorum.errors import SettingsInvalid
 from kvorum.model.users import Register
 
 FORMAT: Final = 1  # of each new backup
-FORMAT_THINNED: Final = 2  # its index says only what differs from the next backup (``indexes.py``)
+FORMAT_THINNED: Final = (
+    2  # its index says only what differs from the next backup (``index_file.py``)
+)
 
 
 # The ``name`` of a table, its ``id`` in hexadecimal, and the settings that ``create_table`` takes.

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvorum.backup.files import own_files
-from kvorum.backup.folder import Backup, readable_manifests
 from kvorum.backup.manifest import SavedUsers
-from kvorum.client.blocking import Client
-from kvorum.client.questions import Ask
+from kvorum.backup.repository import Backup, readable_manifests
+from kvorum.client.ops.control_requests import Ask
+from kvorum.client.sync_client import Client
 from kvorum.errors import PASSING, BadRequest, KvorumError
-from kvorum.model.limits import table_of
+from kvorum.model.rate_limits import table_of
 from kvorum.model.users import UserRegistry, removal_of
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 

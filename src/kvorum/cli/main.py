@@ -7,12 +7,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import takewhile
 
-from kvorum.cli import outcome
-from kvorum.cli.commands import ELSEWHERE, NAMES, Command, find_command
-from kvorum.cli.parameters import HELP, JSON, NoSuchOption, UsageError, nearest, parse
-from kvorum.cli.streams import OutputLost, close_standard_streams, open_standard_streams, write_line
-from kvorum.encodings import bare
+from kvorum.cli.framework import error_handling
+from kvorum.cli.framework.parser import HELP, JSON, NoSuchOption, UsageError, nearest, parse
+from kvorum.cli.framework.registry import ELSEWHERE, NAMES, Command, find_command
+from kvorum.cli.framework.stdio import (
+    OutputLost,
+    close_standard_streams,
+    open_standard_streams,
+    write_line,
+)
 from kvorum.errors import KvorumError
+from kvorum.text_encoding import bare
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -22,41 +27,43 @@ def run(arguments: Sequence[str]) -> int:
     try:
         return _run(arguments)
     except KvorumError as error:
-        return outcome.report(error, as_json)
+        return error_handling.report(error, as_json)
     except KeyboardInterrupt:
-        return outcome.INTERRUPTED
+        return error_handling.INTERRUPTED
 
 
 def _run(words: Sequence[str]) -> int:
     if words and words[0] == "help":
         words = [*words[1:], "--help"]
     if not words or words[0] in HELP.options:
-        from kvorum.cli.usage import show_overview  # Here, as others draw nothing.
+        from kvorum.cli.framework.help import show_overview  # Here, as others draw nothing.
 
         show_overview()
-        return outcome.OK if words else outcome.USAGE
+        return error_handling.OK if words else error_handling.USAGE
     if words[0] in ("--version", "version"):
         _show_version()
-        return outcome.OK
+        return error_handling.OK
     name, found = find_command(words)
     rest = words[len(name.split()) :]
     if isinstance(found, Command):
         command = found.load()
         values = _parsed(name, command, rest)
         if values is not None:
-            from kvorum.cli.output import out  # Here, as help needs none of what it imports.
+            from kvorum.cli.framework.output import (
+                out,  # Here, as help needs none of what it imports.
+            )
 
             out.as_json = bool(values.pop(JSON.name, False))
             try:
-                return command(**values) or outcome.OK
+                return command(**values) or error_handling.OK
             finally:
                 out.clear_progress()
     elif rest and rest[0] not in HELP.options:
         raise _no_such_command(name, rest[0])
-    from kvorum.cli.usage import show_help
+    from kvorum.cli.framework.help import show_help
 
     show_help(name)
-    return outcome.OK if rest else outcome.USAGE
+    return error_handling.OK if rest else error_handling.USAGE
 
 
 def _parsed(
@@ -65,7 +72,7 @@ def _parsed(
     try:
         return parse(command, words)
     except UsageError as error:
-        from kvorum.cli.usage import usage_line
+        from kvorum.cli.framework.help import usage_line
 
         error.add_note(f"Usage: {usage_line(name)}")
         error.add_note(f"kvorum {name} --help says more.")
@@ -92,14 +99,14 @@ def _summary_of(line: str) -> str:
     _, found = find_command(line.split()[1:])
     assert found is not None
     if isinstance(found, Command) and not found.summary:
-        from kvorum.cli.usage import paragraphs_of
+        from kvorum.cli.framework.help import paragraphs_of
 
         return paragraphs_of(found.load())[0]
     return found.summary
 
 
 def _show_version() -> None:
-    from kvorum.build import SOFTWARE
+    from kvorum.build_info import SOFTWARE
     from kvorum.libraries import ACTIVE
 
     text = SOFTWARE
@@ -149,9 +156,9 @@ def main() -> None:
     try:
         close_standard_streams()
     except OutputLost as error:
-        if code == outcome.OK:
-            code = outcome.report(error, _wants_json(sys.argv[1:]))
+        if code == error_handling.OK:
+            code = error_handling.report(error, _wants_json(sys.argv[1:]))
     except KeyboardInterrupt:  # Ctrl-C once more
-        code = outcome.INTERRUPTED
+        code = error_handling.INTERRUPTED
     gc.freeze()  # Else the end of the process goes through all objects, a fifth of a get.
     sys.exit(code)

@@ -17,12 +17,12 @@ from collections.abc import AsyncGenerator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
-from kvorum.client import questions, requests
 from kvorum.client.arguments import V
 from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import AsyncLifecycle
-from kvorum.client.questions import WAIT_PATIENCE
-from kvorum.client.requests import Request
+from kvorum.client.ops import control_requests, requests
+from kvorum.client.ops.control_requests import WAIT_PATIENCE
+from kvorum.client.ops.requests import Request
 from kvorum.errors import (
     PASSING,
     BadRequest,
@@ -35,7 +35,7 @@ from kvorum.errors import (
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
 
 if TYPE_CHECKING:
-    from kvorum.client.async_calls import AsyncCalls
+    from kvorum.client.api.async_table_methods import AsyncCalls
 
 # Durations are in microseconds.
 SAVE_INTERVAL: Final = 1_000_000  # between saves while a batch is being handled
@@ -252,7 +252,7 @@ class AsyncReader(Generic[V]):
         try:
             await self._run(put)
         except UnknownTable:
-            create = questions.ask_create(table, TableOptions())
+            create = control_requests.ask_create(table, TableOptions())
             put = self.consumer.save_request(table, position)
             create.timeout = put.timeout = timeout
             await self._run(create)

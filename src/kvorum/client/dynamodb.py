@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from kvorum.client.questions import Ask
+from kvorum.client.ops.control_requests import Ask
 from kvorum.errors import (
     BadRequest,
     KvorumError,
@@ -22,7 +22,7 @@ from kvorum.model.dynamodb_names import PREFIX
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 if TYPE_CHECKING:
-    from kvorum.client.contact import Contact
+    from kvorum.client.core.node_connection import Contact
 
 Item = dict[str, dict[str, Any]]  # in DynamoDB JSON
 # Microseconds to wait for a node that is alive before another node is sent the same request.

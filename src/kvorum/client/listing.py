@@ -21,9 +21,9 @@ from kvorum.client.arguments import (
     sort_key_bytes,
     whole,
 )
-from kvorum.client.questions import Ask
-from kvorum.client.requests import Get, Request, decode_found, make_get
-from kvorum.client.store import Found
+from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.requests import Get, Request, decode_found, make_get
+from kvorum.client.results import Found
 from kvorum.errors import (
     PASSING,
     KvorumError,

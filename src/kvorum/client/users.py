@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 from kvorum.client.arguments import number, whole
 from kvorum.errors import BadRequest
-from kvorum.model.limits import LIMITS, RATE_MAX, limit_pairs
+from kvorum.model.rate_limits import LIMITS, RATE_MAX, limit_pairs
 from kvorum.model.users import Level, Register
 from kvorum.wire.messages.users import UserAnswer
 

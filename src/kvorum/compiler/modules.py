@@ -13,25 +13,37 @@ MYPY_VERSION: Final = "2.4.1"
 # - types that msgspec decodes, because compiled classes do not expose their annotations;
 # - long loops in worker threads, because compiled loops hold the GIL and so stall the event loop.
 COMPILED: Final = {
-    "": "counters faults",
-    "client": "connections contact open_requests operations requests routing session sockets",
-    "dynamodb": "exchange items numbers writes",
-    "http": "connection exchange reader",
-    "model": "clock context copy counting elements hashing latency merkle numbers"
-    " quorum record ring siblings version",
-    "parts/after": "after",
-    "parts/atomic": "applying forwarding functions home lead log_row log_rows old_rows requests"
-    " seat seats slices tables",
-    "parts/ranges": "ranges",
-    "protocol": "clocks core environment node outcomes part questions timers when_durable",
-    "protocol/connections": "accepted opened peers session",
-    "protocol/copies": "delivery generations inventory merging minting places records",
-    "protocol/requests": "admission crossing far_read forward get put put_ids refusals"
-    " replica replica_set replication slices",
-    "server": "committer connection environment loop peers",
-    "storage": "buffer engine log order store",
+    "": "counters fault_points",
+    "client/core": "connection_pool node_connection pending_requests routing session",
+    "client/net": "sockets",
+    "client/ops": "multi_request requests",
+    "dynamodb": "api_call",
+    "dynamodb/items": "operations",
+    "dynamodb/schema": "numbers",
+    "dynamodb/store": "writes",
+    "features": "read_your_writes",
+    "features/atomic": "feature leader_scan mutations relay_flags requests",
+    "features/atomic/raft": "append_entries apply entry groups leader log primary_region retention",
+    "features/ranges": "range_read",
+    "http": "connection exchange request_parser",
+    "model": "binary key_hashing latency_estimator merkle quorum",
+    "model/cluster": "ring",
+    "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock merge record"
+    " stored_record version_vector",
+    "protocol": "clock_monitor core durability_queue environment feature node outcomes"
+    " request_handlers timers",
+    "protocol/connections": "inbound outbound peer_connector session",
+    "protocol/replicas": "merge_remote reap_generations record_sender record_store"
+    " table_positions table_stats version_writer",
+    "protocol/requests": "admission cross_region_read cross_region_write deduplication forward"
+    " get put put_replication range_chunks replica_handler replica_set"
+    " validation",
+    "server": "environment node_driver",
+    "server/disk": "flush_threads",
+    "server/net": "connection outbound",
+    "storage": "engine sorted_keys store wal write_buffer",
     "storage/engines": "lmdb memory",
-    "wire": "batch_server framing link requests runs",
+    "wire": "batch_client batch_server client_frames framing record_runs",
 }
 
 # No compiled module imports these packages, so changing them does not make the libraries stale.

@@ -6,16 +6,16 @@ from functools import partial
 import msgspec
 
 from kvorum.dynamodb import tool_operations
-from kvorum.dynamodb.exchange import Call, Operation
+from kvorum.dynamodb.api_call import Call, Operation
 from kvorum.dynamodb.service import OPERATIONS, DynamoApi
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
-from kvorum.protocol.connections.accepted import AcceptedSession
-from kvorum.protocol.connections.access import Caller
+from kvorum.protocol.connections.authorization import Caller
+from kvorum.protocol.connections.inbound import AcceptedSession
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.requests.refusals import FULL
-from kvorum.server.connection import Accepted
-from kvorum.server.loop import Turns
+from kvorum.protocol.requests.validation import FULL
+from kvorum.server.net.connection import Accepted
+from kvorum.server.node_driver import Turns
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery

@@ -4,7 +4,7 @@ kvorum's commands and the admin page know only the native port. They send ``Dyna
 every node answers, whether or not its DynamoDB port is open. The operations are the same code as on
 that port, so validation, indexes, streams and rights are the same too.
 
-Native puts to storage tables are refused in ``parts/atomic/requests.py``. This part refuses the
+Native puts to storage tables are refused in ``features/atomic/requests.py``. This part refuses the
 native requests that would drop, rename or reconfigure a storage table that is in use.
 """
 
@@ -12,15 +12,15 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from kvorum.dynamodb.functions import register_functions
+from kvorum.dynamodb.leader_functions import register_functions
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.part import NodePart
-from kvorum.protocol.questions import Question, anybody
-from kvorum.server.loop import Turns
+from kvorum.protocol.feature import NodePart
+from kvorum.protocol.request_handlers import Question, anybody
+from kvorum.server.node_driver import Turns
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
 

@@ -8,34 +8,28 @@ import socket
 from collections.abc import Sequence
 from typing import Final, Self
 
-from kvorum.client.addresses import Address
+from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
 from kvorum.counters import DynamoCounts
-from kvorum.dynamodb import (
-    batch,
-    declined,
-    items,
-    query,
-    statements,
-    streams,
-    tables,
-    tags,
-    transactions,
-)
-from kvorum.dynamodb.catalog import Catalog
+from kvorum.dynamodb.api_call import Call, Operation, Steps, failure_of
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.exchange import Call, Operation, Steps, failure_of
-from kvorum.dynamodb.functions import encode
-from kvorum.dynamodb.maintenance import Maintenance
+from kvorum.dynamodb.items import batch, operations, query, transactions
+from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.partiql import execute
 from kvorum.dynamodb.stalls import StallDetector
+from kvorum.dynamodb.store.catalog import Catalog
+from kvorum.dynamodb.streams import operations as streams
+from kvorum.dynamodb.tables import operations as tables
+from kvorum.dynamodb.tables import tags, unsupported
+from kvorum.dynamodb.tables.maintenance import Maintenance
 from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer, Exchange, Fixed
 from kvorum.http.headers import Headers
-from kvorum.http.problems import HttpProblem
 from kvorum.http.server import HttpServer
-from kvorum.model.hosts import is_loopback
-from kvorum.server.loop import Turns
+from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
 
@@ -62,32 +56,32 @@ def _unknown(call: Call) -> Steps[bytes]:
 
 
 OPERATIONS: Final[dict[bytes, Operation]] = {
-    b"BatchExecuteStatement": statements.batch_execute_statement,
+    b"BatchExecuteStatement": execute.batch_execute_statement,
     b"BatchGetItem": batch.batch_get_item,
     b"BatchWriteItem": batch.batch_write_item,
     b"CreateTable": tables.create_table,
-    b"DeleteItem": items.delete_item,
+    b"DeleteItem": operations.delete_item,
     b"DeleteTable": tables.delete_table,
     b"DescribeEndpoints": _describe_endpoints,
     b"DescribeLimits": _describe_limits,
     b"DescribeTable": tables.describe_table,
     b"DescribeTimeToLive": tables.describe_time_to_live,
-    b"ExecuteStatement": statements.execute_statement,
-    b"ExecuteTransaction": statements.execute_transaction,
-    b"GetItem": items.get_item,
+    b"ExecuteStatement": execute.execute_statement,
+    b"ExecuteTransaction": execute.execute_transaction,
+    b"GetItem": operations.get_item,
     b"ListTables": tables.list_tables,
     b"ListTagsOfResource": tags.list_tags_of_resource,
-    b"PutItem": items.put_item,
+    b"PutItem": operations.put_item,
     b"Query": query.query,
     b"Scan": query.scan,
     b"TagResource": tags.tag_resource,
     b"TransactGetItems": transactions.transact_get_items,
     b"TransactWriteItems": transactions.transact_write_items,
     b"UntagResource": tags.untag_resource,
-    b"UpdateItem": items.update_item,
+    b"UpdateItem": operations.update_item,
     b"UpdateTable": tables.update_table,
     b"UpdateTimeToLive": tables.update_time_to_live,
-    **declined.OPERATIONS,
+    **unsupported.OPERATIONS,
 }
 SERVICES: Final = {
     b"DynamoDB_20120810": OPERATIONS,

@@ -7,7 +7,7 @@ although the cluster may have applied the retries and already forgotten their id
 
 from typing import Final
 
-from kvorum.server.loop import Turns
+from kvorum.server.node_driver import Turns
 
 TICK_SECONDS: Final = 1.0
 # Microseconds after a stall in which a request may still come from the kernel's buffers.

@@ -12,18 +12,18 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from kvorum.dynamodb.catalog import CATALOG, Table, TableRecord, not_found
+from kvorum.dynamodb.api_call import Call, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
-from kvorum.dynamodb.exchange import Call, Operation, Steps
-from kvorum.dynamodb.functions import TOUCH_ITEM, encode
-from kvorum.dynamodb.items import check_write, write_of
-from kvorum.dynamodb.keys import digest
-from kvorum.dynamodb.requests import PutItem, StreamSpecification
-from kvorum.dynamodb.shapes import decode
-from kvorum.dynamodb.stream_rows import log_ends
-from kvorum.dynamodb.stream_wishes import with_stream
-from kvorum.dynamodb.tables import checked_name
-from kvorum.dynamodb.writes import Write, write_all
+from kvorum.dynamodb.items.operations import check_write, write_of
+from kvorum.dynamodb.leader_functions import TOUCH_ITEM, encode
+from kvorum.dynamodb.schema.key_encoding import digest
+from kvorum.dynamodb.schema.request_types import PutItem, StreamSpecification
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store.catalog import CATALOG, Table, TableRecord, not_found
+from kvorum.dynamodb.store.log_reader import log_ends
+from kvorum.dynamodb.store.writes import Write, write_all
+from kvorum.dynamodb.tables.operations import checked_name
+from kvorum.dynamodb.tables.stream_specification import with_stream
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.users import Level
 from kvorum.wire.messages import TableQuery, TableSet

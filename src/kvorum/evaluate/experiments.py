@@ -3,12 +3,12 @@
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
-from kvorum.cli.processes import LocalCluster
-from kvorum.evaluate.balance import evaluate_load_balance, evaluate_strategies
-from kvorum.evaluate.growth import USUAL_MOST, evaluate_growth
+from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.evaluate.divergent_versions import evaluate_versions
 from kvorum.evaluate.latency import NODES, evaluate_buffer, evaluate_coordination, evaluate_day
-from kvorum.evaluate.page import Section
-from kvorum.evaluate.versions import evaluate_versions
+from kvorum.evaluate.load_balance import evaluate_load_balance, evaluate_strategies
+from kvorum.evaluate.report import Section
+from kvorum.evaluate.scalability import USUAL_MOST, evaluate_growth
 from kvorum.testing.processes import running
 
 MEASURED: Final[dict[str, tuple[Callable[[list[str], float], Section], ...]]] = {

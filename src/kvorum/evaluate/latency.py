@@ -6,10 +6,10 @@ The load is that of ``kvorum bench``: clients that send the next request when on
 from math import cos, pi
 from typing import Any, Final
 
-from kvorum.cli.bench import run_load
-from kvorum.cli.load import Histogram, Load, Measured
-from kvorum.evaluate.page import MACHINE, Section, milliseconds
+from kvorum.cli.tools.bench import run_load
+from kvorum.cli.tools.load_generator import Histogram, Load, Measured
 from kvorum.evaluate.plot import Axis, Panel, draw, log_axis
+from kvorum.evaluate.report import MACHINE, Section, milliseconds
 from kvorum.model.tables import DEFAULT_TABLE
 
 NODES: Final = 5  # so that not every node is an owner of every key

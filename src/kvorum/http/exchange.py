@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.wire.messages.control import Control
+from kvorum.wire.messages.union import Control
 
 if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection

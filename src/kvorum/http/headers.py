@@ -4,7 +4,7 @@ import re
 from ipaddress import ip_address
 from typing import Final
 
-from kvorum.http.problems import HttpProblem
+from kvorum.http.errors import HttpProblem
 
 # Of curl --data, of text in fetch, of bytes in aiohttp, and of those that name none.
 DEFAULT_TYPES: Final = (

@@ -15,14 +15,14 @@ from typing import ClassVar, Final, TypeVar, cast
 
 import structlog
 
-from kvorum.client.addresses import Address
+from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
 from kvorum.http.connection import HttpConnection
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer, Exchange
 from kvorum.http.headers import Headers, is_local_host
-from kvorum.http.problems import HttpProblem
-from kvorum.server.listening import serve, stop_listening
-from kvorum.server.loop import Turns
+from kvorum.server.net.listen import serve, stop_listening
+from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
 LOOK_SECONDS: Final = 1.0

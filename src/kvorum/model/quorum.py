@@ -13,7 +13,7 @@ from librt.strings import read_i64_le
 from mypy_extensions import i64
 
 from kvorum.counters import TableCounts
-from kvorum.model.numbers import count_bits
+from kvorum.model.binary import count_bits
 
 if TYPE_CHECKING:
     from kvorum.model.tables import TableSettings
@@ -44,9 +44,9 @@ class Resolution(IntEnum):
     SIBLINGS = 0  # all are kept
     LWW = 1  # only the last is kept
     ATOMIC = 2  # there are none: one writer changes a key after another
-    SET = 3  # of elements (``elements.py``): all are kept
+    SET = 3  # of elements (``model/records/crdt_set_map.py``): all are kept
     MAP = 4  # of fields: the last one of each name is shown
-    COUNTER = 5  # of what has been added (``counting.py``): the sum is shown
+    COUNTER = 5  # of what has been added (``model/records/crdt_counter.py``): the sum is shown
 
 
 ResolutionName = Literal["siblings", "lww", "set", "map", "counter", "atomic"]

@@ -27,7 +27,7 @@ import msgspec
 from msgspec import Meta
 
 from kvorum.config import RECORD_BYTES
-from kvorum.model.hashing import TABLE_ID_BYTES, blake2b
+from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
 from kvorum.model.quorum import (
     Durability,
     DurabilityName,

@@ -9,7 +9,7 @@ request 4 to 13 times.)
 Time is an integer of microseconds and stands still within a turn: runs must repeat exactly, and
 sums of floats depend on their order.
 
-Data for peers goes into links (``wire/link.py``), one for each peer and a second for large
+Data for peers goes into links (``wire/batch_client.py``), one for each peer and a second for large
 values; the driver empties them at the end of its turn.
 """
 
@@ -21,18 +21,18 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.counters import BUCKETS, BUCKETS_END, Counters, OperationCounts, TableCounts, bucket_of
 from kvorum.errors import FAILURES, Refused, code_of
-from kvorum.faults import NO_FAULTS, Faults
+from kvorum.fault_points import NO_FAULTS, Faults
+from kvorum.model.cluster.topology import Member
 from kvorum.model.quorum import KNOWN_RESOLUTIONS, RequestSettings
-from kvorum.model.topology import Member
+from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
-from kvorum.wire.link import Link
 from kvorum.wire.messages import ControlRefused, Message
 
 if TYPE_CHECKING:
     from random import Random
 
     from kvorum.config import NodeConfig
-    from kvorum.protocol.connections.peers import Peers
+    from kvorum.protocol.connections.peer_connector import Peers
 
 LATENCIES_KEPT: Final = 2048  # of answered requests, until somebody looks at them
 
@@ -91,7 +91,7 @@ class Environment(ABC):
         # By member: for each other one; to those on call only once they were needed.
         self.links: dict[int, Link] = {}
         self.large_links: dict[int, Link] = {}
-        # Members to which connections are opened when they are needed (``model/neighbours.py``).
+        # Members to which connections are opened when they are needed (``model/cluster/peer_selection.py``).
         self.on_call: dict[int, None] = {}
         self.kept_links: list[Link] = []  # those of ``links`` to members that are not on call
         self.dirty: list[Link] = []  # those that the driver has to empty

@@ -15,16 +15,12 @@ from typing import Final
 
 from kvorum.counters import OperationCounts
 from kvorum.errors import BAD_CONTEXT, CONFLICT, NOT_ALLOWED, THROTTLED, without_assurance
-from kvorum.model.hashing import TABLE_ID_BYTES
-from kvorum.model.numbers import u32
-from kvorum.model.stored_keys import SPACE_LOG
+from kvorum.model.binary import u32
+from kvorum.model.key_hashing import TABLE_ID_BYTES
+from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, count_duration
-from kvorum.wire.codec import decode_control
-from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOWN, FrameInvalid
-from kvorum.wire.messages.after import AfterQuery
-from kvorum.wire.messages.ranges import RangeQuery
-from kvorum.wire.requests import (
+from kvorum.wire.client_frames import (
     CHANGE,
     FAILURE_HEAD_BYTES,
     GET_HEAD_BYTES,
@@ -40,6 +36,10 @@ from kvorum.wire.requests import (
     refused_frame,
     unknown_frame,
 )
+from kvorum.wire.codec import decode_control
+from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOWN, FrameInvalid
+from kvorum.wire.messages.ranges import RangeQuery
+from kvorum.wire.messages.read_your_writes import AfterQuery
 
 # Writes that also carry ``TOMBSTONE``, so that nodes which do not know them refuse them.
 NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD

@@ -1,10 +1,10 @@
-"""Puts the newest topology that this node knows in force (``topology/following.py``).
+"""Puts the newest topology that this node knows in force (``protocol/topology/sync.py``).
 
 The node applies it to all components in one step, between two messages. Requests that are under way
 go on under the new topology. The store keeps the document, so the next start begins with it,
 whatever older file it is given.
 
-A document that the cluster itself has decided can move partitions (``model/topology.py``). One that
+A document that the cluster itself has decided can move partitions (``model/cluster/topology.py``). One that
 a person has written cannot: nobody would have waited for the new owners to get their copies. So a
 running node takes from it only what leaves the holders of all partitions as they are, and takes the
 rest at its next start.
@@ -12,12 +12,12 @@ rest at its next start.
 
 from functools import partial
 
-from kvorum.model.neighbours import members_on_call
-from kvorum.model.ring import Ring
-from kvorum.model.stored_keys import KEY_TOPOLOGY
-from kvorum.model.topology import Topology, encode_topology
-from kvorum.protocol.copies.partition import is_decided
+from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Topology, encode_topology
+from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.partition_state import is_decided
 
 
 def obstacle(ring: Ring, topology: Topology) -> str:

@@ -1,6 +1,6 @@
 """Keeps the stale copies of partitions, until a person has decided about them.
 
-A stale copy has missed a reap round (``copies/generations.py``), so it may hold deleted values.
+A stale copy has missed a reap round (``protocol/replicas/reap_generations.py``), so it may hold deleted values.
 It is never served, exchanged or sent to a member. But a person may want values from it: he can list
 its records, put those that are still wanted again as new writes, and discard the rest (``kvorum
 aside``). If a key becomes stale a second time, its two copies are merged.
@@ -14,15 +14,15 @@ from contextlib import suppress
 from typing import Final
 
 from kvorum.errors import BadRequest, Overloaded
-from kvorum.model.copy import partition_key_of, record_of
-from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
-from kvorum.model.hint import OtherKey, decode_hint, joined, joined_copy
-from kvorum.model.record import record_digest
-from kvorum.model.stored_keys import KEY_ASIDE, SPACE_ASIDE
-from kvorum.protocol.background import BYTES_SHIFT, RECORD_TAKEN, Task
-from kvorum.protocol.copies.walk import ROWS_MAX, Walk
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
+from kvorum.model.keyspace import KEY_ASIDE, SPACE_ASIDE
+from kvorum.model.records.hint import OtherKey, decode_hint, joined, joined_copy
+from kvorum.model.records.record import record_digest
+from kvorum.model.records.stored_record import partition_key_of, record_of
+from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_TAKEN, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.stale_copies import (

@@ -10,26 +10,26 @@ from typing import Final, Self
 
 import msgspec
 
-from kvorum.client.addresses import Address
+from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
+from kvorum.http.basic_auth import admit
 from kvorum.http.connection import HttpConnection
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer, Exchange, Fixed
 from kvorum.http.headers import Headers
-from kvorum.http.logins import admit
-from kvorum.http.problems import HttpProblem
-from kvorum.http.reader import THROWN_AWAY_MAX
+from kvorum.http.request_parser import THROWN_AWAY_MAX
 from kvorum.http.server import HttpServer
-from kvorum.model.hosts import is_loopback
+from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Level
-from kvorum.protocol.questions import NOTHING
-from kvorum.rest.answers import Names, answer_problem
+from kvorum.protocol.request_handlers import NOTHING
 from kvorum.rest.headers import SINGLE
-from kvorum.rest.paths import INDEX, OPENAPI, TABLE, parse_target
 from kvorum.rest.put_ids import PutIds
+from kvorum.rest.responses import Names, answer_problem
 from kvorum.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.rest.tables import JSON_FIELDS
-from kvorum.server.loop import Turns
+from kvorum.rest.url_parsing import INDEX, OPENAPI, TABLE, parse_target
+from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
 # For programs whose address of DynamoDB leads here; their SDKs show the message.

@@ -10,29 +10,20 @@ from typing import Final
 
 import msgspec
 
-from kvorum.client.elements import document_of
-from kvorum.client.requests import decode_failure, decode_found, decode_stored
-from kvorum.encodings import to_base64url
+from kvorum.client.api.crdt_types import document_of
+from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
+from kvorum.http.basic_auth import check
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer
 from kvorum.http.headers import require_json
-from kvorum.http.logins import check
-from kvorum.http.problems import HttpProblem
-from kvorum.http.schemas import Ack
+from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import Level
-from kvorum.protocol.questions import Need
-from kvorum.rest.answers import (
-    NOTHING_TO_TOUCH,
-    Names,
-    etag_of,
-    nothing_found,
-    problem_code,
-    show_version,
-    sibling_document,
-)
-from kvorum.rest.documents import Outcome, Result, Results, problem_document
+from kvorum.protocol.request_handlers import Need
+from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.headers import PutId, refuse_two_ways
-from kvorum.rest.json import (
+from kvorum.rest.put_ids import SentPut
+from kvorum.rest.request_schemas import (
     Operation,
     check_fields,
     decode_batch,
@@ -43,11 +34,20 @@ from kvorum.rest.json import (
     operation_options,
     operation_put_id,
 )
-from kvorum.rest.paths import Head, parse_options
-from kvorum.rest.put_ids import SentPut
-from kvorum.rest.request import NodeRequest
+from kvorum.rest.response_schemas import Outcome, Result, Results, problem_document
+from kvorum.rest.responses import (
+    NOTHING_TO_TOUCH,
+    Names,
+    etag_of,
+    nothing_found,
+    problem_code,
+    show_version,
+    sibling_document,
+)
+from kvorum.rest.url_parsing import Head, parse_options
+from kvorum.text_encoding import to_base64url
+from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH, get_frame
 from kvorum.wire.framing import GET_OK, LENGTH_BYTES, PUT_OK, UNKNOWN
-from kvorum.wire.requests import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH, get_frame
 
 BODY_BYTES_MAX: Final = 4 << 20
 ANSWER_BYTES_MAX: Final = 16 << 20  # what gets bring together; the rest must be asked for again

@@ -8,11 +8,11 @@ it, a node knows how old a put is that comes again, and refuses one that it may 
 from binascii import unhexlify
 from typing import Final, NamedTuple
 
-from kvorum.encodings import from_base64url
+from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import ENCODED, Headers, is_plain
-from kvorum.http.problems import HttpProblem
-from kvorum.model.context import ABSENT, CHECKSUM_BYTES, HEAD_BYTES
-from kvorum.model.record import CONTENT_TYPE_BYTES_MAX
+from kvorum.model.records.causal_context import ABSENT, CHECKSUM_BYTES, HEAD_BYTES
+from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
+from kvorum.text_encoding import from_base64url
 
 # No request has two of them.
 SINGLE: Final = (

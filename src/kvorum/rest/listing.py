@@ -10,21 +10,21 @@ from typing import Final
 
 import msgspec
 
-from kvorum.client.requests import decode_failure
-from kvorum.encodings import from_base64url, to_base64url
+from kvorum.client.ops.requests import decode_failure
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import GZIP_LEVEL, STATUS_LINES
-from kvorum.http.problems import HttpProblem
-from kvorum.http.queries import parse_query, whole_number
-from kvorum.rest.answers import problem_code
-from kvorum.rest.documents import Ending, Problem, Row, problem_document
-from kvorum.rest.paths import Head
-from kvorum.rest.request import NodeRequest
-from kvorum.rest.rows import PARAMETERS, rows_of
+from kvorum.http.query_string import parse_query, whole_number
+from kvorum.rest.base_request import NodeRequest
+from kvorum.rest.listing_sources import PARAMETERS, rows_of
+from kvorum.rest.response_schemas import Ending, Problem, Row, problem_document
+from kvorum.rest.responses import problem_code
+from kvorum.rest.url_parsing import Head
+from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.control import Control
 from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
+from kvorum.wire.messages.union import Control
 
 LIMIT_DEFAULT: Final = 1000
 LIMIT_MAX: Final = 100_000

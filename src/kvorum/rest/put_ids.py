@@ -1,7 +1,7 @@
 """Ids for puts that come over HTTP, and when a coordinator may forget them.
 
 A coordinator remembers every id that may still be asked for again
-(``protocol/requests/put_ids.py``). Whoever brings an id may always ask again, so nothing is said to
+(``protocol/requests/deduplication.py``). Whoever brings an id may always ask again, so nothing is said to
 be settled. For all others the API counts under a client id of its own, shared by all its
 connections, and says with every put which is the lowest that is still open. An id whose outcome
 stayed unknown was told to its caller, who may ask again: then the API goes on under another client
@@ -15,12 +15,12 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
-from kvorum.model.record import REPEATABLE
+from kvorum.model.records.record import REPEATABLE
 from kvorum.protocol.outcomes import allowing_for_write
 from kvorum.rest.headers import PutId
-from kvorum.rest.paths import Options
+from kvorum.rest.url_parsing import Options
+from kvorum.wire.client_frames import AGAIN, put_frame
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
-from kvorum.wire.requests import AGAIN, put_frame
 
 CLIENT_ID_BYTES: Final = 8
 UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)  # the refusals with status 503

@@ -10,10 +10,9 @@ from typing import Final, NamedTuple
 
 from kvorum import __version__
 from kvorum.config import NodeConfig
+from kvorum.http.errors import RETRY_AFTER_SECONDS, HttpProblem
 from kvorum.http.exchange import Exchange, Fixed
-from kvorum.http.problems import RETRY_AFTER_SECONDS, HttpProblem
-from kvorum.http.queries import parse_query
-from kvorum.http.schemas import (
+from kvorum.http.openapi_schemas import (
     PLACE,
     Document,
     answer,
@@ -24,19 +23,22 @@ from kvorum.http.schemas import (
     schema_of,
     schemas_of,
 )
+from kvorum.http.query_string import parse_query
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.tables import OPTION_TYPES
 from kvorum.model.users import MONITOR, Level
-from kvorum.protocol.questions import NOTHING, Need
-from kvorum.rest import json
+from kvorum.protocol.request_handlers import NOTHING, Need
+from kvorum.rest import request_schemas
 from kvorum.rest.batch import Batch
-from kvorum.rest.changes import Changed, TableChanges
-from kvorum.rest.documents import KINDS, Keys, Problem, Results, Siblings, Table, Tables
-from kvorum.rest.elements import Change, KeyChange
-from kvorum.rest.json import Context, PutIdText
+from kvorum.rest.change_stream import Changed, TableChanges
+from kvorum.rest.crdt_updates import Change, KeyChange
 from kvorum.rest.keys import KeyGet, KeyPut
 from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, KeyListing
-from kvorum.rest.paths import (
+from kvorum.rest.long_poll import WaitingGet
+from kvorum.rest.request_schemas import Context, PutIdText
+from kvorum.rest.response_schemas import KINDS, Keys, Problem, Results, Siblings, Table, Tables
+from kvorum.rest.tables import TableChange, TableEnd, TableShow, TablesShow
+from kvorum.rest.url_parsing import (
     BATCH,
     CHANGES,
     DELETE_OPTIONS,
@@ -55,9 +57,7 @@ from kvorum.rest.paths import (
     Head,
     parse_options,
 )
-from kvorum.rest.tables import TableChange, TableEnd, TableShow, TablesShow
-from kvorum.rest.waiting import WaitingGet
-from kvorum.wire.requests import SIBLINGS_TOLD
+from kvorum.wire.client_frames import SIBLINGS_TOLD
 
 Make = Callable[[Head], Exchange]
 _ANYWHERE: Final = (
@@ -361,7 +361,7 @@ ROUTES: Final = {
         b"POST": Operation(Batch, _described(
             "batch", "Many requests at once, each with its own outcome", {"200": answer(Results)},
             ("bad_path", "bad_body", "unknown_table", "too_large", "unsupported_media_type"),
-            _options("timeout_ms"), body_of(json.Batch),
+            _options("timeout_ms"), body_of(request_schemas.Batch),
         )),
     }, Level.READ, Level.READ),  # Its puts are looked at one by one.
     CHANGES: Route({
@@ -453,7 +453,7 @@ def _path(name: str, most: int) -> Document:
 
 
 def _schemas() -> Document:
-    schemas = schemas_of(Change, Siblings, Keys, Tables, Results, json.Batch, Changed)
+    schemas = schemas_of(Change, Siblings, Keys, Tables, Results, request_schemas.Batch, Changed)
     schemas["Bytes"] |= {"minProperties": 1, "maxProperties": 1}
     wish = schemas["Table"]["properties"]
     settings = {name: wish[name] for name in (*OPTION_TYPES, "limits")}

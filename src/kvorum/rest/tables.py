@@ -8,18 +8,18 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.client.details import describe_tables
+from kvorum.client.inspection_results import describe_tables
 from kvorum.errors import BAD_REQUEST
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer
 from kvorum.http.headers import require_json
-from kvorum.http.problems import HttpProblem
-from kvorum.http.queries import parse_query
-from kvorum.rest.answers import answer_problem
-from kvorum.rest.documents import Tables, table_document
+from kvorum.http.query_string import parse_query
+from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.headers import refuse_conditions
-from kvorum.rest.json import decode_table
-from kvorum.rest.paths import Head
-from kvorum.rest.request import NodeRequest
+from kvorum.rest.request_schemas import decode_table
+from kvorum.rest.response_schemas import Tables, table_document
+from kvorum.rest.responses import answer_problem
+from kvorum.rest.url_parsing import Head
 from kvorum.wire.messages import (
     ControlRefused,
     TableAnswer,
@@ -29,7 +29,7 @@ from kvorum.wire.messages import (
     TableQuery,
     TableSet,
 )
-from kvorum.wire.messages.control import Control
+from kvorum.wire.messages.union import Control
 
 WISH_BYTES_MAX: Final = 65_536
 _ID: Final = re.compile(rb"[0-9a-fA-F]{16}")

@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from kvorum.config import NodeConfig
-from kvorum.model.neighbours import members_on_call
-from kvorum.model.ring import Ring
+from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.ring import Ring
 from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.protocol.environment import Environment
-from kvorum.server.audit import AUDITED, CHANGE, AuditFile
+from kvorum.server.audit_log import AUDITED, CHANGE, AuditFile
 
 WARNINGS: Final = (
     "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",

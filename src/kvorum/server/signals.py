@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 
 import structlog
 
-from kvorum.server.logs import LogFile
+from kvorum.server.logging_setup import LogFile
 
 EXIT_INTERRUPTED: Final = 130
 # The kernel may take the terminal away a moment after the signal.

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from kvorum.client.arguments import JSON, Codec
-from kvorum.client.blocking import Client
+from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed
 from kvorum.model.tables import LONGEST_TTL_SECONDS, SIBLINGS_MAX
 

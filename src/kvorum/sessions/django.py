@@ -16,7 +16,7 @@ from django.core.signing import JSONSerializer
 
 import kvorum
 from kvorum.client.arguments import JSON, Codec
-from kvorum.client.blocking import Client
+from kvorum.client.sync_client import Client
 from kvorum.sessions import Saved, SessionTable, is_valid_key
 
 OTHER = b"\0"  # begins what another serializer than Django's JSON has made; no JSON begins so

@@ -13,7 +13,7 @@ from flask.sessions import SecureCookieSession, SessionInterface, SessionMixin
 
 import kvorum
 from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
-from kvorum.client.blocking import Client
+from kvorum.client.sync_client import Client
 from kvorum.errors import PASSING, KvorumError
 from kvorum.sessions import Saved, SessionTable, is_valid_key
 

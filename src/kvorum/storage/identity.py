@@ -12,7 +12,7 @@ position. Without a matching marker it is ignored.
 
 A store keeps its store id only if it cannot have forgotten a write: after a clean stop, with the
 same disk, log and engine. Otherwise the start draws a new one, because two writes must never get
-the same dot (``protocol/copies/minting.py``, rule 4). That costs no more than a few bytes in
+the same dot (``protocol/replicas/version_writer.py``, rule 4). That costs no more than a few bytes in
 version vectors.
 """
 
@@ -25,7 +25,7 @@ import msgspec
 
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem
-from kvorum.storage.replay import segment_number
+from kvorum.storage.wal_replay import segment_number
 
 IDENTITY_FILE: Final = "identity"
 CLEAN_STOP_FILE: Final = "clean-stop"

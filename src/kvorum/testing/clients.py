@@ -3,17 +3,17 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from kvorum.client import requests
-from kvorum.client.addresses import Address
-from kvorum.client.blocking import Client
-from kvorum.client.calls import Calls
-from kvorum.client.logins import is_login
-from kvorum.client.questions import Ask
-from kvorum.client.requests import Call, Request
-from kvorum.client.session import Session
+from kvorum.client.api.sync_table_methods import Calls
+from kvorum.client.core.session import Session
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.credentials import is_login
+from kvorum.client.ops import requests
+from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.requests import Call, Request
+from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
-from kvorum.simulator.plan import FIRST_CLIENT
-from kvorum.simulator.shell import SimulatedShell
+from kvorum.simulator.plans.plan import FIRST_CLIENT
+from kvorum.simulator.runtime.client_io import SimulatedShell
 from kvorum.wire.messages.changes import ChangesQuery, WaitQuery
 
 if TYPE_CHECKING:

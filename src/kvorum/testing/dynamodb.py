@@ -8,9 +8,9 @@ from typing import Final
 
 import msgspec
 
-from kvorum.cli.dynamodb_tables import run_operation
-from kvorum.cli.processes import LocalCluster, NodeProcess
-from kvorum.client.blocking import Client
+from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
+from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.testing.processes import running
@@ -60,7 +60,7 @@ class DynamoDB:
     def load(self, folder: str | os.PathLike[str]) -> None:
         """Create the tables of a folder with their items, as ``kvorum dynamodb --load`` does."""
         # Imported here, so that tests which load nothing start faster.
-        from kvorum.cli.dynamodb_seeds import load_seeds, read_seeds
+        from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
 
         load_seeds(read_seeds(Path(folder)), self.address)
 

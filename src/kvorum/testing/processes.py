@@ -8,12 +8,12 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
-from kvorum.cli.outcome import IN_USE, NodeFailed
-from kvorum.cli.processes import LocalCluster, NodePorts, NodeProcess, free_ports
-from kvorum.cli.scaling import node_name
-from kvorum.client.blocking import Client
+from kvorum.cli.framework.error_handling import IN_USE, NodeFailed
+from kvorum.cli.local.scale import node_name
+from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports
+from kvorum.client.sync_client import Client
+from kvorum.model.cluster.topology import DEFAULT_N, ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
-from kvorum.model.topology import DEFAULT_N, ENTROPY_BYTES, Member, make_topology
 
 ATTEMPTS: Final = 5
 NODES_VARIABLE: Final = "KVORUM_NODES"

@@ -1,5 +1,5 @@
 // Command porcupine judges whether the history of an atomic table is linearizable. It reads a line
-// of JSON for each operation (tests/support/rivals.py), and prints the keys whose histories are not.
+// of JSON for each operation (tests/support/processes/contending_clients.py), and prints the keys whose histories are not.
 package main
 
 import (

@@ -1,7 +1,7 @@
 """Status and the admin page name the regions in which atomic tables are unavailable."""
 
 from kvorum.admin.availability import atomic_outages
-from kvorum.admin.margins import margin_of
+from kvorum.admin.fault_tolerance import margin_of
 from kvorum.testing import Cluster
 
 OUTAGE = "Outage: atomic and DynamoDB tables are unavailable"

@@ -10,14 +10,14 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.admin.metrics import GAUGES, PEER_GAUGES, Described, describe, exported, make_registry
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
-from kvorum.model.topology import Topology
+from kvorum.model.cluster.topology import Topology
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.storage.engines.memory import MemoryEngine
-from kvorum.wire.link import OK
+from kvorum.wire.batch_client import OK
 from kvorum.wire.messages import PeerStatus, StatusAnswer
-from tests.support.admin import standing_node
+from tests.support.fakes.admin import standing_node
+from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
-from tests.support.recording import OneNode
 
 NONE = 0
 # Fields of the status that are not figures: names, ids and texts, labels of others, or lists.

@@ -2,13 +2,13 @@
 
 import msgspec
 
-from kvorum.admin.moves import moves_of
+from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.status import CONNECTS_WITHIN, faults_of, problems_of, states_of
 from kvorum.errors import NoNodeReachable
-from kvorum.model.topology import Member
-from kvorum.parts.moves.succession import succeed
+from kvorum.features.rebalancing.transitions import succeed
+from kvorum.model.cluster.topology import Member
+from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
-from tests.support.recording import OneNode
 
 
 def test_days_are_not_told_in_seconds() -> None:

@@ -10,16 +10,16 @@ from typing import Any, cast
 import pytest
 
 import kvorum
-from kvorum.backup import copying, making
-from kvorum.backup.contents import FRAME_BYTES, BackupDamaged, DataFile
-from kvorum.backup.folder import MARKER, Backup, Target, check_backup, find_backup
+from kvorum.backup import create, partition_copier
+from kvorum.backup.data_file import FRAME_BYTES, BackupDamaged, DataFile
 from kvorum.backup.manifest import Manifest
-from kvorum.client.questions import Ask
+from kvorum.backup.repository import MARKER, Backup, Target, check_backup, find_backup
+from kvorum.client.ops.control_requests import Ask
 from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid
-from kvorum.model.copy import NO_OWN, pack_copy, record_of
-from kvorum.model.hashing import engine_key
-from kvorum.model.record import first_record
-from kvorum.model.siblings import merge
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.records.merge import merge
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.testing import Cluster, clients
 from tests.support.records import dot, value
@@ -55,7 +55,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, str]]:
 
 
 def back_up(client: kvorum.Client, folder: Path, **options: Any) -> Manifest:
-    _, manifest = making.make_backup(client, folder, "a test", **options)
+    _, manifest = create.make_backup(client, folder, "a test", **options)
     return manifest
 
 
@@ -121,7 +121,7 @@ def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
     assert records_in(tmp_path) == held(cluster)
     assert asked.count((2, "HashesQuery")) == 1, "it is waited for again and again"
     cluster.kill("c")
-    monkeypatch.setattr(copying, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(partition_copier, "PATIENCE_SECONDS", 0)
     with pytest.raises(CommandFailed, match=r"2 of the 3 .*--incomplete"):
         back_up(client, tmp_path)
     assert back_up(client, tmp_path, takes_short=True).partitions_short == 16
@@ -161,7 +161,7 @@ def test_an_interrupted_backup_is_gone_on_with(
     cluster: Cluster, client: kvorum.Client, asked: list[tuple[int, str]], tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    monkeypatch.setattr(copying, "GROUP", 1)
+    monkeypatch.setattr(partition_copier, "GROUP", 1)
 
     def interrupt(percent: int, records: int) -> None:
         if percent == 75:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum.testing import Cluster
-from tests.support.typed import Terminal, lead_commands_to
+from tests.support.command_line import Terminal, lead_commands_to
 
 
 @pytest.fixture(scope="module")

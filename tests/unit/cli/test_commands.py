@@ -11,7 +11,7 @@ import pytest
 import kvorum
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
-from tests.support.typed import Terminal, lead_commands_to
+from tests.support.command_line import Terminal, lead_commands_to
 
 
 def test_a_get_waits_for_a_value_and_for_another_one(terminal: Terminal, cluster: Cluster) -> None:

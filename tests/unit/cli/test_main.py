@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import __version__
-from kvorum.cli import commands, outcome
+from kvorum.cli.framework import error_handling, registry
 from kvorum.errors import (
     InUse,
     KvorumError,
@@ -19,8 +19,8 @@ from kvorum.errors import (
     SettingsInvalid,
     SiblingsError,
 )
-from kvorum.model.topology import decode_topology
-from tests.support.typed import kvorum
+from kvorum.model.cluster.topology import decode_topology
+from tests.support.command_line import kvorum
 
 
 @pytest.mark.parametrize(
@@ -28,24 +28,24 @@ from tests.support.typed import kvorum
     [
         (QuorumNotMet("too few"), 1),
         (NoNodeReachable("nobody"), 1),
-        (outcome.CommandFailed("lost"), 1),
+        (error_handling.CommandFailed("lost"), 1),
         (SettingsInvalid("wrong"), 2),
-        (outcome.NotFound("nothing"), 3),
+        (error_handling.NotFound("nothing"), 3),
         (OutcomeUnknown("perhaps", b"id"), 4),
         (SiblingsError((b"a", b"b"), b""), 5),
         (InUse("taken"), 6),
         (NotNow("the disk is full"), 1),
-        (outcome.NodeFailed("node a ended", 6), 6),
-        (outcome.NodeFailed("node a ended", 2), 2),
-        (outcome.NodeFailed("node a ended", -9), 1),
+        (error_handling.NodeFailed("node a ended", 6), 6),
+        (error_handling.NodeFailed("node a ended", 2), 2),
+        (error_handling.NodeFailed("node a ended", -9), 1),
     ],
 )
 def test_every_error_has_its_exit_code(error: KvorumError, code: int) -> None:
-    assert outcome.report(error, as_json=False) == code
+    assert error_handling.report(error, as_json=False) == code
 
 
 def test_an_error_in_json_says_all(capsys: pytest.CaptureFixture[str]) -> None:
-    assert outcome.report(OutcomeUnknown("perhaps", b"\x01"), as_json=True) == 4
+    assert error_handling.report(OutcomeUnknown("perhaps", b"\x01"), as_json=True) == 4
     assert json.loads(capsys.readouterr().err) == {
         "error": "outcome unknown",
         "kind": "OutcomeUnknown",
@@ -57,7 +57,7 @@ def test_an_error_in_json_says_all(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_an_error_for_people_is_a_line(capsys: pytest.CaptureFixture[str]) -> None:
     error: KvorumError = SiblingsError((b"a", b"b"), b"")
-    assert outcome.report(error, as_json=False) == 5
+    assert error_handling.report(error, as_json=False) == 5
     assert capsys.readouterr().err.startswith("kvorum: siblings: the key has 2 values")
 
 
@@ -66,7 +66,7 @@ def test_version() -> None:
 
 
 HEAVY = {
-    "asyncio", "kvorum.client.asynchronous", "kvorum.server", "kvorum.simulator", "kvorum.storage",
+    "asyncio", "kvorum.client.async_client", "kvorum.server", "kvorum.simulator", "kvorum.storage",
     "lmdb", "prometheus_client", "rich", "ssl", "structlog", "uvloop", "xxhash",
 }  # fmt: skip
 
@@ -80,9 +80,9 @@ HEAVY = {
         ("from kvorum.cli.main import run; run(['--help'])", HEAVY | {"msgspec", "kvorum.client"}),
         (
             "from kvorum.cli.main import run; run(['get', 'k'])",
-            HEAVY | {"pathlib", "kvorum.cli.settings", "kvorum.client.changes"},
+            HEAVY | {"pathlib", "kvorum.cli.node.settings", "kvorum.client.changes"},
         ),
-        ("import kvorum.cli.serve, kvorum.server.process", {"rich"}),
+        ("import kvorum.cli.node.serve, kvorum.server.process", {"rich"}),
     ],
 )
 def test_nobody_waits_for_modules_that_others_need(program: str, unwanted: set[str]) -> None:
@@ -101,29 +101,29 @@ def test_the_help_has_every_command_in_lines_that_fit(monkeypatch: pytest.Monkey
     code, said, _ = kvorum("--help")
     assert code == 0
     assert max(map(len, said.splitlines())) <= 60
-    for panel, below in commands.COMMANDS.items():
+    for panel, below in registry.COMMANDS.items():
         assert f"\n{panel}:\n" in said
         for name in below:
             assert f"\n  {name} " in said
 
 
-@pytest.mark.parametrize("name", commands.NAMES)
+@pytest.mark.parametrize("name", registry.NAMES)
 def test_every_command_says_in_its_help_what_the_list_says(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "1000")
     usage, _, summary, *_ = kvorum(*name.split(), "--help").out.splitlines()
     assert usage.startswith(f"Usage: kvorum {name} ")
-    assert (commands.NAMES[name].summary or summary) == summary
+    assert (registry.NAMES[name].summary or summary) == summary
 
 
-@pytest.mark.parametrize("word", commands.ELSEWHERE)
+@pytest.mark.parametrize("word", registry.ELSEWHERE)
 def test_a_word_of_other_stores_leads_to_commands_and_what_they_do(word: str) -> None:
-    assert commands.find_command(word.split())[0] != word
+    assert registry.find_command(word.split())[0] != word
     code, _, said = kvorum(*word.split())
-    names = commands.ELSEWHERE[word].split(", ")
+    names = registry.ELSEWHERE[word].split(", ")
     assert (code, said.count("\nkvorum ")) == (2, len(names) + 1)
-    assert all(commands.find_command(name.split())[1] for name in names)
+    assert all(registry.find_command(name.split())[1] for name in names)
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ import re
 import msgspec
 import pytest
 
-from kvorum.cli.commands import NAMES, Command
-from kvorum.cli.parameters import parameters_of
+from kvorum.cli.framework.parser import parameters_of
+from kvorum.cli.framework.registry import NAMES, Command
 from kvorum.config import MEANINGS, NodeConfig
 from scripts.reference import EXAMPLES, FOLDER, cli_page, pages
 

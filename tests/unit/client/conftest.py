@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.scripted import ScriptedShell
+from tests.support.fakes.scripted_session import ScriptedShell
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import pytest
 
-from kvorum.client import store
-from kvorum.client.addresses import Address, parse_address, parse_addresses
+from kvorum.client import results
+from kvorum.client.api.crdt_types import counter_change
 from kvorum.client.arguments import (
     BYTES,
     PutOptions,
@@ -21,10 +21,9 @@ from kvorum.client.arguments import (
     timeout_microseconds,
     ttl_microseconds,
 )
-from kvorum.client.elements import counter_change
 from kvorum.client.listing import RangeWalk, range_query
-from kvorum.client.operations import Update, puts_of
-from kvorum.client.questions import (
+from kvorum.client.net.addresses import Address, parse_address, parse_addresses
+from kvorum.client.ops.control_requests import (
     ask_after,
     ask_aside,
     ask_change,
@@ -35,10 +34,11 @@ from kvorum.client.questions import (
     ask_trace,
     ask_user,
 )
-from kvorum.client.requests import make_delete, make_get, make_put
+from kvorum.client.ops.multi_request import Update, puts_of
+from kvorum.client.ops.requests import make_delete, make_get, make_put
 from kvorum.errors import BadContext, BadRequest, TooLarge
+from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
 from kvorum.wire.messages import TableDrop, TableSet
-from kvorum.wire.requests import READ_FIRST, TOMBSTONE
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_delete_without_a_context_asks_the_node_to_read_first() -> None:
 
 
 def test_a_context_may_be_the_text_that_it_was_shown_as() -> None:
-    stored = store.Stored(bytes(range(256)), (), 1, 1, b"")
+    stored = results.Stored(bytes(range(256)), (), 1, 1, b"")
     assert make_delete("t", "k", stored.context_text).context == stored.context
     with pytest.raises(BadContext, match="not what a get or put gave"):
         make_delete("t", "k", "a+b/")
@@ -203,7 +203,7 @@ def test_a_time_to_live_can_be_taken_off_a_table() -> None:
 
 def test_programs_annotate_with_the_types_of_arguments_beside_those_of_results() -> None:
     names = "DurabilityName Items Key Lifetime MemberAction Merge PutItem PutItems Stored Table"
-    assert [name for name in names.split() if not hasattr(store, name)] == []
+    assert [name for name in names.split() if not hasattr(results, name)] == []
 
 
 class Number:

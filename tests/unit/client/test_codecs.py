@@ -6,10 +6,10 @@ import pytest
 
 import kvorum
 from kvorum.client.arguments import BYTES, no_such_argument
-from kvorum.client.requests import decode_found
-from kvorum.model.record import pack_value
+from kvorum.client.ops.requests import decode_found
+from kvorum.model.records.record import pack_value
+from kvorum.wire.client_frames import FOUND, get_ok_frame
 from kvorum.wire.framing import LENGTH_BYTES
-from kvorum.wire.requests import FOUND, get_ok_frame
 
 
 def found(codec: kvorum.Codec[Any], *values: bytes, node: int = 1) -> kvorum.Found[Any]:

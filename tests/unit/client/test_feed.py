@@ -12,7 +12,7 @@ from itertools import islice
 import pytest
 
 import kvorum
-from kvorum.parts.atomic import feeds
+from kvorum.features.atomic import change_feed as feeds
 from kvorum.testing import Cluster
 
 

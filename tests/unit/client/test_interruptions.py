@@ -5,10 +5,10 @@ from typing import cast
 
 import pytest
 
-from kvorum.client.driver import BlockingCall
-from kvorum.client.requests import Get, make_get
+from kvorum.client.net.driver import BlockingCall
+from kvorum.client.ops.requests import Get, make_get
 from kvorum.model.tables import TableSettings
-from tests.support.scripted import SECOND, ScriptedShell, only
+from tests.support.fakes.scripted_session import SECOND, ScriptedShell, only
 
 CARTS = TableSettings("carts", b"carts-id", 2, 2)
 
@@ -91,7 +91,7 @@ def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
     """All others wait for the answer to a question that may never have been sent."""
     first = make_get("carts", "alice", b"", None, None)
     with monkeypatch.context() as patch:
-        patch.setattr("kvorum.client.own_questions.ask_table", interrupt)
+        patch.setattr("kvorum.client.core.metadata_refresh.ask_table", interrupt)
         with pytest.raises(KeyboardInterrupt):
             world.submitted(first)
     world.session.abandon(first)

@@ -8,7 +8,7 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.listing import KeyWalk, RecordWalk
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
-from tests.support.scripted import SECOND, ScriptedShell
+from tests.support.fakes.scripted_session import SECOND, ScriptedShell
 
 
 def asked(world: ScriptedShell) -> list[tuple[int, KeysQuery]]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.streams import Streamed
+from tests.support.fakes.streams import Streamed
 
 
 @pytest.fixture

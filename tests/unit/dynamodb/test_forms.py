@@ -8,7 +8,7 @@ from typing import Any
 import botocore.session
 import pytest
 
-from tests.support.dynamodb import DynamoNode, defined, index, table
+from tests.support.fakes.dynamodb import DynamoNode, defined, index, table
 
 KEY = {"p": {"S": "a"}, "s": {"N": "1"}}
 MANY = {"m": {"M": {"x": {"L": [{"N": "1"}, {"NULL": True}]}, "a": {"B": "AA=="}}}}

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from kvorum.dynamodb import transactions
+from kvorum.dynamodb.api_call import Call
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.exchange import Call
+from kvorum.dynamodb.items import transactions
 from kvorum.dynamodb.stalls import DRAIN_TIME
-from tests.support.dynamodb import DynamoNode, index, stored_values, suspended, table
+from tests.support.fakes.dynamodb import DynamoNode, index, stored_values, suspended, table
 
 MINUTE = 60_000_000
 PAYMENT = {

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any
 
-from tests.support.dynamodb import DynamoNode, table
+from tests.support.fakes.dynamodb import DynamoNode, table
 
 TRIED = 1500
 KEY = {"p": {"S": "a"}}

@@ -7,9 +7,9 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.admin.metrics import make_registry
-from tests.support.admin import standing_node
-from tests.support.dynamodb import DynamoNode, index, refused, suspended, table
-from tests.support.http_node import request
+from tests.support.fakes.admin import standing_node
+from tests.support.fakes.dynamodb import DynamoNode, index, refused, suspended, table
+from tests.support.fakes.http_node import request
 
 KEY = {"TableName": "items", "Key": {"id": {"S": "a"}}}
 

@@ -5,10 +5,10 @@ import gzip
 import msgspec
 import pytest
 
-from kvorum.dynamodb import exchange
-from tests.support.dynamodb import DynamoNode
-from tests.support.http import Answer
-from tests.support.http_node import request
+from kvorum.dynamodb import api_call
+from tests.support.fakes.dynamodb import DynamoNode
+from tests.support.fakes.http_node import request
+from tests.support.processes.http import Answer
 
 PAGE = "http://localhost:3000"
 CORS = "access-control-allow-origin"
@@ -45,7 +45,7 @@ def test_a_web_page_may_call_only_if_a_setting_allows_it(origin: str, is_allowed
 
 def test_a_request_for_nothing_is_told_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     node = DynamoNode()
-    monkeypatch.setattr(exchange, "BODY_BYTES_MAX", 50)
+    monkeypatch.setattr(api_call, "BODY_BYTES_MAX", 50)
     for reply, status, text in (
         (node.call("ExportTableToPointInTime", b"{}"), 400, "no operation ExportTableToPointInTi"),
         (ask(node, "POST"), 400, "X-Amz-Target names no operation"),

@@ -7,12 +7,12 @@ from xml.etree import ElementTree
 
 import pytest
 
-from kvorum.evaluate import growth, strategies
-from kvorum.evaluate.balance import count_unbalanced
+from kvorum.evaluate import partitioning_strategies, scalability
+from kvorum.evaluate.divergent_versions import count_versions
 from kvorum.evaluate.experiments import run_experiments
-from kvorum.evaluate.page import draw_page
-from kvorum.evaluate.versions import count_versions
-from tests.support.typed import kvorum
+from kvorum.evaluate.load_balance import count_unbalanced
+from kvorum.evaluate.report import draw_page
+from tests.support.command_line import kvorum
 
 
 def test_robots_that_share_a_cart_make_versions() -> None:
@@ -21,8 +21,15 @@ def test_robots_that_share_a_cart_make_versions() -> None:
 
 
 def test_the_strategies_are_as_even_as_in_figure_8() -> None:
-    (row,) = strategies.measure(strategies.Plan((30,), (4,), draws=2, seed=1))
-    assert [round(row[way], 3) for way in strategies.WAYS] == [0.517, 0.518, 0.853, 0.985]
+    (row,) = partitioning_strategies.measure(
+        partitioning_strategies.Plan((30,), (4,), draws=2, seed=1)
+    )
+    assert [round(row[way], 3) for way in partitioning_strategies.WAYS] == [
+        0.517,
+        0.518,
+        0.853,
+        0.985,
+    ]
 
 
 def test_fewer_nodes_are_out_of_balance_at_high_load() -> None:
@@ -53,19 +60,19 @@ def test_a_page_that_cannot_be_written_is_told_before_anything_is_measured() -> 
 def test_an_interrupted_curve_keeps_the_sizes_that_are_done(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    done = growth.measure_size(3, seed=1, effort=0.02)
+    done = scalability.measure_size(3, seed=1, effort=0.02)
     gc.enable()
 
-    def interrupted(*_: object) -> Iterator[growth.Size]:
+    def interrupted(*_: object) -> Iterator[scalability.Size]:
         yield done
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(growth, "measure_sizes", interrupted)
-    sections = growth.evaluate_growth(seed=1, effort=1.0, most=1000)
+    monkeypatch.setattr(scalability, "measure_sizes", interrupted)
+    sections = scalability.evaluate_growth(seed=1, effort=1.0, most=1000)
     assert [[row[0] for row in section.rows] for section in sections] == [["3"], ["3"]]
 
 
 def test_large_clusters_are_announced() -> None:
-    assert not growth.expense(growth.USUAL_MOST)
-    assert "1000 nodes take about" in growth.expense(1000)
-    assert growth.sizes_up_to(500) == [3, 10, 30, 100, 300, 500]
+    assert not scalability.expense(scalability.USUAL_MOST)
+    assert "1000 nodes take about" in scalability.expense(1000)
+    assert scalability.sizes_up_to(500) == [3, 10, 30, 100, 300, 500]

@@ -8,14 +8,14 @@ from structlog.testing import capture_logs
 from kvorum.config import NodeConfig
 from kvorum.http.connection import LARGE_READ, WAITING_MAX
 from kvorum.http.exchange import Exchange
-from kvorum.http.reader import HEADERS_MAX
+from kvorum.http.request_parser import HEADERS_MAX
 from kvorum.http.server import IDLE_AFTER
+from kvorum.wire.batch_client import OK
+from kvorum.wire.client_frames import refused_frame
 from kvorum.wire.codec import encode
-from kvorum.wire.link import OK
 from kvorum.wire.messages import TableAnswer
-from kvorum.wire.requests import refused_frame
-from tests.support.http_node import Client, HttpNode, code_of, refused, request
-from tests.support.recording import OneNode
+from tests.support.fakes.http_node import Client, HttpNode, code_of, refused, request
+from tests.support.fakes.recording import OneNode
 
 PUT = "/tables/default/keys/a?durability=none"
 GET = "/tables/default/keys/a"

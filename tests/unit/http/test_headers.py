@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import (
     accepts,
     accepts_gzip,
@@ -11,7 +12,6 @@ from kvorum.http.headers import (
     require_json,
     without_authority,
 )
-from kvorum.http.problems import HttpProblem
 
 JSON = b"application/json"
 MULTIPART = b"multipart/mixed"

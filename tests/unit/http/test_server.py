@@ -4,12 +4,12 @@ from typing import Any, cast
 
 from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer, Exchange, Fixed
 from kvorum.http.headers import Headers
-from kvorum.http.problems import HttpProblem
 from kvorum.http.server import HttpServer
-from kvorum.server.loop import Turns
-from tests.support.http_node import Client, HttpNode
+from kvorum.server.node_driver import Turns
+from tests.support.fakes.http_node import Client, HttpNode
 
 
 class Echo(HttpServer):

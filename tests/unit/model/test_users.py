@@ -5,7 +5,7 @@ from itertools import permutations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.limits import BYTES, LIMITS, REQUESTS, subject_of
+from kvorum.model.rate_limits import BYTES, LIMITS, REQUESTS, subject_of
 from kvorum.model.users import (
     EVERYTHING,
     KEYS_MAX,

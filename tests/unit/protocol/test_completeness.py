@@ -5,9 +5,9 @@ import typing
 import pytest
 
 from kvorum.wire.framing import FrameInvalid
-from kvorum.wire.messages.control import Control
+from kvorum.wire.messages.union import Control
 from tests.golden.samples import CONTROL_MESSAGES
-from tests.support.recording import OneNode
+from tests.support.fakes.recording import OneNode
 
 FROM_CLIENTS = {
     "TopologyQuery", "TableQuery", "TableList", "TableCreate", "TableSet", "TableDrop",

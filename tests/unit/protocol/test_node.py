@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvorum.client.store import Stored
+from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
-from kvorum.model.stored_keys import KEY_LEASE
-from kvorum.model.topology import decode_topology
+from kvorum.model.cluster.topology import decode_topology
+from kvorum.model.keyspace import KEY_LEASE
 from kvorum.protocol.node import SWEEP_INTERVAL
-from kvorum.protocol.tables.tables import CONFIRM_PATIENCE
+from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
+from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER
 from kvorum.wire.framing import FrameInvalid
-from kvorum.wire.link import OK, UNRESPONSIVE_AFTER
 from kvorum.wire.messages import (
     NOT_COMPARED,
     UNEQUAL,
@@ -18,10 +18,10 @@ from kvorum.wire.messages import (
     TopologyAnswer,
     TopologyQuery,
 )
-from kvorum.wire.messages.exchange import ExchangeDigest
-from tests.support import recording
+from kvorum.wire.messages.anti_entropy import ExchangeDigest
+from tests.support.fakes import recording
+from tests.support.fakes.recording import WALL, OneNode, RecordingHandler, Refusal
 from tests.support.members import next_epoch, some_topology
-from tests.support.recording import WALL, OneNode, RecordingHandler, Refusal
 
 PROBE_INTERVAL = NodeConfig().probe_interval_ms * 1000
 PEER_DEAD = NodeConfig().peer_dead_timeout_ms * 1000

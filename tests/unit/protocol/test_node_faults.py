@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvorum.client.store import Stored
+from kvorum.client.results import Stored
 from kvorum.errors import OVERLOADED
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.messages import TableAnswer, TableCreate
-from tests.support.recording import OneNode
+from tests.support.fakes.recording import OneNode
 
 HOUR = 3_600_000_000
 SECOND = 1_000_000

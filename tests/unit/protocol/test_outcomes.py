@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from kvorum.client.requests import make_put
+from kvorum.client.ops.requests import make_put
 from kvorum.config import NodeConfig
 from kvorum.errors import (
     BAD_CONTEXT,
@@ -17,11 +17,11 @@ from kvorum.errors import (
     OutcomeUnknown,
     QuorumNotMet,
 )
-from kvorum.parts.atomic.functions import FUNCTIONS, Changed
-from kvorum.parts.atomic.tables import AtomicTables
-from kvorum.protocol.copies.minting import NotWritten
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.mutations import FUNCTIONS, Changed
 from kvorum.protocol.outcomes import allowing_for_write
-from kvorum.wire.requests import (
+from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.wire.client_frames import (
     CHANGE,
     DEFAULT,
     FORWARDED,
@@ -31,9 +31,9 @@ from kvorum.wire.requests import (
     refused_with,
     unknown_frame,
 )
-from tests.support.recording import OneNode, Unknown
-from tests.support.wired import Cluster
-from tests.unit.parts.atomic.test_home import SEATS, cut_off, in_us
+from tests.support.fakes.recording import OneNode, Unknown
+from tests.support.fakes.wired_nodes import Cluster
+from tests.unit.features.atomic.raft.test_primary_region import SEATS, cut_off, in_us
 from tests.unit.protocol.requests.test_forward import foreign_key
 
 DEADLINE = NodeConfig().request_timeout_ms * 1000

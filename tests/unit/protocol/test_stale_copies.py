@@ -3,13 +3,13 @@
 import pytest
 
 from kvorum.errors import BAD_REQUEST
-from kvorum.model.copy import NO_OWN, pack_copy
-from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.hint import Hint
-from kvorum.model.record import Value, first_record, record_digest, split_values
-from kvorum.protocol.copies.generations import CONFIRM_PATIENCE, make_generation
-from kvorum.protocol.copies.partition import FIRST, NOT_READY
-from kvorum.protocol.copies.walk import ROWS_MAX
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.records.hint import Hint
+from kvorum.model.records.record import Value, first_record, record_digest, split_values
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.protocol.replicas.partition_state import FIRST, NOT_READY
+from kvorum.protocol.replicas.reap_generations import CONFIRM_PATIENCE, make_generation
+from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.stale_copies import TROUBLE_PAUSE, StaleCopies
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused
@@ -22,7 +22,7 @@ from kvorum.wire.messages.stale_copies import (
     AsideQuery,
     CopyAside,
 )
-from tests.support.recording import OneNode, generation_of
+from tests.support.fakes.recording import OneNode, generation_of
 from tests.support.records import dot, value
 
 

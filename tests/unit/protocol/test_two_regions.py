@@ -3,21 +3,21 @@
 from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
-from kvorum.model.regions import entries_of
-from kvorum.model.ring import Ring
-from kvorum.model.topology import Word
-from kvorum.parts.deletes.deletes import Deletes
-from kvorum.parts.moves.moves import Moves
-from kvorum.parts.moves.succession import RECOVERED, succeed
-from kvorum.protocol.copies.generations import ADOPTION_PATIENCE
-from kvorum.protocol.copies.partition import ANYBODY
+from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.transitions import RECOVERED, succeed
+from kvorum.features.tombstones.feature import Deletes
+from kvorum.model.cluster.regions import entries_of
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Word
 from kvorum.protocol.node import SWEEP_INTERVAL
-from kvorum.wire.link import NOTHING_BEHIND, OP_GET
-from kvorum.wire.messages.members import RecoverQuery, WordTold
+from kvorum.protocol.replicas.partition_state import ANYBODY
+from kvorum.protocol.replicas.reap_generations import ADOPTION_PATIENCE
+from kvorum.wire.batch_client import NOTHING_BEHIND, OP_GET
+from kvorum.wire.client_frames import FORWARDED, TOMBSTONE
+from kvorum.wire.messages.membership_changes import RecoverQuery, WordTold
 from kvorum.wire.messages.reaping import GenerationStates
-from kvorum.wire.requests import FORWARDED, TOMBSTONE
+from tests.support.fakes.recording import OneNode, a_record
 from tests.support.members import some_members, some_topology
-from tests.support.recording import OneNode, a_record
 from tests.support.records import dot, record_of_dots
 
 TWO = some_topology(6, 3, regions=("eu", "us"))  # The others of member 1 are 3 and 5.

@@ -10,10 +10,10 @@ from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.rest.headers import PutId
-from kvorum.wire.link import AWAITED_FOR, OK
-from tests.support.http import Answer
-from tests.support.http_node import Client, HttpNode, problem, request
-from tests.support.recording import OneNode
+from kvorum.wire.batch_client import AWAITED_FOR, OK
+from tests.support.fakes.http_node import Client, HttpNode, problem, request
+from tests.support.fakes.recording import OneNode
+from tests.support.processes.http import Answer
 
 KEY = "/tables/default/keys/alice"
 NONE = "?durability=none"

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from kvorum.config import NodeConfig
-from kvorum.rest.documents import KINDS
-from kvorum.rest.paths import DELETE_OPTIONS, PUT_OPTIONS, READ_OPTIONS
+from kvorum.rest.response_schemas import KINDS
 from kvorum.rest.routes import openapi
+from kvorum.rest.url_parsing import DELETE_OPTIONS, PUT_OPTIONS, READ_OPTIONS
 
 ROOT = Path(__file__).parents[3]
 TEXT = (ROOT / "docs" / "reference" / "http.md").read_text()

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from kvorum.rest.routes import openapi
-from tests.support.http import Answer
-from tests.support.http_node import Client, HttpNode, code_of
-from tests.support.recording import OneNode
+from tests.support.fakes.http_node import Client, HttpNode, code_of
+from tests.support.fakes.recording import OneNode
+from tests.support.processes.http import Answer
 
 
 def ask(client: Client, method: str, path: str, document: Any = None) -> Answer:

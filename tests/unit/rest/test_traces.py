@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvorum.parts.tracing.tracer import PATIENCE, TRACES_MAX, Tracer
-from tests.support.http_node import Client, HttpNode, problem, request
-from tests.support.recording import OneNode
+from kvorum.features.request_tracing import PATIENCE, TRACES_MAX, Tracer
+from tests.support.fakes.http_node import Client, HttpNode, problem, request
+from tests.support.fakes.recording import OneNode
 
 KEY = "/tables/default/keys/alice"
 NONE = "?durability=none"

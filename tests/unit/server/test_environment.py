@@ -6,7 +6,7 @@ from queue import SimpleQueue
 import pytest
 
 from kvorum.config import NodeConfig
-from kvorum.model.ring import Ring
+from kvorum.model.cluster.ring import Ring
 from kvorum.server.environment import ServerEnvironment
 from tests.support.members import some_topology
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from kvorum.simulator.disk import Disk
-from kvorum.storage.commit import drain
+from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineFailed, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
+from kvorum.storage.flush import drain
 from kvorum.storage.identity import (
     CLEAN_STOP_FILE,
     EARLIER_MAX,
@@ -20,9 +20,9 @@ from kvorum.storage.identity import (
     DirectoryRefused,
     write_identity,
 )
-from kvorum.storage.replay import LogDamaged, segment_number
 from kvorum.storage.store import MAX_STAMP, Store
-from tests.support.stores import store_on
+from kvorum.storage.wal_replay import LogDamaged, segment_number
+from tests.support.fakes.stores import store_on
 
 
 class Directory:

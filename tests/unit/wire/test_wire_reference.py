@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.errors import BAD_REQUEST, CONFLICT
-from kvorum.wire import framing, requests
+from kvorum.wire import client_frames, framing
 from kvorum.wire.messages import (
     ControlRefused,
     Message,
@@ -40,11 +40,11 @@ def test_each_kind_has_its_row() -> None:
 
 def test_heads_have_the_length_that_is_said() -> None:
     for name, size in (
-        ("PUT has", requests.PUT_HEAD_BYTES),
-        ("GET has", requests.GET_HEAD_BYTES),
-        ("PUT_OK has", requests.PUT_OK_HEAD_BYTES),
-        ("GET_OK has", requests.GET_OK_HEAD_BYTES),
-        ("REFUSED and UNKNOWN have", requests.FAILURE_HEAD_BYTES),
+        ("PUT has", client_frames.PUT_HEAD_BYTES),
+        ("GET has", client_frames.GET_HEAD_BYTES),
+        ("PUT_OK has", client_frames.PUT_OK_HEAD_BYTES),
+        ("GET_OK has", client_frames.GET_OK_HEAD_BYTES),
+        ("REFUSED and UNKNOWN have", client_frames.FAILURE_HEAD_BYTES),
     ):
         assert f"\n{name} a head of {size} bytes" in TEXT
 

@@ -3,7 +3,7 @@
 While an owner is away, the first fallback of each of its partitions takes its writes. So the
 partitions of any one owner need first fallbacks that spread its load fairly over the other members.
 If that leaves a choice, the list takes next a member of a zone with the fewest members of the list
-so far, as the walk along the ring does that a new cluster begins with (``walk.py``).
+so far, as the walk along the ring does that a new cluster begins with (``legacy_fallbacks.py``).
 
 To replace a fallback is cheap, but not free: the old one hands its hints over. So a first fallback
 changes only if it would have too much to do after the loss of an owner, or stands in a worse zone,
@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from itertools import accumulate, chain
 from typing import Final
 
-from kvorum.model.placement.shares import draw
+from kvorum.model.placement.target_shares import draw
 
 FINE: Final = 1 << 10  # one replica, in the fixed-point numbers of this module
 _SLACK: Final = 20  # thousandths of its fair load that a member may have beyond it after a loss

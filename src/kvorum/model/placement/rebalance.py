@@ -1,10 +1,10 @@
 """Plans the next owners and fallbacks of all partitions from the present ones, moving the least.
 
-The rules, in this order (``check.py`` judges them):
+The rules, in this order (``validate.py`` judges them):
 
 - every partition has ``n`` owners, or all members if there are fewer;
 - its owners stand in zones as different as zones allow;
-- every member owns its fair share (``shares.py``) to the replica;
+- every member owns its fair share (``target_shares.py``) to the replica;
 - after the loss of any one member the first fallbacks share its load fairly (``fallbacks.py``);
 - as few replicas as possible get a new place;
 - nobody is first owner of far more partitions than its share, as where others have joined a single
@@ -22,10 +22,10 @@ from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.model.placement.fallbacks import FINE, Fallbacks
-from kvorum.model.placement.shares import ZoneRule, draw, fair_shares
+from kvorum.model.placement.target_shares import ZoneRule, draw, fair_shares
 
 if TYPE_CHECKING:
-    from kvorum.model.topology import Member
+    from kvorum.model.cluster.topology import Member
 
 LISTED_FALLBACKS: Final = 3  # of each partition
 _LARGE: Final = 4  # who owns more than one in so many partitions is large

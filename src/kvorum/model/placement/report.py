@@ -9,10 +9,10 @@ from typing import Final
 
 import msgspec
 
+from kvorum.model.cluster.topology import Member
 from kvorum.model.placement.fallbacks import FINE
 from kvorum.model.placement.rebalance import Placed
-from kvorum.model.placement.shares import ZoneRule, fair_shares
-from kvorum.model.topology import Member
+from kvorum.model.placement.target_shares import ZoneRule, fair_shares
 
 NAMES_MAX: Final = 4  # that a warning lists
 

@@ -9,8 +9,8 @@ A session does no I/O and has no clock. Its driver hands it frames within a turn
 queued on the ``SessionConnection`` and leave at the end of the turn, when its writes are in the
 log. If the log refuses the writes, frames that confirm them must not leave (``RefusedWrites``).
 
-``accepted.py`` has the sessions of accepted connections, ``opened.py`` those of opened ones, which
-``peers.py`` opens and keeps.
+``inbound.py`` has the sessions of accepted connections, ``outbound.py`` those of opened ones, which
+``peer_connector.py`` opens and keeps.
 """
 
 from abc import ABC, abstractmethod

@@ -11,8 +11,8 @@ An owner answers a query when what it reports is on its disk.
 from functools import partial
 from typing import Final
 
-from kvorum.model.copy import HEAD_BYTES, record_of
-from kvorum.model.record import LWW, order_of, supersedes, values_offset
+from kvorum.model.records.record import LWW, order_of, supersedes, values_offset
+from kvorum.model.records.stored_record import HEAD_BYTES, record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import first_number
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery

@@ -19,12 +19,12 @@ is this node alone, it keeps them as records.
 
 from typing import Final, NamedTuple
 
-from kvorum.model.copy import NO_OWN, with_own
-from kvorum.protocol.background import BYTES_SHIFT, RECORD_READ, RECORD_SENT, Task
-from kvorum.protocol.copies.delivery import LOST, Delivery
+from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_SENT, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.hints.hints import LOAD_SLICE, Backlog
-from kvorum.wire.link import LATER, MALFORMED, NOT_TAKEN, OK, OTHER_EPOCH, STALE_GENERATION
+from kvorum.protocol.hints.hint_store import LOAD_SLICE, Backlog
+from kvorum.protocol.replicas.record_sender import LOST, Delivery
+from kvorum.wire.batch_client import LATER, MALFORMED, NOT_TAKEN, OK, OTHER_EPOCH, STALE_GENERATION
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
 OFFER_INTERVAL: Final = 1_000_000

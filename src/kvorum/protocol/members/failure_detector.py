@@ -21,14 +21,14 @@ hears from no other member at all declares nobody dead, since it is more likely 
 Members that are dead or have left are still probed, apart from the rounds, so that their return is
 noticed.
 
-In a large cluster a node probes its neighbours alone (``model/neighbours.py``). Each member has as
+In a large cluster a node probes its neighbours alone (``model/cluster/peer_selection.py``). Each member has as
 many of them as it probes itself, so all are probed as often as in a small cluster.
 """
 
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvorum.model.members import Belief, State, doubted, refuted
+from kvorum.model.cluster.member_status import Belief, State, doubted, refuted
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest

@@ -1,6 +1,6 @@
 """Gossip: spreads beliefs about members, and topology, tables and users, at a constant load.
 
-**Rumours** (``../rumours.py``) travel on the messages that the failure detector sends anyway.
+**Rumours** (``../protocol/broadcast_queue.py``) travel on the messages that the failure detector sends anyway.
 
 **Push-pull** finds what rumours have missed. Every message names the sender's versions of topology
 and tables. Two nodes whose versions differ exchange all they know. A node also does that with the
@@ -13,9 +13,9 @@ What follows from a belief is decided by ``Membership``.
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.model.members import FIRST_INCARNATION as FIRST
-from kvorum.model.members import INCARNATION_MAX, Belief, State, is_news
-from kvorum.model.topology import TOPOLOGY_FORMAT
+from kvorum.model.cluster.member_status import FIRST_INCARNATION as FIRST
+from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State, is_news
+from kvorum.model.cluster.topology import TOPOLOGY_FORMAT
 from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import News, PushPull, PushPulled, TopologyTold, TopologyWanted

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.model.members import Belief, State
+from kvorum.model.cluster.member_status import Belief, State
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.failure_detector import FailureDetector
 from kvorum.protocol.members.gossip import Gossip
-from kvorum.wire.link import UNRESPONSIVE_AFTER
+from kvorum.wire.batch_client import UNRESPONSIVE_AFTER
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import (
     GossipMessage,

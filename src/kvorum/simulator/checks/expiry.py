@@ -6,15 +6,15 @@ world has had.
 
 from typing import TYPE_CHECKING
 
-from kvorum.model.clock import median_offset
-from kvorum.model.record import Value
+from kvorum.model.records.hybrid_clock import median_offset
+from kvorum.model.records.record import Value
 from kvorum.simulator.checks.key_history import Mint
-from kvorum.simulator.machine import EPOCH
-from kvorum.simulator.plan import SECOND
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.runtime.machine import EPOCH
 
 if TYPE_CHECKING:
-    from kvorum.simulator.process import Process
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
 
 
 class Expiry:

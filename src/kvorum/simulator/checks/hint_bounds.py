@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING
 
-from kvorum.model.hint import Hint
+from kvorum.model.records.hint import Hint
 
 if TYPE_CHECKING:
-    from kvorum.simulator.process import Process
+    from kvorum.simulator.runtime.process import Process
 
 
 def judge_hint_bounds(

@@ -8,26 +8,26 @@ history of one key.
 
 from typing import TYPE_CHECKING
 
-from kvorum.model.context import context_seen
-from kvorum.model.copy import record_of
-from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.hint import Hint, decode_hint, hinted_copy
-from kvorum.model.record import LWW, Value, order_of, split_values, supersedes
-from kvorum.model.siblings import alive, lacks_data, seen_of
-from kvorum.model.stored_keys import SPACE_GENERATIONS
-from kvorum.protocol.copies.partition import Part
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.keyspace import SPACE_GENERATIONS
+from kvorum.model.records.causal_context import context_seen
+from kvorum.model.records.hint import Hint, decode_hint, hinted_copy
+from kvorum.model.records.merge import alive, lacks_data, seen_of
+from kvorum.model.records.record import LWW, Value, order_of, split_values, supersedes
+from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.replicas.partition_state import Part
 from kvorum.simulator.checks.hint_bounds import judge_hint_bounds
 from kvorum.simulator.checks.key_history import REFUSED, Copy, KeyHistory, Mint, Write
 from kvorum.simulator.checks.merge_laws import MergeLaws
+from kvorum.simulator.checks.node_invariants import judge_bounds, judge_stuck
 from kvorum.simulator.checks.outcomes import OutcomeWitness
-from kvorum.simulator.checks.turns import judge_bounds, judge_stuck
-from kvorum.wire.requests import PutRequest
+from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
-    from kvorum.simulator.connections import Accepted
-    from kvorum.simulator.machine import Machine
-    from kvorum.simulator.process import Process
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
 
 
 class History(OutcomeWitness):

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.quorum import disk_acks_needed
-from kvorum.model.record import Value, order_of
-from kvorum.model.siblings import as_tombstone, seen_of
-from kvorum.model.version import Seen
-from kvorum.simulator.plan import TablePlan
+from kvorum.model.records.merge import as_tombstone, seen_of
+from kvorum.model.records.record import Value, order_of
+from kvorum.model.records.version_vector import Seen
+from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
-    from kvorum.simulator.machine import Machine
+    from kvorum.simulator.runtime.machine import Machine
 
 OPEN: Final = "open"
 OK: Final = "ok"

@@ -12,17 +12,17 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvorum.model.copy import record_of
-from kvorum.model.record import order_of
-from kvorum.model.regions import region_at, region_name
+from kvorum.model.cluster.regions import region_at, region_name
+from kvorum.model.records.record import order_of
+from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.checks.key_history import OK, Write
-from kvorum.simulator.plan import SECOND
+from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
-    from kvorum.simulator.atomic import AcknowledgedWrite
-    from kvorum.simulator.machine import Machine
-    from kvorum.simulator.process import Process
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
+    from kvorum.simulator.workloads.atomic_table import AcknowledgedWrite
 
 CHECK_INTERVAL: Final = SECOND // 10
 NORMAL_LAG: Final = 2 * SECOND

@@ -7,11 +7,11 @@ world are merged with two earlier ones of their key.
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.model import siblings
-from kvorum.model.record import supersedes
+from kvorum.model.records import merge as siblings
+from kvorum.model.records.record import supersedes
 
 if TYPE_CHECKING:
-    from kvorum.simulator.world import World
+    from kvorum.simulator.simulation import World
 
 ONE_OF: Final = 4  # new records, one is taken
 

@@ -4,12 +4,12 @@ from typing import TYPE_CHECKING
 
 from kvorum.simulator.checks.refused_writes import RefusedWrites
 from kvorum.simulator.checks.request_counts import RequestCounts
-from kvorum.simulator.witness import Witness
+from kvorum.simulator.observer import Witness
 
 if TYPE_CHECKING:
-    from kvorum.simulator.connections import Accepted
-    from kvorum.simulator.process import Process
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
 
 
 class OutcomeWitness(Witness):

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
-from kvorum.client.requests import Request, decode_found, make_get
+from kvorum.client.ops.requests import Request, decode_found, make_get
 from kvorum.simulator.checks.key_history import Write
-from kvorum.simulator.plan import SECOND
-from kvorum.simulator.workload import SimulatedClient
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.workloads.key_value import SimulatedClient
 
 if TYPE_CHECKING:
-    from kvorum.simulator.world import World
+    from kvorum.simulator.simulation import World
 
 # A single read may time out or be served by fallback nodes because of a slow network. Only a
 # difference that persists through all attempts is a failure.

@@ -8,16 +8,16 @@ table's log are not records, so they do not count.
 
 from typing import TYPE_CHECKING, Any
 
-from kvorum.client.requests import Request
+from kvorum.client.ops.requests import Request
 from kvorum.errors import Conflict, Refused
-from kvorum.model.copy import record_of
-from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.hint import hinted_copy
-from kvorum.model.record import Value, split_values
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.records.hint import hinted_copy
+from kvorum.model.records.record import Value, split_values
+from kvorum.model.records.stored_record import record_of
 
 if TYPE_CHECKING:
-    from kvorum.simulator.process import Process
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
 
 
 class RefusedWrites:

@@ -10,23 +10,23 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from kvorum.errors import CONFLICT, NOT_ALLOWED, THROTTLED, UNKNOWN_TABLE
-from kvorum.wire.codec import decode_answer, decode_control
-from kvorum.wire.framing import CONTROL, GET, GET_OK, LENGTH_BYTES, PUT, PUT_OK, REFUSED, UNKNOWN
-from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.after import AfterQuery
-from kvorum.wire.messages.ranges import RangeQuery
-from kvorum.wire.requests import (
+from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
     TOMBSTONE,
     PutRequest,
     unpack_get,
     unpack_request_number,
 )
+from kvorum.wire.codec import decode_answer, decode_control
+from kvorum.wire.framing import CONTROL, GET, GET_OK, LENGTH_BYTES, PUT, PUT_OK, REFUSED, UNKNOWN
+from kvorum.wire.messages import ControlRefused
+from kvorum.wire.messages.ranges import RangeQuery
+from kvorum.wire.messages.read_your_writes import AfterQuery
 
 if TYPE_CHECKING:
-    from kvorum.simulator.connections import Accepted
-    from kvorum.simulator.process import Process
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
 
 Series = tuple[bytes, str]  # table id and operation
 

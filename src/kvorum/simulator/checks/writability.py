@@ -13,7 +13,7 @@ timed out where delays are long enough for that.
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from kvorum.client.requests import Put
+from kvorum.client.ops.requests import Put
 from kvorum.config import NodeConfig
 from kvorum.errors import (
     KvorumError,
@@ -23,15 +23,15 @@ from kvorum.errors import (
     TooManySiblings,
     UnknownTable,
 )
+from kvorum.model.cluster.ring import Ring
 from kvorum.model.quorum import disk_acks_needed
-from kvorum.model.ring import Ring
 from kvorum.simulator.checks.key_history import Write
-from kvorum.simulator.plan import FIRST_CLIENT, SECOND, TablePlan
-from kvorum.simulator.workload import Operation, SimulatedClient
+from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, TablePlan
+from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
 
 if TYPE_CHECKING:
-    from kvorum.simulator.machine import Machine
-    from kvorum.simulator.world import World
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.simulation import World
 
 SHARE: Final = 0.6  # of the seeds, in which members stay away
 # Who is away, who is back, and what generations there are. A node that has nothing to do with one

@@ -9,7 +9,7 @@ Its traps, and what is done about them:
   to read it. So they are off, and the buffer's CRC in every record is what finds a flipped bit.
 - After some errors the environment refuses everything until it is opened again, with recovery.
 - A damaged byte in its log silently ends what is recovered. The storage notices by the note that
-  each moved overlay leaves in the engine (`kvorum.storage.commit`).
+  each moved overlay leaves in the engine (`kvorum.storage.flush`).
 """
 
 import os
@@ -30,7 +30,7 @@ from kvorum.storage.engine import (
     Ranges,
     Rows,
 )
-from kvorum.storage.engines.failures import COMMIT, OPEN, READ, failure
+from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.storage.engine import SCAN_BYTES, Capabilities, Engine, EngineStats, Ranges, Rows
-from kvorum.storage.order import KeyOrder
+from kvorum.storage.sorted_keys import KeyOrder
 
 DURABLE = Capabilities("memory", durable=True, trusted=False, instant=True)
 SAMPLE: Final = 1000  # records that the size of all is estimated from

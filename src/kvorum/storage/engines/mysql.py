@@ -37,7 +37,7 @@ from kvorum.storage.engine import (
     Ranges,
     Rows,
 )
-from kvorum.storage.engines.failures import COMMIT, OPEN, READ, failure
+from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -4,7 +4,7 @@ Its traps, and what is done about them:
 
 - Without its write-ahead log, readers and the writer shut each other out. With it, a damaged byte
   in that log silently ends what is recovered. The storage notices by the note that each moved
-  overlay leaves in the engine (`kvorum.storage.commit`).
+  overlay leaves in the engine (`kvorum.storage.flush`).
 - A statement that is not read to its end pins an old state, and the log grows. So each is closed.
 - A table without row numbers takes three to five times as long for values of 1 KiB.
 - Other programs may lock the file. A commit then fails for now, and so may a read, which must not
@@ -31,7 +31,7 @@ from kvorum.storage.engine import (
     Ranges,
     Rows,
 )
-from kvorum.storage.engines.failures import COMMIT, OPEN, READ, failure
+from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
 
 DATA_FILE: Final = "records.sqlite"
 LOG_SUFFIX: Final = "-wal"

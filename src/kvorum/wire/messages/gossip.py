@@ -10,9 +10,9 @@ the connection of its probe; helpers answer on their own connection.
 
 import msgspec
 
-from kvorum.model.members import Belief
+from kvorum.model.cluster.member_status import Belief
+from kvorum.model.cluster.topology import EpochNote, HomeChange, Member
 from kvorum.model.tables import TableSettings
-from kvorum.model.topology import EpochNote, HomeChange, Member
 from kvorum.model.users import Register
 from kvorum.wire.messages import Message
 

@@ -1,4 +1,4 @@
-"""Messages that measure the replication lag between regions (``protocol/exchange/lag.py``).
+"""Messages that measure the replication lag between regions (``protocol/anti_entropy/region_lag.py``).
 
 They travel between members, on control connections, and are sent only to members whose ``Welcome``
 has ``reports_lag``. Regions have their names from the topology. Times are microseconds on the

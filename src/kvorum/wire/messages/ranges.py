@@ -1,8 +1,8 @@
 """Messages that read the records between two sort keys of one partition key, page by page.
 
 Clients send ``RangeQuery`` only to nodes whose ``Welcome`` has ``ranges`` set. Between nodes a page
-is read in *slices* of a few records (``parts/ranges/ranges.py``). The coordinator asks about a
-slice by an entry of a batch (``OP_RANGE`` in ``wire/link.py``); its body is a ``SliceQuery``, and
+is read in *slices* of a few records (``features/ranges/range_read.py``). The coordinator asks about a
+slice by an entry of a batch (``OP_RANGE`` in ``wire/batch_client.py``); its body is a ``SliceQuery``, and
 the payload of the answer a ``SliceAnswer``.
 """
 

@@ -1,7 +1,7 @@
 """Messages of reap rounds: how the holders of a partition agree to remove tombstones.
 
-They travel between members, on control connections. ``parts/deletes/reaping.py`` describes the
-phases of a round, ``protocol/copies/generations.py`` the reap generations that fence it. A round
+They travel between members, on control connections. ``features/tombstones/reap_rounds.py`` describes the
+phases of a round, ``protocol/replicas/reap_generations.py`` the reap generations that fence it. A round
 runs like this:
 
     owner                                    every other holder

@@ -19,7 +19,7 @@ class CopyAside(msgspec.Struct, array_like=True, gc=False):
 
     key: bytes  # the engine key that it had; the first byte tells a hint from a record
     partition_key: bytes
-    record: bytes  # encoded as in ``model/record.py``
+    record: bytes  # encoded as in ``model/records/record.py``
     hint_for: list[int] = []  # owners that a hint was kept for; empty: it was the node's own record
 
 

@@ -5,9 +5,9 @@ from itertools import pairwise
 
 import pytest
 
-from kvorum.model.placement.check import check_plan
 from kvorum.model.placement.rebalance import Placed, first_placement, least_moves, rebalance
 from kvorum.model.placement.report import judge_placement
+from kvorum.model.placement.validate import check_plan
 from tests.support.members import some_members
 
 PARTITIONS = 1024

@@ -2,15 +2,16 @@
 
 import pytest
 
-from kvorum.client.requests import decode_failure
+from kvorum.client.ops.requests import decode_failure
 from kvorum.config import NodeConfig
 from kvorum.errors import THROTTLED
-from kvorum.model.copy import NO_OWN, pack_copy
-from kvorum.model.limits import BYTES
 from kvorum.model.quorum import Resolution
+from kvorum.model.rate_limits import BYTES
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, Level, Register, key_of, login_of
-from kvorum.protocol.connections.accepted import (
+from kvorum.protocol.connections.authorization import Access
+from kvorum.protocol.connections.inbound import (
     HTTP_ANSWER,
     IDLE_AFTER,
     STOPPED,
@@ -18,14 +19,19 @@ from kvorum.protocol.connections.accepted import (
     AcceptedSessions,
     CleanStop,
 )
-from kvorum.protocol.connections.access import Access
-from kvorum.protocol.connections.opened import open_session
-from kvorum.protocol.connections.peers import Connector
+from kvorum.protocol.connections.outbound import open_session
+from kvorum.protocol.connections.peer_connector import Connector
 from kvorum.protocol.connections.session import (
     LARGE_FRAME,
     RefusedWrites,
     Session,
     SessionConnection,
+)
+from kvorum.wire.client_frames import (
+    RESOLUTION_SHIFT,
+    get_frame,
+    get_ok_frame,
+    unpack_request_number,
 )
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import (
@@ -53,12 +59,11 @@ from kvorum.wire.messages import (
     TopologyQuery,
     Welcome,
 )
-from kvorum.wire.messages.exchange import ExchangeDigest
+from kvorum.wire.messages.anti_entropy import ExchangeDigest
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState
-from kvorum.wire.requests import RESOLUTION_SHIFT, get_frame, get_ok_frame, unpack_request_number
-from tests.support.dialling import FakePeers
+from tests.support.fakes.connectors import FakePeers
+from tests.support.fakes.recording import OneNode, RecordingHandler, RecordingPort
 from tests.support.members import next_epoch, some_topology
-from tests.support.recording import OneNode, RecordingHandler, RecordingPort
 from tests.support.records import dot, record_of_dots
 
 BOUND = 10_000

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.protocol.hints.hints import AGE_SHIFT, Backlog
+from kvorum.protocol.hints.hint_store import AGE_SHIFT, Backlog
 
 GROUP = 1 << AGE_SHIFT
 SOON_AND_LATE = st.integers(0, 8).map(lambda number: number * GROUP // 2)

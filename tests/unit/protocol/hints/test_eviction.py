@@ -3,16 +3,16 @@
 import pytest
 
 from kvorum.config import NodeConfig
-from kvorum.model.record import first_record, lww_record
-from kvorum.model.siblings import seen_of, update
+from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.record import first_record, lww_record
 from kvorum.protocol.hints.eviction import PAUSE, claim_of, is_covered
-from kvorum.wire.link import OK, OVERLOADED
+from kvorum.wire.batch_client import OK, OVERLOADED
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
-from tests.support import recording
-from tests.support.hints import Keeper
-from tests.support.recording import OneNode
+from tests.support.fakes import recording
+from tests.support.fakes.hints import Keeper
+from tests.support.fakes.recording import OneNode
+from tests.support.fakes.wired_nodes import Cluster
 from tests.support.records import BOOK, dot, value
-from tests.support.wired import Cluster
 
 ROOM = NodeConfig(hint_bytes_max=1_000, hint_bytes_per_peer_max=1_000)
 MISSING, HELD, ON_DISK = range(3)

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from kvorum.model.copy import NO_OWN, pack_copy, record_of
-from kvorum.protocol.background import RECORD_TAKEN
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.protocol.background_scheduler import RECORD_TAKEN
 from kvorum.protocol.hints import handoff
-from kvorum.wire.link import NOT_TAKEN, OK, UNRESPONSIVE_AFTER, UNWRITABLE
+from kvorum.wire.batch_client import NOT_TAKEN, OK, UNRESPONSIVE_AFTER, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
-from tests.support.hints import Keeper
+from tests.support.fakes.hints import Keeper
+from tests.support.fakes.recording import OneNode, answers_payload, entries_of, number_of
 from tests.support.members import with_entry
-from tests.support.recording import OneNode, answers_payload, entries_of, number_of
 from tests.support.records import BOOK, PEN
 
 STEP = 20_000

@@ -1,10 +1,10 @@
 """Bounds of hints among several nodes: no room for one owner is no refusal for another."""
 
-from kvorum.client.store import Stored
+from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import OVERLOADED
-from tests.support.recording import Outcome, Refusal
-from tests.support.wired import Cluster
+from tests.support.fakes.recording import Outcome, Refusal
+from tests.support.fakes.wired_nodes import Cluster
 
 NONE = 0
 HERE, FALLBACK, FULL, NEAR = 2, 5, 4, 1  # the last two are away

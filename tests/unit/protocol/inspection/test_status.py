@@ -3,9 +3,9 @@
 import pytest
 
 from kvorum.errors import Overloaded
-from kvorum.storage.buffer import Buffer
+from kvorum.storage.write_buffer import Buffer
+from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
-from tests.support.recording import OneNode
 
 AWAY = "the database server is away"
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvorum.model.members import State
+from kvorum.model.cluster.member_status import State
 from kvorum.protocol.members.failure_detector import CONFIRMATIONS, HEALTH_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
-from tests.support.gossiping import OneMember, news_of, word_of
+from tests.support.fakes.membership import OneMember, news_of, word_of
 
 SECOND = 1_000_000
 

@@ -1,10 +1,10 @@
 """Rumours: what is told to whom, how often, and how what they missed is found by comparing."""
 
-from kvorum.model.members import INCARNATION_MAX, Belief, State
+from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.rumours import BELIEFS_MAX, TELL_FACTOR
+from kvorum.protocol.broadcast_queue import BELIEFS_MAX, TELL_FACTOR
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPulled, TopologyTold
-from tests.support.gossiping import EPOCH, VERSION, OneMember, news_of, word_of
+from tests.support.fakes.membership import EPOCH, VERSION, OneMember, news_of, word_of
 
 MINUTE = 60_000_000
 

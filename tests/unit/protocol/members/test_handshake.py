@@ -6,12 +6,12 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.clocks import ROUND_TRIP_MAX
+from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX
 from kvorum.protocol.members.handshake import TWICE_PATIENCE
 from kvorum.wire.framing import PROTOCOL_VERSION
 from kvorum.wire.messages import Hello, Reject, StoreStart, Welcome
 from kvorum.wire.messages.gossip import Probe
-from tests.support.recording import OneNode
+from tests.support.fakes.recording import OneNode
 
 
 def hello_of_two(**changes: object) -> Hello:

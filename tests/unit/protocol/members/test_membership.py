@@ -2,13 +2,13 @@
 
 import msgspec
 
-from kvorum.model.members import State
-from kvorum.model.topology import encode_topology
+from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.topology import encode_topology
 from kvorum.protocol.members.membership import FAREWELLS
-from kvorum.wire.link import UNRESPONSIVE_AFTER
+from kvorum.wire.batch_client import UNRESPONSIVE_AFTER
 from kvorum.wire.messages.gossip import Probe, TopologyTold
-from tests.support.gossiping import OneMember, word_of
-from tests.support.recording import OneNode
+from tests.support.fakes.membership import OneMember, word_of
+from tests.support.fakes.recording import OneNode
 
 
 def test_the_connections_to_a_member_that_is_dead_are_made_anew() -> None:

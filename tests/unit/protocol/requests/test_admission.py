@@ -6,12 +6,11 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, OVERLOADED, TOO_LARGE, UNKNOWN_TABLE
-from kvorum.model.copy import record_of
-from kvorum.model.record import Value, split_values
+from kvorum.model.records.record import Value, split_values
+from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.requests.refusals import TTL_MAX
-from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
-from kvorum.wire.requests import (
+from kvorum.protocol.requests.validation import TTL_MAX
+from kvorum.wire.client_frames import (
     GET_HEAD_BYTES,
     MOMENT,
     PUT_HEAD_BYTES,
@@ -20,7 +19,8 @@ from kvorum.wire.requests import (
     get_frame,
     put_frame,
 )
-from tests.support.recording import OneNode, Refusal
+from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
+from tests.support.fakes.recording import OneNode, Refusal
 
 SMALL = NodeConfig(
     partition_key_bytes_max=8, sort_key_bytes_max=4, value_bytes_max=16, context_bytes_max=64

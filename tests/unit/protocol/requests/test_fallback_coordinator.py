@@ -4,15 +4,15 @@ from struct import pack
 
 import pytest
 
-from kvorum.client.store import Stored
+from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import QUORUM_NOT_MET
-from kvorum.model.hint import Hint
-from kvorum.protocol.copies.generations import make_generation
-from kvorum.protocol.copies.partition import FIRST
-from kvorum.wire.link import OK, OP_PUT, STALE_GENERATION
-from kvorum.wire.requests import FORWARDED
-from tests.support.recording import OneNode, Refusal
+from kvorum.model.records.hint import Hint
+from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.wire.batch_client import OK, OP_PUT, STALE_GENERATION
+from kvorum.wire.client_frames import FORWARDED
+from tests.support.fakes.recording import OneNode, Refusal
 
 NONE, ONE = 0, 1
 FIFTH = make_generation(5, 2)

@@ -4,10 +4,9 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
-from kvorum.protocol.copies.partition import Partition, State
+from kvorum.protocol.replicas.partition_state import Partition, State
 from kvorum.protocol.requests.forward import FIRST_SENT_OFFSET
-from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
-from kvorum.wire.requests import (
+from kvorum.wire.client_frames import (
     FORWARDED,
     REPEATABLE,
     get_ok_frame,
@@ -16,8 +15,9 @@ from kvorum.wire.requests import (
     unpack_put,
     unpack_request_number,
 )
-from tests.support.recording import OneNode, Outcome, RecordingPort, Refusal, Unknown
-from tests.support.wired import Cluster
+from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
+from tests.support.fakes.recording import OneNode, Outcome, RecordingPort, Refusal, Unknown
+from tests.support.fakes.wired_nodes import Cluster
 
 NONE = 0
 DEADLINE = 5_000_000

@@ -1,12 +1,12 @@
 """One get after the other: whom it asks, when it is answered, and who is mended by it."""
 
-from kvorum.client.store import Found
-from kvorum.model.copy import record_of
-from kvorum.model.record import lww_record
-from kvorum.model.siblings import encode
-from kvorum.wire.link import ELSEWHERE, LATER, OK, OP_GET
+from kvorum.client.results import Found
+from kvorum.model.records.merge import encode
+from kvorum.model.records.record import lww_record
+from kvorum.model.records.stored_record import record_of
+from kvorum.wire.batch_client import ELSEWHERE, LATER, OK, OP_GET
+from tests.support.fakes.recording import OneNode, a_record
 from tests.support.fault_points import HitsAt
-from tests.support.recording import OneNode, a_record
 from tests.support.records import dot, seen_of_dots, value
 
 NONE = 0

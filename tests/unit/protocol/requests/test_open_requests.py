@@ -1,8 +1,14 @@
 """Who waits is told in time, whatever stands before it in the queue."""
 
-from kvorum.wire.link import OK, UNWRITABLE
-from kvorum.wire.requests import READ_FIRST, TOMBSTONE
-from tests.support.recording import OneNode, RecordingPort, answers_payload, entries_of, number_of
+from kvorum.wire.batch_client import OK, UNWRITABLE
+from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
+from tests.support.fakes.recording import (
+    OneNode,
+    RecordingPort,
+    answers_payload,
+    entries_of,
+    number_of,
+)
 
 SECOND = 1_000_000
 

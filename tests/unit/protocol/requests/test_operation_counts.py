@@ -3,10 +3,10 @@
 from kvorum.config import NodeConfig
 from kvorum.counters import bucket_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.wire.link import OK
+from kvorum.wire.batch_client import OK
+from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
 from kvorum.wire.messages import OperationStatus, StatusAnswer, StatusQuery, TableCreate, TableDrop
-from kvorum.wire.requests import READ_FIRST, TOMBSTONE
-from tests.support.recording import OneNode
+from tests.support.fakes.recording import OneNode
 
 NONE = 0
 DEADLINE = NodeConfig().request_timeout_ms * 1000

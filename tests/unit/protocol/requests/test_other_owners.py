@@ -6,12 +6,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.model.ring import Ring
-from kvorum.model.topology import PartitionEntry
-from kvorum.protocol.copies.generations import make_generation
-from kvorum.protocol.copies.partition import FIRST
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import PartitionEntry
+from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.wire.link import (
+from kvorum.wire.batch_client import (
     LATER,
     OK,
     OP_HINT,
@@ -20,8 +20,8 @@ from kvorum.wire.link import (
     STALE_GENERATION,
     unpack_hint,
 )
+from tests.support.fakes.recording import CLIENT_ID, OneNode
 from tests.support.members import some_topology, with_entry
-from tests.support.recording import CLIENT_ID, OneNode
 
 
 class Story:

@@ -2,16 +2,16 @@
 
 import pytest
 
-from kvorum.client.store import Found, Stored
+from kvorum.client.results import Found, Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, TOO_MANY_SIBLINGS
-from kvorum.model.record import lww_record
+from kvorum.model.records.record import lww_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.wire.link import OK, OP_GET
-from kvorum.wire.requests import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH
+from kvorum.wire.batch_client import OK, OP_GET
+from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH
 from tests.support import records
-from tests.support.recording import OneNode, RecordingPort, Refusal, a_record
-from tests.support.wired import Cluster
+from tests.support.fakes.recording import OneNode, RecordingPort, Refusal, a_record
+from tests.support.fakes.wired_nodes import Cluster
 
 NONE = 0
 DELETE = TOMBSTONE | READ_FIRST

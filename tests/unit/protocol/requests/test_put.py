@@ -7,21 +7,21 @@ from typing import Any
 
 import pytest
 
-from kvorum.client.store import Stored
+from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, TOO_LARGE
-from kvorum.model.copy import NO_OWN, own_dot, partition_key_of, record_of
-from kvorum.model.record import first_record, lww_record
+from kvorum.model.records.record import first_record, lww_record
+from kvorum.model.records.stored_record import NO_OWN, own_dot, partition_key_of, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.storage.commit import sync_now
-from kvorum.wire.link import OK, UNWRITABLE
+from kvorum.storage.flush import sync_now
+from kvorum.wire.batch_client import OK, UNWRITABLE
+from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages import BulkPut, BulkTaken
-from kvorum.wire.requests import READ_FIRST, TOMBSTONE, WHOLE_RECORD
-from tests.support.recording import OneNode
+from tests.support.fakes.recording import OneNode
+from tests.support.fakes.wired_nodes import Cluster
 from tests.support.records import dot, record_of_dots, value
-from tests.support.wired import Cluster
 
 NONE, ONE, QUORUM, ALL = range(4)
 LARGE = b"x" * 100_000

@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from kvorum.client.requests import decode_stored
+from kvorum.client.ops.requests import decode_stored
 from kvorum.protocol.requests import replica_set as module
 from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
+from kvorum.wire.client_frames import LEVEL_MEMORY, LEVEL_OS, put_ok_frame
 from kvorum.wire.framing import LENGTH_BYTES
-from kvorum.wire.requests import LEVEL_MEMORY, LEVEL_OS, put_ok_frame
+from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
-from tests.support.recording import OneNode
 
 
 def replica_set(one: OneNode, owners: tuple[int, ...]) -> ReplicaSet:

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from kvorum.model.copy import NO_OWN, pack_copy, record_of
-from kvorum.model.record import first_record
-from kvorum.model.siblings import encode, merge
-from kvorum.protocol.copies.generations import make_generation
-from kvorum.protocol.copies.partition import FIRST
-from kvorum.wire.link import (
+from kvorum.model.records.merge import encode, merge
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.wire.batch_client import (
     FAILED_HERE,
     HINT_BYTES,
     LATER,
@@ -31,8 +31,8 @@ from kvorum.wire.link import (
     UNWRITABLE,
     unpack_hint,
 )
+from tests.support.fakes.recording import Answer, OneNode, a_record
 from tests.support.members import with_entry
-from tests.support.recording import Answer, OneNode, a_record
 from tests.support.records import dot, seen_of_dots, value
 
 RECORDS = {

@@ -5,14 +5,14 @@ from typing import Any
 import pytest
 
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
-from kvorum.model.copy import NO_OWN, pack_copy
+from kvorum.model.cluster.topology import Member
+from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.quorum import Durability, Resolution
-from kvorum.model.record import first_record
-from kvorum.model.stored_keys import KEY_LEASE
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableRegistry, TableSettings
-from kvorum.model.topology import Member
 from kvorum.storage.engine import EngineFailed
-from kvorum.wire.link import OK
+from kvorum.wire.batch_client import OK
 from kvorum.wire.messages import (
     ControlRefused,
     Message,
@@ -26,10 +26,10 @@ from kvorum.wire.messages import (
     TablesUpdated,
 )
 from kvorum.wire.messages.gossip import PushPull, PushPulled
+from tests.support.fakes.recording import OneNode
+from tests.support.fakes.wired_nodes import Cluster
 from tests.support.members import next_epoch, some_topology
-from tests.support.recording import OneNode
 from tests.support.records import dot, value
-from tests.support.wired import Cluster
 
 SECOND = 1_000_000
 MANY = 266  # records: more than one step removes

@@ -2,13 +2,13 @@
 
 from random import Random
 
-from kvorum.model.copy import NO_OWN, pack_copy
-from kvorum.model.hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
-from kvorum.model.record import first_record
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.tables.counting import PATIENCE
+from kvorum.protocol.tables.record_counts import PATIENCE
 from kvorum.wire.messages import TableAnswer, TableList
-from tests.support.recording import OneNode
+from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 
 OTHER = b"otherid\0"

@@ -9,13 +9,13 @@ from random import Random
 
 import pytest
 
-from kvorum.server.filesystem import DiskFolder
-from kvorum.storage.commit import drain
+from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.engines.lmdb import COMPACT_FOLDER, SPARE_BYTES, LmdbEngine, can_map
+from kvorum.storage.flush import drain
 from kvorum.storage.store import Store
+from tests.support.fakes.stores import store_on
 from tests.support.requirements import requires
-from tests.support.stores import store_on
 
 
 def rows(first: int, count: int, size: int = 1000) -> list[tuple[bytes, bytes]]:

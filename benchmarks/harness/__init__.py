@@ -1,0 +1,1 @@
+"""Clusters, load generators and result files, shared by the benchmarks."""

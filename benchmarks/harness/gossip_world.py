@@ -1,0 +1,254 @@
+"""Membership alone on virtual time: hundreds of nodes without stores, links or clients.
+
+Each node is the real ``Membership``: failure detector, gossip and beliefs. What stands for the
+world delays each message, loses some, and counts bytes. The beliefs that travel are immutable and
+shared by all who hold them, so a thousand nodes fit.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from types import SimpleNamespace
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.config import NodeConfig
+from kvorum.counters import Counters
+from kvorum.model.cluster.member_status import FIRST_INCARNATION, Belief, Members, State
+from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member
+from kvorum.model.tables import TableSettings
+from kvorum.model.users import Register
+from kvorum.protocol.broadcast_queue import Rumours
+from kvorum.protocol.environment import ClientPort, Environment
+from kvorum.protocol.members.membership import Membership
+from kvorum.protocol.timers import Timers
+from kvorum.simulator.runtime.scheduler import Schedule
+from kvorum.simulator.trace import Trace
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.gossip import GossipMessage
+
+DELAY_LEAST: Final = 300  # of one message, microseconds
+DELAY_SPAN: Final = 1_700
+TCP_CLOSES: Final = 2_000  # after which the others see the connections of a killed process end
+SECOND: Final = 1_000_000
+
+
+class SameTables:
+    """The tables and users of all nodes, so nothing of them is ever told."""
+
+    version = 1 << 63
+
+    def learn(self, tables: Sequence[TableSettings], users: Sequence[Register]) -> None:
+        assert not tables
+        assert not users
+
+    def on_told(self, member: int) -> None:
+        """No table is created here."""
+
+
+class GossipNode(Environment):
+    """One node, and the world as it sees it."""
+
+    def __init__(self, world: "GossipWorld", me: int, start_count: int) -> None:
+        self.world = world
+        self.me = me
+        self.start_count = start_count
+        self.now = world.schedule.now
+        self.wall = self.now
+        self.random = Random(f"{world.schedule.seed}/{me}/{start_count}")
+        self.counters = Counters()
+        self.links = {}
+        self.large_links = {}
+        self.on_call = {}
+        self.bytes_sent = 0
+        self.messages_sent = 0
+        self.running = True
+        self.unconnected: dict[int, None] = {}  # members whose connections have ended
+        self.timers = Timers()
+        self._wakes_at = -1
+        store_id, nonce = me.to_bytes(8, "big"), start_count.to_bytes(8, "big")
+        self.own = Belief(me, State.ALIVE, FIRST_INCARNATION, store_id, start_count, nonce)
+        others = [member for member in range(1, world.count + 1) if member != me]
+        self.members = Members(others, self.now)
+        core: Any = SimpleNamespace(
+            members=self.members, rumours=Rumours(self.members, world.config.gossip_bytes_max),
+            abilities=world.abilities,
+            env=self, others=others, me=me, following=world.following_for(self),
+            tables=SameTables(), timers=self.timers, handshakes=self, clocks=self,
+            config=world.config, ring=SimpleNamespace(is_far=lambda member: False),
+        )  # fmt: skip
+        self.membership = core.membership = Membership(core)
+        self.arm()
+
+    def own_belief(self) -> Belief:
+        return self.own
+
+    def on_heard(self, member: int, nonce: bytes) -> None:
+        """Nobody claims another's place here."""
+
+    def learn(self, member: int, asked_at: int, wall: int) -> None:
+        """All clocks are the same."""
+
+    def send(self, target: int, message: Message) -> bool:
+        if target in self.unconnected:
+            return False
+        self._dispatch(target, message)
+        return True
+
+    def _dispatch(self, target: int, message: Message) -> None:
+        self.bytes_sent += len(encode(message))
+        self.messages_sent += 1
+        self.world.carry(self.me, target, message)
+
+    def receive(self, sender: int, message: Message) -> None:
+        self.now = self.wall = self.world.schedule.now
+        assert isinstance(message, GossipMessage)
+        answer = self.membership.on_control(sender, message)
+        if answer is not None:
+            self._dispatch(sender, answer)
+        self.arm()
+
+    def meet(self, member: int) -> None:
+        """A connection to the member stands."""
+        self.now = self.wall = self.world.schedule.now
+        self.membership.on_control_open(member)
+        self.arm()
+
+    def raise_incarnation(self) -> int:
+        """Say something new of itself; the incarnation under which it is said."""
+        self.now = self.wall = self.world.schedule.now
+        gossip = self.membership.gossip
+        own = msgspec.structs.replace(gossip.own, incarnation=gossip.own.incarnation + 1)
+        gossip.own = own
+        return own.incarnation
+
+    def arm(self) -> None:
+        deadline = self.timers.next_deadline()
+        if deadline >= 0 and (self._wakes_at < 0 or deadline < self._wakes_at):
+            self._wakes_at = deadline
+            self.world.schedule.at(deadline, self._wake, deadline)
+
+    def _wake(self, time: int) -> None:
+        if not self.running or self._wakes_at != time:
+            return
+        self._wakes_at = -1
+        self.now = self.wall = self.world.schedule.now
+        self.timers.fire(self.now)
+        self.arm()
+
+    # What membership does not need, or the world does.
+
+    def entropy(self, size: int) -> bytes:
+        raise AssertionError("membership draws no ids")
+
+    def forward(self, target: int) -> ClientPort | None:
+        raise AssertionError("there are no clients")
+
+    def drop_peer(self, target: int) -> None:
+        """There are no links."""
+
+    def report(self, event: str, **detail: Any) -> None:
+        self.world.on_report(self, event, detail)
+
+    def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
+        raise AssertionError("nobody joins or leaves here")
+
+    def leave(self, reason: str) -> None:
+        raise AssertionError(reason)
+
+    def stop(self, reason: str) -> None:
+        raise AssertionError(reason)
+
+
+class GossipWorld:
+    """So many nodes, on a network that loses messages."""
+
+    def __init__(self, count: int, seed: int, loss_permille: int = 0) -> None:
+        self.count = count
+        self.config = NodeConfig()
+        self.abilities = SimpleNamespace(
+            formats=dict.fromkeys(range(1, count + 1), TOPOLOGY_FORMAT)
+        )
+        self._following = SimpleNamespace(newest=SimpleNamespace(epoch=1), epochs={})
+        self.schedule = Schedule(seed, Trace(False))
+        self.loss_permille = loss_permille
+        self._random = self.schedule.random_for("network")
+        self.watch: Callable[[GossipNode, str, dict[str, Any]], None] | None = None
+        self.nodes = {member: GossipNode(self, member, 1) for member in range(1, count + 1)}
+        self.stopped: list[GossipNode] = []
+
+    def following_for(self, node: GossipNode) -> Any:
+        """The topology of a node; here all have the same one."""
+        return self._following
+
+    def run(self, microseconds: int) -> None:
+        self.schedule.run_until(self.schedule.now + microseconds)
+
+    def carry(self, sender: int, target: int, message: Message) -> None:
+        draw = self._random.random
+        if self.loss_permille and draw() * 1000 < self.loss_permille:
+            return
+        delay = DELAY_LEAST + int(draw() * DELAY_SPAN)
+        self.schedule.after(delay, self._arrive, sender, target, message)
+
+    def _arrive(self, sender: int, target: int, message: Message) -> None:
+        node = self.nodes.get(target)
+        if node is not None:
+            node.receive(sender, message)
+
+    def on_report(self, node: GossipNode, event: str, detail: dict[str, Any]) -> None:
+        if self.watch is not None:
+            self.watch(node, event, detail)
+
+    # What befalls nodes.
+
+    def crash(self, member: int, silently: bool) -> None:
+        """A machine loses power, or only a process is killed, whose connections then end."""
+        node = self.nodes.pop(member)
+        node.running = False
+        self.stopped.append(node)
+        if not silently:
+            for other in self.nodes.values():
+                self.schedule.after(TCP_CLOSES, self._disconnect, other, member)
+
+    def _disconnect(self, node: GossipNode, member: int) -> None:
+        if node.running and member not in self.nodes:
+            node.unconnected[member] = None
+            node.membership.detector.probe_soon(member)
+
+    def start(self, member: int) -> None:
+        """A member that was gone is started again; everybody finds a connection to it."""
+        last = max(node.start_count for node in self.stopped if node.me == member)
+        node = self.nodes[member] = GossipNode(self, member, last + 1)
+        for other in self.nodes.values():
+            other.unconnected.pop(member, None)
+            if other is not node:
+                node.meet(other.me)
+                other.meet(member)
+
+    # What came of it.
+
+    def total(self, counter: str) -> int:
+        everybody = [*self.nodes.values(), *self.stopped]
+        return sum(node.counters.snapshot()[counter] for node in everybody)
+
+    @property
+    def bytes_sent(self) -> int:
+        return sum(node.bytes_sent for node in [*self.nodes.values(), *self.stopped])
+
+    def all_heard(self, member: int, incarnation: int) -> bool:
+        for node in self.nodes.values():
+            if node.me != member:
+                belief = node.members.of(member)
+                if belief is None or belief.incarnation < incarnation:
+                    return False
+        return True
+
+    def all_believe(self, member: int, state: State) -> bool:
+        for node in self.nodes.values():
+            if node.me != member:
+                belief = node.members.of(member)
+                if belief is None or belief.state != state:
+                    return False
+        return True

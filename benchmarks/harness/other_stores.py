@@ -1,0 +1,371 @@
+"""The stores that people would pick instead, each as three processes, and what is sent to them.
+
+Each is found on this machine, or reported as not measured. It runs with its usual settings but
+for addresses and directories, and as few of its own threads compete for the core as it allows.
+"""
+
+import os
+import shutil
+import socket
+import struct
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
+from hashlib import md5
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from benchmarks.harness.clusters import (
+    NODES,
+    START_PATIENCE_SECONDS,
+    Cluster,
+    ClusterFailed,
+    pinned,
+)
+from kvorum.cli.node.child_processes import free_ports
+
+KEY: Final = b"k000000000000000"  # in whose place the load generator writes each key
+CASSANDRA_JARS: Final = "CASSANDRA_JARS"  # a folder with cassandra-all and all that it needs
+CASSANDRA_PATIENCE_SECONDS: Final = 300.0
+
+
+class NotHere(Exception):
+    """A store that this machine does not have; the text says how to get it."""
+
+
+class Store(NamedTuple):
+    """A store: how it is started, and the frames that ``limit/peerload.c`` sends to it."""
+
+    start: Callable[[int, Path], AbstractContextManager[Cluster]]
+    framing: str
+    hello: bytes
+    put: Callable[[bytes], bytes]  # of a value
+    get: bytes
+
+
+@contextmanager
+def started(core: int | None, commands: Sequence[Sequence[object]], folder: Path,
+               environment: dict[str, str] | None = None) -> Iterator[list[int]]:  # fmt: skip
+    """Run servers until the end of the block; yield their process ids."""
+    running: list[subprocess.Popen[bytes]] = []
+    try:
+        with pinned(core):
+            for number, command in enumerate(commands):
+                with (folder / f"{number}.log").open("w") as log:
+                    running.append(
+                        subprocess.Popen(
+                            [str(part) for part in command],
+                            stdout=log, stderr=log, cwd=folder,
+                            env=os.environ | (environment or {}),
+                        )
+                    )  # fmt: skip
+        yield [process.pid for process in running]
+    finally:
+        for process in running:
+            process.terminate()
+        for process in running:
+            try:
+                process.wait(20)
+            except subprocess.TimeoutExpired:
+                process.kill()
+                process.wait()
+
+
+def _program(name: str, package: str) -> str:
+    found = shutil.which(name)
+    if found is None:
+        raise NotHere(f"no {name} on the path (on Debian: package {package})")
+    return found
+
+
+def wait_until(
+    ready: Callable[[], bool], who: str, patience: float = START_PATIENCE_SECONDS
+) -> None:
+    deadline = time.monotonic() + patience
+    while True:
+        try:
+            if ready():
+                return
+        except OSError:
+            pass
+        if time.monotonic() > deadline:
+            raise ClusterFailed(f"{who} did not become ready within {patience:.0f} s")
+        time.sleep(0.2)
+
+
+# Redis: a primary with its replicas; or alone, with its append-only file.
+
+
+@contextmanager
+def _redis(core: int, folder: Path, replicas: int, syncs: str = "") -> Iterator[Cluster]:
+    """``syncs`` says when the append-only file is synced; without it there is none."""
+    server = _program("redis-server", "redis-server")
+    ports = free_ports(1 + replicas)
+    commands: list[list[object]] = []
+    for port in ports:
+        own = folder / str(port)
+        own.mkdir()
+        options: list[object] = [server, "--port", port, "--bind", "127.0.0.1", "--dir", own]
+        options += ["--save", ""]
+        if syncs:
+            options += ["--appendonly", "yes", "--appendfsync", syncs]
+        options += ["--repl-diskless-sync-delay", 0]
+        if commands:
+            options += ["--replicaof", f"127.0.0.1 {ports[0]}"]
+        commands.append(options)
+
+    def has_replicas() -> bool:
+        with socket.create_connection(("127.0.0.1", ports[0]), timeout=5) as connection:
+            connection.sendall(b"WAIT %d 1000\r\n" % replicas)
+            return connection.recv(100) == b":%d\r\n" % replicas
+
+    with started(core, commands, folder) as pids:
+        wait_until(has_replicas, "Redis")
+        yield Cluster(ports[:1], pids)
+
+
+def _redis_command(*parts: bytes) -> bytes:
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(p), p) for p in parts)
+
+
+def _redis_put(value: bytes, waits: bool) -> bytes:
+    wait = _redis_command(b"WAIT", b"1", b"0") if waits else b""
+    return _redis_command(b"SET", KEY, value) + wait
+
+
+# etcd: gRPC, whose frames need no state but the number of the stream.
+
+
+@contextmanager
+def _etcd(core: int, folder: Path) -> Iterator[Cluster]:
+    server = _program("etcd", "etcd-server")
+    ports = free_ports(2 * NODES)
+    clients, peers = ports[:NODES], ports[NODES:]
+    members = ",".join(f"n{each}=http://127.0.0.1:{port}" for each, port in enumerate(peers))
+    commands = []
+    for each, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+        urls = [f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"]
+        commands.append(
+            [server, "--name", f"n{each}", "--data-dir", folder / f"n{each}",
+             "--listen-client-urls", urls[0], "--advertise-client-urls", urls[0],
+             "--listen-peer-urls", urls[1], "--initial-advertise-peer-urls", urls[1],
+             "--initial-cluster", members, "--logger", "zap"]
+        )  # fmt: skip
+
+    def is_healthy() -> bool:
+        for port in clients:
+            with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
+                connection.sendall(b"GET /health HTTP/1.0\r\n\r\n")
+                said = b""
+                while data := connection.recv(4096):
+                    said += data
+            if b'"health":"true"' not in said:
+                return False
+        return True
+
+    with started(core, commands, folder) as pids:
+        wait_until(is_healthy, "etcd")
+        yield Cluster(clients, pids)
+
+
+def _http2(kind: int, flags: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags, 0, 0, 0, 0]) + payload
+
+
+def _grpc(method: bytes, message: bytes) -> bytes:
+    """A call, with headers that are never entered into the connection's table."""
+    named = [(b"\x04", b"/etcdserverpb.KV/" + method), (b"\x01", b"localhost")]
+    named += [(b"\x0f\x10", b"application/grpc"), (b"\x00\x02te", b"trailers")]
+    headers = b"\x83\x86" + b"".join(name + bytes([len(text)]) + text for name, text in named)
+    data = b"\0" + len(message).to_bytes(4) + message
+    return _http2(1, 4, headers) + _http2(0, 1, data)
+
+
+def _field(number: int, content: bytes) -> bytes:
+    """A field of a protobuf message."""
+    length, size = len(content), b""
+    while length > 127:
+        size += bytes([length & 127 | 128])
+        length >>= 7
+    return bytes([number << 3 | 2]) + size + bytes([length]) + content
+
+
+WINDOW: Final = 2**31 - 1  # so wide that no answer has to widen it
+ETCD_HELLO: Final = (
+    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+    + _http2(4, 0, struct.pack(">HI", 4, WINDOW))
+    + _http2(8, 0, struct.pack(">I", WINDOW - 65535))
+)
+
+
+# Cassandra: its binary protocol, with prepared statements at QUORUM.
+
+QUORUM: Final = 4
+INSERT: Final = "INSERT INTO bench.kv (k, v) VALUES (?, ?)"
+SELECT: Final = "SELECT v FROM bench.kv WHERE k = ?"
+OPENED_PACKAGES: Final = (
+    "java.base/java.io", "java.base/java.lang", "java.base/java.lang.module", "java.base/java.net",
+    "java.base/java.nio", "java.base/java.util", "java.base/java.util.concurrent",
+    "java.base/java.util.concurrent.atomic", "java.base/jdk.internal.loader",
+    "java.base/jdk.internal.math", "java.base/jdk.internal.misc", "java.base/jdk.internal.module",
+    "java.base/jdk.internal.ref", "java.base/jdk.internal.reflect",
+    "java.base/jdk.internal.util.jar", "java.base/sun.nio.ch",
+    "jdk.management/com.sun.management.internal",
+)  # fmt: skip
+SETTINGS: Final = """
+cluster_name: bench
+num_tokens: 16
+partitioner: org.apache.cassandra.dht.Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+commitlog_sync: periodic
+commitlog_sync_period: 10000ms
+memtable_allocation_type: heap_buffers
+listen_address: 127.0.0.1
+rpc_address: 127.0.0.1
+start_native_transport: true
+concurrent_reads: 32
+concurrent_writes: 32
+data_file_directories: [{folder}/data]
+commitlog_directory: {folder}/log
+saved_caches_directory: {folder}/caches
+hints_directory: {folder}/hints
+cdc_raw_directory: {folder}/cdc
+storage_port: {storage}
+native_transport_port: {native}
+seed_provider:
+  - class_name: org.apache.cassandra.locator.SimpleSeedProvider
+    parameters: [{{seeds: "127.0.0.1:{seed}"}}]
+"""
+
+LOGGING: Final = """<configuration>
+  <appender name="out" class="ch.qos.logback.core.ConsoleAppender">
+    <encoder><pattern>%date %level %msg%n</pattern></encoder>
+  </appender>
+  <root level="INFO"><appender-ref ref="out"/></root>
+</configuration>
+"""
+
+
+@contextmanager
+def _cassandra(core: int, folder: Path) -> Iterator[Cluster]:
+    java, jars = shutil.which("java"), os.environ.get(CASSANDRA_JARS, "")
+    if java is None or not list(Path(jars or "-").glob("cassandra-all-*.jar")):
+        raise NotHere(
+            f"{CASSANDRA_JARS} names no folder with org.apache.cassandra:cassandra-all and what it"
+            " needs, which mvn dependency:copy-dependencies makes; or there is no java"
+        )
+    ports = free_ports(2 * NODES)
+    native, storage = ports[:NODES], ports[NODES:]
+    agent = next(Path(jars).glob("jamm-*.jar"))
+    with _joined_one_by_one(core, folder, native, storage, [
+        java, "-Xms512m", "-Xmx512m", "-XX:+UseG1GC", f"-javaagent:{agent}",
+        *(f"--add-{how}={name}=ALL-UNNAMED"
+          for name in OPENED_PACKAGES for how in ("opens", "exports")),
+        "-cp", f"{jars}/*",
+    ]) as pids:  # fmt: skip
+        _cql(native[0], "CREATE KEYSPACE bench WITH replication = "
+                        "{'class': 'SimpleStrategy', 'replication_factor': 3}")  # fmt: skip
+        _cql(native[0], "CREATE TABLE bench.kv (k text PRIMARY KEY, v blob)")
+        for port in native:
+            for text in (INSERT, SELECT):
+                wait_until(partial(_is_prepared, port, text), "Cassandra's table")
+        yield Cluster(native, pids)
+
+
+@contextmanager
+def _joined_one_by_one(
+    core: int, folder: Path, native: list[int], storage: list[int], java: list[str]
+) -> Iterator[list[int]]:
+    """Start each node when the one before it serves: Cassandra wants no two joining at once."""
+    pids: list[int] = []
+    with ExitStack() as stack:
+        for each in range(NODES):
+            own = folder / f"n{each}"
+            own.mkdir()
+            text = SETTINGS.format(
+                folder=own, storage=storage[each], native=native[each], seed=storage[0]
+            )
+            (own / "cassandra.yaml").write_text(text)
+            (own / "logback.xml").write_text(LOGGING)
+            command = [
+                *java, f"-Dcassandra.config=file://{own}/cassandra.yaml",
+                f"-Dcassandra.storagedir={own}", f"-Dcassandra.logdir={own}",
+                f"-Dlogback.configurationFile={own}/logback.xml",
+                "-Dcassandra-foreground=yes", "-Dcassandra.ring_delay_ms=5000",
+                "org.apache.cassandra.service.CassandraDaemon",
+            ]  # fmt: skip
+            pids += stack.enter_context(started(core, [command], own))
+            wait_until(partial(_serves, native[each]), "Cassandra", CASSANDRA_PATIENCE_SECONDS)
+        yield pids
+
+
+def _cql_frame(opcode: int, body: bytes) -> bytes:
+    return struct.pack(">BBHBI", 4, 0, 0, opcode, len(body)) + body
+
+
+CQL_HELLO: Final = _cql_frame(1, b"\0\1\0\x0bCQL_VERSION\0\x053.0.0")
+
+
+def _ask_cql(port: int, frame: bytes) -> tuple[int, bytes]:
+    """Return the kind and the body of the answer to one frame behind the greeting."""
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as connection:
+        for sent in (CQL_HELLO, frame):
+            connection.sendall(sent)
+            head = connection.recv(9, socket.MSG_WAITALL)
+            body = connection.recv(int.from_bytes(head[5:]), socket.MSG_WAITALL)
+    return head[4], body
+
+
+def _cql(port: int, text: str) -> None:
+    kind, body = _ask_cql(
+        port, _cql_frame(7, struct.pack(">I", len(text)) + text.encode() + struct.pack(">HB", 1, 0))
+    )
+    if kind != 8:
+        raise ClusterFailed(f"Cassandra refused {text}: {body!r}")
+
+
+def _serves(port: int) -> bool:
+    return _ask_cql(port, _cql_frame(5, b""))[0] == 6
+
+
+def _is_prepared(port: int, text: str) -> bool:
+    kind, body = _ask_cql(port, _cql_frame(9, struct.pack(">I", len(text)) + text.encode()))
+    return kind == 8 and body[6:22] == md5(text.encode()).digest()
+
+
+def _execute(text: str, *values: bytes) -> bytes:
+    """A prepared statement, which is known by the hash of its text."""
+    body = struct.pack(">H", 16) + md5(text.encode()).digest()
+    body += struct.pack(">HBH", QUORUM, 3, len(values))
+    return _cql_frame(10, body + b"".join(struct.pack(">I", len(each)) + each for each in values))
+
+
+STORES: Final = {
+    "Redis, 2 replicas, WAIT 1": Store(
+        partial(_redis, replicas=NODES - 1), "lines", b"",
+        partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
+    ),
+    "Redis, 2 replicas, AOF": Store(
+        partial(_redis, replicas=NODES - 1, syncs="everysec"), "lines", b"",
+        partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
+    ),
+    "Redis, 2 replicas, AOF synced": Store(
+        partial(_redis, replicas=NODES - 1, syncs="always"), "lines", b"",
+        partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
+    ),
+    "Redis alone": Store(
+        partial(_redis, replicas=0), "line", b"",
+        partial(_redis_put, waits=False), _redis_command(b"GET", KEY),
+    ),
+    "etcd": Store(
+        _etcd, "http2", ETCD_HELLO,
+        lambda value: _grpc(b"Put", _field(1, KEY) + _field(2, value)),
+        _grpc(b"Range", _field(1, KEY)),
+    ),
+    "Cassandra, QUORUM": Store(
+        _cassandra, "cql", CQL_HELLO,
+        lambda value: _execute(INSERT, KEY, value), _execute(SELECT, KEY),
+    ),
+}  # fmt: skip

@@ -1,0 +1,1 @@
+"""Benchmarks of background and bulk work, such as anti-entropy, backups and imports."""

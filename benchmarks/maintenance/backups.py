@@ -1,0 +1,153 @@
+"""More than a month of hourly backups on a shifted clock, as ``--every 1h --keep 30d`` makes them.
+
+The cluster is simulated, the folder is real. A client writes and deletes keys, also while a backup
+is made. A backup is whole if it has each key as it was when the backup began, or as it was written
+meanwhile. After each hour the newest, the oldest and one other are read; once in ten days, and at
+the end, all are. Then the oldest one is restored into a new cluster.
+"""
+
+import tempfile
+import time
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from random import Random
+from typing import Any, Final, NamedTuple
+
+from rich.console import Console
+
+import kvorum
+from benchmarks.harness.results import append, show
+from kvorum.backup.create import make_backup
+from kvorum.backup.repository import Backup, Target, backups_in
+from kvorum.backup.restore import Restore
+from kvorum.backup.retention import remove_older
+from kvorum.model.records.record import alive_values
+from kvorum.testing import Cluster
+
+FIGURE: Final = "hourly backups that keep themselves"
+BEGUN: Final = datetime(2026, 1, 1, tzinfo=UTC)
+HOUR: Final = timedelta(hours=1)
+ALL_READ_EVERY: Final = 240  # hours
+DELETED_SHARE: Final = 0.1
+
+Values = dict[bytes, bytes]  # by key
+
+
+class Plan(NamedTuple):
+    """The data, and how long it is backed up."""
+
+    hours: int = 35 * 24
+    kept_hours: int = 30 * 24
+    keys: int = 1000
+    value_bytes: int = 1024
+    changes: int = 10  # in an hour; half of them while the backup is made
+
+
+class NotWhole(RuntimeError):
+    """A backup lacks something, or has what it should not."""
+
+
+class Month:
+    """A cluster that is written to and backed up, and what each backup must have."""
+
+    def __init__(self, plan: Plan, client: kvorum.Client, folder: Path) -> None:
+        self._plan = plan
+        self._client = client
+        self._random = Random(1)
+        self.folder = folder
+        self.values = {
+            b"%d" % number: self._random.randbytes(plan.value_bytes) for number in range(plan.keys)
+        }
+        client.table("default").set_many(self.values)
+        # By the name of a backup: the values when it began, and when it had ended.
+        self._moments: dict[str, tuple[Values, Values]] = {}
+
+    def _change(self, key: bytes) -> None:
+        table = self._client.table("default")
+        if self._random.random() < DELETED_SHARE:
+            table.delete(key)
+            self.values.pop(key, None)
+        else:
+            self.values[key] = self._random.randbytes(self._plan.value_bytes)
+            table.set(key, self.values[key])
+
+    def live_through(self, hour: int) -> float:
+        """Change keys, back up, and remove old backups; return the CPU time of the removal."""
+        plan = self._plan
+        keys = [b"%d" % number for number in self._random.sample(range(plan.keys), plan.changes)]
+        while len(keys) > plan.changes // 2:
+            self._change(keys.pop())
+        before = dict(self.values)
+
+        def meanwhile(percent: int, records: int) -> None:
+            if keys:
+                self._change(keys.pop())
+
+        def now() -> datetime:
+            return BEGUN + hour * HOUR
+
+        path, manifest = make_backup(self._client, self.folder, "bench", False, meanwhile, now)
+        self._moments[path.name] = before, dict(self.values)
+        while keys:
+            self._change(keys.pop())
+        began = time.process_time()
+        with closing(Target(self.folder, manifest.cluster, now)) as target:
+            remove_older(target, plan.kept_hours * HOUR)
+        return time.process_time() - began
+
+    def check(self, path: Path, found: Values) -> None:
+        """Raise ``NotWhole`` unless ``found`` is what the backup must have."""
+        before, after = self._moments[path.name]
+        for key in {*before, *after, *found}:
+            if found.get(key) not in (before.get(key), after.get(key)):
+                raise NotWhole(f"{path.name} has key {key.decode()} as it never was")
+
+    def read(self, is_all: bool) -> int:
+        """Read and check the kept backups, or three of them; return how many."""
+        kept = backups_in(self.folder)
+        chosen = kept if is_all else {kept[0], kept[-1], self._random.choice(kept)}
+        for path in chosen:
+            with closing(Backup(path)) as backup:
+                rows = [row for content in backup.contents for row in backup.rows(content)]
+            alive = [(row, value) for row in rows for value in alive_values(row.record, 0)]
+            self.check(path, {row.partition_key: value.data for row, value in alive})
+        return len(chosen)
+
+    def size(self) -> int:
+        """Return the bytes of all files in the folder."""
+        return sum(path.stat().st_size for path in self.folder.rglob("*") if path.is_file())
+
+
+def measure(plan: Plan, console: Console) -> dict[str, Any]:
+    """Return the largest size of the folder, beside the data and the changes that it keeps."""
+    read, ratio, removal = 0, 0.0, 0.0
+    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as temporary:
+        with Cluster() as cluster:
+            month = Month(plan, cluster.client(), Path(temporary, "backups"))
+            for hour in range(plan.hours):
+                removal = max(removal, month.live_through(hour))
+                read += month.read(hour + 1 == plan.hours or not (hour + 1) % ALL_READ_EVERY)
+                values = plan.keys + plan.changes * min(hour + 1, plan.kept_hours)
+                ratio = max(ratio, month.size() / (values * plan.value_bytes))
+                if not hour % 24:
+                    console.log(f"day {hour // 24 + 1} of {-(-plan.hours // 24)}")
+        kept = backups_in(month.folder)
+        with Cluster() as cluster, closing(Backup(kept[0])) as oldest:
+            client = cluster.client()
+            Restore(client, oldest).run()
+            items = client.table("default").items()
+            month.check(kept[0], {key: found.value for key, found in items})
+        return {
+            "figure": FIGURE, "made": plan.hours, "kept": len(kept), "read_whole": read,
+            "megabytes": month.size() / 1e6, "times_data_and_changes": ratio,
+            "longest_removal_s": removal,
+        }  # fmt: skip
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure, print, keep."""
+    rows = [measure(plan, console)]
+    show(FIGURE, rows, console)
+    append("backups", rows, results)
+    return rows

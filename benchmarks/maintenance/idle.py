@@ -1,0 +1,77 @@
+"""What a cluster costs that nobody talks to: CPU time and bytes, per second and node.
+
+Real processes that hold the same records and have found out that they do. What is left is
+gossip, exchange, and whatever else a node does from time to time; ``benchmarks/gossip.py`` and ``anti_entropy.py``
+measure the first two alone, on virtual time. Bytes are all that a node's system calls write: to its
+peers, but for a few to its own event loop; and to its disk, which an idle node leaves alone.
+"""
+
+import os
+import tempfile
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+from benchmarks.harness.clusters import kvorum_cluster
+from benchmarks.harness.load import Load
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import DURABILITIES, VALUE_BYTES, settle
+
+IDLE: Final = "idle, per second and node"
+
+
+class Plan(NamedTuple):
+    """What is left alone, and for how long."""
+
+    engines: tuple[str, ...] = ("memory", "lmdb")
+    counts: tuple[int, ...] = (3, 9)  # nodes
+    keys: int = 10_000
+    warm_seconds: float = 30.0  # in which all nodes find that they are equal
+    seconds: float = 60.0
+
+
+def measure(engine: str, count: int, plan: Plan) -> dict[str, Any]:
+    """One cluster, filled and left alone."""
+    cores = sorted(os.sched_getaffinity(0))
+    with (
+        tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
+        kvorum_cluster(engine, cores[0], Path(folder), count) as cluster,
+    ):
+        with Load(cluster, cores[-1], plan.keys, VALUE_BYTES, DURABILITIES[engine]) as load:
+            load.fill()
+        settle(cluster.pids)
+        time.sleep(plan.warm_seconds)
+        processes = [psutil.Process(pid) for pid in cluster.pids]
+        began = time.monotonic()
+        cpu_before, bytes_before = _cpu_seconds(cluster.pids), _bytes_written(processes)
+        time.sleep(plan.seconds)
+        cpu = _cpu_seconds(cluster.pids) - cpu_before
+        written = _bytes_written(processes) - bytes_before
+        node_seconds = (time.monotonic() - began) * count
+    return {
+        "figure": IDLE, "nodes": count, "engine": engine, "keys": plan.keys,
+        "seconds": plan.seconds, "cpu_ms": round(cpu * 1000 / node_seconds, 3),
+        "bytes": round(written / node_seconds, 1),
+    }  # fmt: skip
+
+
+def _cpu_seconds(pids: Iterable[int]) -> float:
+    """The CPU time of processes to the nanosecond: an idle node uses less than a clock tick."""
+    threads = (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir())
+    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
+
+
+def _bytes_written(processes: list[psutil.Process]) -> int:
+    return sum(process.io_counters().write_chars for process in processes)
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure all of it, print it, keep it."""
+    rows = [measure(engine, count, plan) for engine in plan.engines for count in plan.counts]
+    show(IDLE, rows, console)
+    append("idle", rows, results)
+    return rows

@@ -1,0 +1,104 @@
+"""How fast a node with an empty disk gets its data back from the other owners.
+
+Three real nodes hold the same records. One is killed, loses its disk, and starts again. The clock
+runs from then until it has caught up with both others. The CPU time of the empty node per record
+says more than the rate, which depends on what else the machine does.
+"""
+
+import os
+import shutil
+import tempfile
+import time
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+import kvorum
+from benchmarks.harness.clusters import local_topology
+from benchmarks.harness.results import append, show
+from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.wire.messages import StatusAnswer
+
+FILL: Final = "a node with an empty disk"
+NAMES: Final = "abc"
+LOST: Final = "c"
+AT_ONCE: Final = 500  # puts
+LOOK_SECONDS: Final = 0.02
+PARTITIONS: Final = 64
+
+
+class Plan(NamedTuple):
+    """What the node has lost, and how often that is measured."""
+
+    records: int = 50_000
+    value_bytes: int = 1024
+    engine: str = "lmdb"
+    rounds: int = 3
+
+
+def _status(client: kvorum.Client, name: str) -> StatusAnswer | None:
+    try:
+        return client.status(name)
+    except kvorum.KvorumError:
+        return None  # It has not begun to answer.
+
+
+def _cpu_seconds(process: psutil.Process) -> float:
+    times = process.cpu_times()
+    return float(times.user + times.system)
+
+
+def _put_all(client: kvorum.Client, plan: Plan) -> None:
+    table = client.table("default")
+    value = os.urandom(plan.value_bytes)
+    for first in range(0, plan.records, AT_ONCE):
+        keys = range(first, min(first + AT_ONCE, plan.records))
+        table.put_many({f"key {key}": value for key in keys})
+
+
+def measure(cluster: LocalCluster, plan: Plan) -> dict[str, Any]:
+    """Take the disk of one node away, and wait until it has everything again."""
+    node = cluster.processes[LOST]
+    node.kill()
+    shutil.rmtree(node.data, ignore_errors=True)
+    others = [psutil.Process(each.pid) for each in cluster.processes.values() if each is not node]
+    node.start()
+    process = psutil.Process(node.pid)
+    with kvorum.connect(cluster.addresses, timeout_seconds=5.0) as client:
+        while (status := _status(client, LOST)) is None or not status.counters["replica_puts"]:
+            time.sleep(LOOK_SECONDS)
+        began, cpu, sent = time.monotonic(), _cpu_seconds(process), sum(map(_cpu_seconds, others))
+        before = status.counters["replica_puts"]
+        while status is None or status.partitions_behind or status.partitions_not_ready:
+            time.sleep(LOOK_SECONDS)
+            status = _status(client, LOST)
+        seconds = time.monotonic() - began
+        taken = status.counters["replica_puts"]
+    count = max(taken - before, 1)
+    return {
+        "figure": FILL, "engine": plan.engine, "records": plan.records, "taken": taken,
+        "seconds": round(seconds, 2), "records_s": round(plan.records / seconds),
+        "cpu_us": round((_cpu_seconds(process) - cpu) * 1e6 / count, 1),
+        "sender_cpu_us": round((sum(map(_cpu_seconds, others)) - sent) * 1e6 / count, 1),
+    }  # fmt: skip
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure all of it, print it, keep it."""
+    with (
+        tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
+        LocalCluster(local_topology(PARTITIONS), Path(folder), plan.engine) as cluster,
+    ):
+        cluster.start()
+        cluster.wait_until_ready()
+        with kvorum.connect(cluster.addresses, timeout_seconds=30.0) as client:
+            _put_all(client, plan)
+        rows = []
+        for _ in range(plan.rounds):
+            cluster.wait_until_ready(whole=True)
+            rows.append(measure(cluster, plan))
+    show(FILL, rows, console)
+    append("fill", rows, results)
+    return rows

@@ -1,0 +1,157 @@
+"""Reading and dropping a small table, alone on its nodes and beside many records of other tables.
+
+Both are measured on the same nodes, first without the others. So the ratio says whether a table
+costs what it has, and not what the machine does.
+"""
+
+import statistics
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+import kvorum
+from benchmarks.harness.clusters import NAMES, NODES, Cluster, kvorum_cluster
+from benchmarks.harness.load import Load
+from benchmarks.harness.other_stores import wait_until
+from benchmarks.harness.results import append, show
+from benchmarks.requests.dynamodb import ask, create_table
+from benchmarks.requests.macro import cpu_seconds, settle
+from scripts import compiled
+
+FIGURE: Final = "a small table beside other records"
+NO_DISK: Final = 0  # the durability of the others
+VALUE: Final = "v" * 100
+BATCH: Final = 25  # items in a BatchWriteItem
+LOOK_SECONDS: Final = 0.005
+TICK: Final = 0.01  # in which the system counts CPU time
+
+
+class Plan(NamedTuple):
+    """How much there is, and how often it is read."""
+
+    records: int = 1_000
+    others: int = 100_000
+    rounds: int = 9
+    is_compiled: bool = False
+
+
+class _Small:
+    """The small table, as people read and drop it."""
+
+    def __init__(self, cluster: Cluster, client: kvorum.Client, records: int) -> None:
+        self._port = cluster.http_ports[0]
+        self._client = client
+        self._records = records
+        self._dropped = 0
+        wait_until(lambda: create_table(self._port), "the table")
+        for first in range(0, records, BATCH):
+            items = [
+                {"PutRequest": {"Item": {"id": {"S": str(number)}, "value": {"S": VALUE}}}}
+                for number in range(first, min(first + BATCH, records))
+            ]
+            ask(self._port, "BatchWriteItem", {"RequestItems": {"bench": items}})
+        self._fill("small")
+
+    def _fill(self, name: str) -> None:
+        self._client.create_table(name)
+        value = VALUE.encode()
+        self._client.table(name).put_many({f"key {n}": value for n in range(self._records)})
+
+    def scan(self) -> int:
+        """Read all items by DynamoDB's Scan."""
+        request: dict[str, Any] = {"TableName": "bench"}
+        count = 0
+        while True:
+            page = ask(self._port, "Scan", request)
+            count += page["Count"]
+            if "LastEvaluatedKey" not in page:
+                return count
+            request["ExclusiveStartKey"] = page["LastEvaluatedKey"]
+
+    def keys(self) -> int:
+        """List all keys."""
+        return len(list(self._client.table("small").keys()))
+
+    def export(self) -> int:
+        """Read all records, as ``kvorum export`` does."""
+        return len(list(self._client.table("small").records()))
+
+    def prepare_drop(self) -> None:
+        """Fill a table that is to be dropped."""
+        self._fill("gone")
+        self._dropped = self._count_dropped()
+
+    def drop(self) -> int:
+        """Drop a table, and wait until no node has any record of it."""
+        self._client.drop_table("gone")
+        while self._count_dropped() < self._dropped + NODES * self._records:
+            time.sleep(LOOK_SECONDS)
+        return self._records
+
+    def _count_dropped(self) -> int:
+        return sum(self._client.status(name).counters["dropped_records"] for name in NAMES[:NODES])
+
+
+def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
+    """Return a row for each way to read the table."""
+    source = compiled.folder() if plan.is_compiled else compiled.SOURCE
+    with kvorum_cluster("lmdb", None, folder, api="--dynamodb", source=source) as cluster:
+        nodes = [f"127.0.0.1:{port}" for port in cluster.ports]
+        with kvorum.connect(nodes, timeout_seconds=60.0) as client:
+            small = _Small(cluster, client, plan.records)
+            alone = _times(plan, cluster, small)
+            # Each record is put once, and the node that takes it brings it to the others.
+            one = Cluster(cluster.ports[:1], cluster.pids)
+            with Load(one, None, plan.others, len(VALUE), NO_DISK) as load:
+                load.fill()
+            beside = _times(plan, cluster, small)
+    return [
+        {
+            "figure": FIGURE, "build": "compiled" if plan.is_compiled else "pure", "read by": way,
+            "records": plan.records, "others": plan.others,
+            "ms alone": 1000 * alone[way][0], "ms beside": 1000 * beside[way][0],
+            "ratio": beside[way][0] / alone[way][0],
+            "CPU ms alone": 1000 * alone[way][1], "CPU ms beside": 1000 * beside[way][1],
+            "CPU ratio": beside[way][1] / max(alone[way][1], TICK),
+        }
+        for way in alone
+    ]  # fmt: skip
+
+
+def _times(plan: Plan, cluster: Cluster, small: _Small) -> dict[str, tuple[float, float]]:
+    """Return the medians of the time and of the nodes' CPU time for each way to read."""
+    processes = [psutil.Process(pid) for pid in cluster.pids]
+    settle(cluster.pids)
+    ways: dict[str, tuple[Callable[[], int], Callable[[], None]]] = {
+        "Scan": (small.scan, lambda: None),
+        "keys": (small.keys, lambda: None),
+        "export": (small.export, lambda: None),
+        "drop": (small.drop, small.prepare_drop),
+    }
+    found: dict[str, list[tuple[float, float]]] = {way: [] for way in ways}
+    for _ in range(plan.rounds):
+        for way, (read, prepare) in ways.items():
+            prepare()
+            began, cpu = time.perf_counter(), cpu_seconds(processes)
+            count = read()
+            found[way].append((time.perf_counter() - began, cpu_seconds(processes) - cpu))
+            assert count == plan.records, f"{way} found {count} records"
+    return {
+        way: (statistics.median(all_times), statistics.median(all_cpu))
+        for way, samples in found.items()
+        for all_times, all_cpu in [zip(*samples, strict=True)]
+    }
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure all of it, print it, keep it."""
+    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
+        rows = measure(plan, Path(folder))
+    show(FIGURE, rows, console)
+    append("beside", rows, results)
+    return rows

@@ -1,0 +1,198 @@
+"""A loaded cluster is looked after while clients work: what they notice, and how fast a node joins.
+
+First a backup is made. Then a node loses its disk, and the others fill it. Then a new node joins.
+
+Real nodes on one machine, on which the clients run, too. Everything competes for its cores, so say
+how many it has and look at the ratio of the latencies before and during the work.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from random import Random
+from threading import Event, Thread
+from typing import Any, Final, NamedTuple
+
+from rich.console import Console
+
+import kvorum
+from benchmarks.harness.clusters import NODES, ClusterFailed, local_topology
+from benchmarks.harness.results import append, show
+from kvorum.cli.node.child_processes import LocalCluster, free_ports
+from kvorum.client.net.addresses import Address
+from kvorum.model.cluster.topology import DEFAULT_N, Topology
+from scripts import compiled
+
+JOIN: Final = "a node joins while clients work"
+CLIENTS: Final = "what clients notice"
+NEW: Final = "d"
+LOST: Final = "c"  # who loses its disk
+AT_ONCE: Final = 500  # rows
+LOOK_SECONDS: Final = 0.5
+
+
+class Plan(NamedTuple):
+    """What is there before the node joins, and what clients do meanwhile."""
+
+    records: int = 1_000_000  # that the new node gets
+    value_bytes: int = 1024
+    load_seconds: float = 300.0  # after which the cluster has to do with what it has got
+    quiet_seconds: float = 20.0  # that clients are watched before the join
+    join_seconds: float = 300.0  # after which nobody waits for its end
+    clients: int = 2
+    pause_seconds: float = 0.005  # between two operations of a client
+    engine: str = "lmdb"
+    partitions: int = 1024
+    is_compiled: bool = False
+
+
+class Visitor(Thread):
+    """A client that gets and puts in turn, and notes how long each takes."""
+
+    def __init__(self, addresses: list[str], keys: int, plan: Plan, seed: int) -> None:
+        super().__init__(daemon=True)
+        self._addresses = addresses
+        self._keys = keys
+        self._plan = plan
+        self._random = Random(seed)
+        self.over = Event()
+        self.seconds: list[float] = []
+        self.failures = 0
+
+    def run(self) -> None:
+        value = os.urandom(self._plan.value_bytes)
+        with kvorum.connect(self._addresses, timeout_seconds=30.0) as client:
+            table = client.table("default")
+            while not self.over.wait(self._plan.pause_seconds):
+                key = f"key {self._random.randrange(self._keys)}"
+                began = time.perf_counter()
+                try:
+                    if self._random.random() < 0.5:
+                        table.get(key)
+                    else:
+                        table.put(key, value)
+                except kvorum.KvorumError:
+                    self.failures += 1
+                self.seconds.append(time.perf_counter() - began)
+
+
+def fill(addresses: list[str], plan: Plan) -> int:
+    """Import the records, as many as there is time for; return how many there are."""
+    value = os.urandom(plan.value_bytes // 2).hex()
+    # The new node gets its share of the copies.
+    wanted = plan.records * (NODES + 1) // DEFAULT_N
+    end = time.monotonic() + plan.load_seconds
+    done = 0
+    with subprocess.Popen(
+        [sys.executable, "-m", "kvorum", "import", "-", "--format=csv", "--nodes",
+         ",".join(addresses)],
+        stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True,
+    ) as process:  # fmt: skip
+        assert process.stdin is not None
+        process.stdin.write("key,value\n")
+        while done < wanted and time.monotonic() < end:
+            keys = range(done, min(done + AT_ONCE, wanted))
+            process.stdin.writelines(f"key {key},{value}\n" for key in keys)
+            done = keys.stop
+    if process.returncode:
+        raise ClusterFailed("the records could not be imported")
+    return done
+
+
+def latencies(visitors: list[Visitor], when: str) -> dict[str, Any]:
+    """Return the figures of what clients have done since the last look."""
+    seconds: list[float] = []
+    failures = 0
+    for visitor in visitors:
+        taken, visitor.seconds = visitor.seconds, []
+        seconds += taken
+        failures += visitor.failures
+        visitor.failures = 0
+    seconds.sort()
+    return {
+        "figure": CLIENTS, "when": when, "operations": len(seconds), "failures": failures,
+        "p50_ms": round(seconds[len(seconds) // 2] * 1000, 1),
+        "p99_ms": round(seconds[len(seconds) * 99 // 100] * 1000, 1),
+    }  # fmt: skip
+
+
+def has_joined(topology: Topology) -> bool:
+    """Return whether the new node owns its share, and nothing moves any more."""
+    new = next((each.id for each in topology.members if each.name == NEW), 0)
+    owned = [entry for entry in topology.partitions if new in entry.owners]
+    share = len(topology.partitions) * DEFAULT_N // len(topology.members)
+    return len(owned) >= share and not any(entry.others for entry in topology.partitions)
+
+
+def back_up(cluster: LocalCluster, folder: Path) -> None:
+    """Copy all tables into a folder."""
+    command = [sys.executable, "-m", "kvorum", "backup", str(folder), "--nodes"]
+    subprocess.run(
+        [*command, ",".join(cluster.addresses)], check=True, stdout=subprocess.DEVNULL
+    )  # fmt: skip
+
+
+def fill_again(cluster: LocalCluster) -> None:
+    """Take the disk of one node away, and wait until it has everything again."""
+    node = cluster.processes[LOST]
+    node.kill()
+    shutil.rmtree(node.data)
+    node.start()
+    cluster.wait_until_ready(whole=True)
+
+
+def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, Any]]:
+    """Fill the cluster, and look after it."""
+    addresses = cluster.addresses
+    records = fill(addresses, plan)
+    with kvorum.connect(addresses, timeout_seconds=60.0) as client:
+        cluster.wait_until_ready(whole=True)
+        visitors = [Visitor(addresses, records, plan, seed) for seed in range(plan.clients)]
+        for visitor in visitors:
+            visitor.start()
+        time.sleep(plan.quiet_seconds)
+        noticed = [latencies(visitors, "before")]
+        back_up(cluster, folder / "backup")
+        noticed.append(latencies(visitors, "a backup is made"))
+        fill_again(cluster)
+        noticed.append(latencies(visitors, "a disk is filled"))
+        cluster.add_node(NEW, Address("127.0.0.1", free_ports(1)[0]))
+        began = time.monotonic()
+        while not (done := has_joined(client.learn_topology())):
+            if time.monotonic() > began + plan.join_seconds:
+                break
+            time.sleep(LOOK_SECONDS)
+        seconds = time.monotonic() - began
+        noticed.append(latencies(visitors, "a node joins"))
+        for visitor in visitors:
+            visitor.over.set()
+        for visitor in visitors:
+            visitor.join()
+        taken = client.status(NEW).records
+    joined = {
+        "figure": JOIN, "build": "compiled" if plan.is_compiled else "pure",
+        "value_bytes": plan.value_bytes, "records": records, "taken": taken, "joined": done,
+        "seconds": round(seconds, 1), "records_s": round(taken / seconds),
+    }  # fmt: skip
+    return [joined, *noticed]
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure, print and keep it; return the rows."""
+    if plan.is_compiled:
+        os.environ["PYTHONPATH"] = str(compiled.folder())  # for the nodes and the import
+    with (
+        tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
+        LocalCluster(local_topology(plan.partitions), Path(folder), plan.engine) as cluster,
+    ):
+        cluster.start()
+        cluster.wait_until_ready()
+        rows = measure(cluster, plan, Path(folder))
+    show(JOIN, rows[:1], console)
+    show(CLIENTS, rows[1:], console)
+    append("upkeep", rows, results)
+    return rows

@@ -1,0 +1,109 @@
+"""What an atomic table costs the nodes: CPU time per request, beside that of ``default``.
+
+Three nodes with LMDB on one core have both tables, which are loaded in turn, round after round.
+Puts into ``default`` have the durability ``quorum``, as those into atomic tables always do. Each
+request goes to the first owner of its key, as clients send it.
+"""
+
+import os
+import statistics
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from rich.console import Console
+
+from benchmarks.harness.clusters import Cluster, kvorum_cluster
+from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import VALUE_BYTES, settle
+from kvorum.client.sync_client import Client
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.key_hashing import locate, partition_of, partition_shift
+from kvorum.model.quorum import Durability
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from scripts import compiled
+
+FIGURE: Final = "CPU time of the nodes per request to an atomic table, beside one to default"
+LEADING_KEYS: Final = 15_000  # so many that each of 1,024 partitions has some
+LOADS: Final = {"put": 100, "get": 0}
+
+
+class Plan(NamedTuple):
+    """What to measure, and how long."""
+
+    rounds: int = 9
+    seconds: float = 2.0
+    keys: int = 10_000
+    connections: int = 64
+    warm_seconds: float = 0.3
+    is_compiled: bool = False
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure all of it, print it, keep it."""
+    cores = sorted(os.sched_getaffinity(0))
+    costs: dict[str, list[tuple[float, float]]] = {load: [] for load in LOADS}
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
+        source = compiled.folder() if plan.is_compiled else None
+        cluster = stack.enter_context(kvorum_cluster("lmdb", cores[0], folder, source=source))
+        seats, topology = create_seats(cluster)
+        tables = {DEFAULT_TABLE_ID: Durability.QUORUM, seats: TABLE_DURABILITY}
+        loads = [
+            stack.enter_context(
+                Load(
+                    cluster, cores[-1], plan.keys, VALUE_BYTES, durability, table,
+                    first_owners(topology, table, plan.keys),
+                )
+            )
+            for table, durability in tables.items()
+        ]  # fmt: skip
+        for load in loads:
+            load.fill()
+        for number in range(1, plan.rounds + 1):
+            console.log(f"round {number} of {plan.rounds}")
+            for name, put_percent in LOADS.items():
+                step = Step(plan.connections, 1, put_percent, plan.warm_seconds, plan.seconds)
+                taken = {}
+                for load in loads if number % 2 else loads[::-1]:
+                    settle(cluster.pids)
+                    taken[load] = load.run(step)["server_cpu_us_per_op"]
+                costs[name].append((taken[loads[0]], taken[loads[1]]))
+    rows = [_row(name, found) for name, found in costs.items()]
+    show(FIGURE, rows, console)
+    append("atomic", rows, results)
+    return rows
+
+
+def create_seats(cluster: Cluster) -> tuple[bytes, Topology]:
+    """Create an atomic table in which each partition has a leader; return its id, and the topology.
+
+    The load generator takes no refusal.
+    """
+    with Client([f"127.0.0.1:{port}" for port in cluster.ports], timeout_seconds=60) as client:
+        table = client.create_table("seats", resolution="atomic").table_id
+        client.table("seats").put_many((str(number), b"") for number in range(LEADING_KEYS))
+        return table, client.topology
+
+
+def first_owners(topology: Topology, table: bytes, keys: int) -> bytes:
+    """Return the place of each key's first owner among the nodes, for the load generator's keys."""
+    shift = partition_shift(len(topology.partitions))
+    found = []
+    for number in range(keys):
+        place = locate(topology.hash_key, table, b"k%015d" % number)
+        found.append(topology.partitions[partition_of(place, shift)].owners[0] - 1)
+    return bytes(found)
+
+
+def _row(load: str, costs: list[tuple[float, float]]) -> dict[str, Any]:
+    """Return medians, and those of the ratios of each round."""
+    ratios = [atomic / default for default, atomic in costs]
+    return {
+        "figure": FIGURE, "load": load, "rounds": len(costs),
+        "default_us": statistics.median(default for default, _ in costs),
+        "atomic_us": statistics.median(atomic for _, atomic in costs),
+        "ratio": statistics.median(ratios), "lowest": min(ratios), "highest": max(ratios),
+    }  # fmt: skip

@@ -1,0 +1,79 @@
+"""What a request costs the Python program that makes it: kvorum's clients beside redis-py's.
+
+What counts is the CPU time of the program (``benchmarks/harness/client_loads.py``), which has the last core, while the
+servers share the first one. They keep the data in memory. The clients take turns, so that a busy
+machine slows down both, and are compared within each round.
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from importlib.util import find_spec
+from pathlib import Path
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+from rich.console import Console
+
+from benchmarks.harness.client_loads import OURS
+from benchmarks.harness.clusters import kvorum_cluster, pinned
+from benchmarks.harness.other_stores import STORES, NotHere
+from benchmarks.harness.results import ROOT, append, show
+from scripts import compiled
+
+FIGURE: Final = "CPU time of the client for a request, in microseconds"
+OTHER: Final = "Redis alone"
+
+
+class Plan(NamedTuple):
+    """How many requests of each kind each round makes."""
+
+    rounds: int = 7
+    requests: int = 2000
+    is_compiled: bool = False
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure, print, keep."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
+        source = compiled.folder() if plan.is_compiled else compiled.SOURCE
+        cores = sorted(os.sched_getaffinity(0))
+        nodes = stack.enter_context(kvorum_cluster("memory", cores[0], folder, source=source)).ports
+        port = 0
+        try:
+            if find_spec("redis") is None:
+                raise NotHere("redis-py is not installed")
+            port = stack.enter_context(STORES[OTHER].start(cores[0], folder)).ports[0]
+        except NotHere as error:
+            console.print(f"not measured: {OTHER}: {error}")
+        addresses = ",".join(f"127.0.0.1:{each}" for each in nodes)
+        arguments = [addresses, port, plan.rounds, plan.requests]
+        with pinned(cores[-1]):
+            done = subprocess.run(
+                [sys.executable, "-m", "benchmarks.harness.client_loads", *map(str, arguments)],
+                env=os.environ | {"PYTHONPATH": f"{source}:{ROOT}"},
+                stdout=subprocess.PIPE, text=True, check=True,
+            )  # fmt: skip
+    taken: dict[str, dict[str, list[float]]] = {}
+    for line in done.stdout.splitlines():
+        client, request, cost = line.split("|")
+        taken.setdefault(request, {}).setdefault(client, []).append(float(cost))
+    clients = next(iter(taken.values()))
+    other = next((name for name in clients if name != OURS), "")
+    rows = [row_of(request, costs, other) for request, costs in taken.items()]
+    show(f"{FIGURE}; beside {other}" if other else FIGURE, rows, console)
+    append("clients", rows, results)
+    return rows
+
+
+def row_of(request: str, costs: dict[str, list[float]], other: str) -> dict[str, Any]:
+    """Return the medians, and how kvorum's client compares with the ``other`` in each round."""
+    row: dict[str, Any] = {"figure": FIGURE, "request": request, OURS: median(costs[OURS])}
+    if other:
+        ratios = sorted(ours / its for ours, its in zip(costs[OURS], costs[other], strict=True))
+        row |= {"redis-py": median(costs[other]), "ratio": median(ratios)}
+        row |= {"from": ratios[0], "to": ratios[-1], "beside": other}
+    return row

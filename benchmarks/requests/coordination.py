@@ -1,0 +1,259 @@
+"""Puts and gets through whole nodes, without sockets: what Python itself costs per request.
+
+Three volatile nodes in one process, their links joined end to end, 64 requests a turn as many
+connections bring them. The macro benchmark's figure is this one, plus system calls and event
+loops. (Making the put's frame is part of it, some 5 % of it.)
+"""
+
+import os
+from collections import deque
+from collections.abc import Iterator, Sequence
+from itertools import count, islice
+from random import Random
+from typing import Any
+
+from benchmarks.harness.micro_case import Repeat, case
+from benchmarks.harness.micro_cases import BATCH, VALUE
+from kvorum.config import NodeConfig
+from kvorum.counters import Counters
+from kvorum.features.registry import PARTS
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Member, make_topology
+from kvorum.model.key_hashing import locate, partition_of
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
+from kvorum.protocol.environment import ClientPort, Environment
+from kvorum.protocol.node import Node
+from kvorum.storage.engines.memory import MemoryEngine
+from kvorum.storage.flush import drain
+from kvorum.storage.store import open_store
+from kvorum.wire.batch_client import Link
+from kvorum.wire.batch_server import BatchServer
+from kvorum.wire.client_frames import (
+    ACK_BYTES,
+    DEFAULT,
+    PUT_OK_HEAD_BYTES,
+    get_frame,
+    put_frame,
+    unpack_put_ok,
+    unpack_request_number,
+)
+from kvorum.wire.framing import GET_OK, PUT_OK
+from kvorum.wire.messages import Message
+
+KEYS = [b"k%015d" % index for index in range(BATCH)]
+SEATS = TableSettings("seats", b"seats\0\0\0", 1, 1, Resolution.ATOMIC)
+WALL = 1_700_000_000_000_000
+
+
+class _StillWorld(Environment):
+    """A world whose clock moves when a turn begins, and where nothing else ever happens."""
+
+    def __init__(self, members: list[int]) -> None:
+        config = NodeConfig()
+        self.now = 1
+        self.wall = WALL
+        self.random = Random(1)
+        self.counters = Counters()
+        self.dirty: list[Link] = []
+        self.in_use = {}
+        self.links = self._links(members, config)
+        self.large_links = self._links(members, config)
+        self.kept_links = list(self.links.values())
+        self.on_call = {}
+        self.large_bytes = config.large_bytes
+        self.latencies = []
+        self.sent: deque[tuple[int, Message]] = deque()  # to whom, and what
+
+    def _links(self, members: list[int], config: NodeConfig) -> dict[int, Link]:
+        limits = config.batch_bytes_max, config.peer_queue_bytes_max
+        return {member: Link(member, self.dirty, self.in_use, *limits) for member in members}
+
+    def entropy(self, size: int) -> bytes:
+        return os.urandom(size)
+
+    def send(self, target: int, message: Message) -> bool:
+        self.sent.append((target, message))
+        return True
+
+    def forward(self, target: int) -> ClientPort | None:
+        return None
+
+    def drop_peer(self, target: int) -> None:
+        raise AssertionError(f"the connection to member {target} was given up")
+
+    def report(self, event: str, **detail: Any) -> None:
+        pass
+
+    def on_topology(self, others: Sequence[Member]) -> None:
+        raise AssertionError("nobody joins or leaves here")
+
+    def leave(self, reason: str) -> None:
+        raise AssertionError(reason)
+
+    def stop(self, reason: str) -> None:
+        raise AssertionError(reason)
+
+
+class _Client(ClientPort):
+    """A client that keeps the context of each of its puts."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.contexts = [b""] * BATCH
+        self.answers = 0
+
+    def send(self, frame: bytes) -> None:
+        kind = frame[4]
+        assert kind in (PUT_OK, GET_OK), frame
+        self.answers += 1
+        if kind == PUT_OK:
+            acks = unpack_put_ok(frame, 4)[2]
+            start = 4 + PUT_OK_HEAD_BYTES + ACK_BYTES * acks
+            self.contexts[unpack_request_number(frame, 8)[0]] = frame[start:]
+
+
+class _Trio:
+    """Three nodes; one of them coordinates, the others answer in the same turn.
+
+    Each has written every key once, as after a while of real use.
+    """
+
+    def __init__(self, table: bytes = DEFAULT_TABLE_ID) -> None:
+        self.table = table
+        self.durability = DEFAULT if table == SEATS.id else 0
+        members = tuple(Member(i, f"n{i}", "127.0.0.1", 7400 + i) for i in (1, 2, 3))
+        ring = Ring(make_topology(members, 3, 64, bytes(range(24))))
+        self.keys = KEYS
+        if table == SEATS.id:  # Those whose log the first node leads.
+            drawn = (b"k%015d" % number for number in count())
+            self.keys = list(islice((key for key in drawn if _first_owner(ring, key) == 1), BATCH))
+        self.nodes = [_node(ring, member.id) for member in members]
+        self.servers = {  # one for each connection: who asks, who answers
+            (asking.me, node.me): BatchServer(node.replica, False)
+            for asking in self.nodes
+            for node in self.nodes
+        }
+        self.client = _Client()
+        self.counter = 0
+        for node in self.nodes:
+            node.abilities.volatile |= dict.fromkeys(node.env.links, True)
+            for link in node.env.links.values():
+                link.open(node.env.now)
+                node.on_data_open(link.peer)
+            for other in self.nodes:
+                if other is not node:
+                    node.on_control(other.me, other.generations.states())
+            for number in range(ring.partitions):  # As once caught up.
+                for other in self.nodes:
+                    node.partitions.met(node.partitions.get(number), other.me)
+            node.tables.learn([SEATS])
+        self.coordinator = self.nodes[0]
+        for node in reversed(self.nodes) if table == DEFAULT_TABLE_ID else self.nodes[:1]:
+            self.put_all(node)
+
+    def put_all(self, coordinator: Node) -> None:
+        self._tick(coordinator.env)
+        lowest = self.counter + 1
+        for index, key in enumerate(self.keys):
+            self.counter += 1
+            frame = put_frame(
+                index, 0, self.table, key, b"", self.client.contexts[index], VALUE, b"",
+                b"bench%03d" % index, self.counter, WALL, lowest, 0, self.durability, DEFAULT, 0,
+            )  # fmt: skip
+            coordinator.on_client(self.client, frame[4:])
+        self._end_turn(coordinator)
+
+    def get_all(self, coordinator: Node, payloads: list[bytes]) -> None:
+        self._tick(coordinator.env)
+        for payload in payloads:
+            coordinator.on_client(self.client, payload)
+        self._end_turn(coordinator)
+
+    def _tick(self, environment: Environment) -> None:
+        environment.now += 1
+        environment.wall += 1
+
+    def _end_turn(self, coordinator: Node) -> None:
+        while self._exchange(coordinator):
+            pass
+        for node in self.nodes:
+            node.store.end_turn()
+            if node.store.buffer.wants_freeze:
+                drain(node.store.buffer)
+        # The sweep lets go of what is settled; in a real node a timer calls it.
+        coordinator.requests.sweep()
+        assert self.client.in_flight == 0
+
+    def _exchange(self, coordinator: Node) -> bool:
+        """Have all that is on its way arrive and answered; return whether there was any."""
+        environment, busy = coordinator.env, False
+        for link in environment.links.values():
+            server = self.servers[coordinator.me, link.peer]
+            for frame in link.take_frames(environment.now):
+                link.on_answers(server.on_batch(frame[4:])[4:], environment.now)
+                busy = True
+        for node in self.nodes:
+            assert isinstance(node.env, _StillWorld)
+            while node.env.sent:
+                target, message = node.env.sent.popleft()
+                answer = self.nodes[target - 1].on_control(node.me, message)
+                if answer is not None:
+                    node.on_control(target, answer)
+                busy = True
+        return busy
+
+
+def _first_owner(ring: Ring, key: bytes) -> int:
+    """Return the first owner of a key of the atomic table."""
+    return ring.owners(partition_of(locate(ring.hash_key, SEATS.id, key), ring.shift))[0]
+
+
+def _node(ring: Ring, me: int) -> Node:
+    store = open_store(
+        None,
+        MemoryEngine(),
+        cluster_id=ring.cluster_id,
+        member_id=me,
+        member_name=f"n{me}",
+        draw=os.urandom,
+    )
+    others = [member for member in ring.member_ids if member != me]
+    return Node(_StillWorld(others), store, ring, NodeConfig(), me, PARTS)
+
+
+@case("protocol", "put through three nodes", BATCH)
+def puts() -> Iterator[Repeat]:
+    trio = _Trio()
+
+    def repeat(calls: int) -> None:
+        for _ in range(calls):
+            trio.put_all(trio.coordinator)
+
+    yield repeat
+
+
+@case("protocol", "put into an atomic table", BATCH)
+def atomic_puts() -> Iterator[Repeat]:
+    trio = _Trio(SEATS.id)
+
+    def repeat(calls: int) -> None:
+        for _ in range(calls):
+            trio.put_all(trio.coordinator)
+
+    yield repeat
+
+
+@case("protocol", "get through two nodes", BATCH)
+def gets() -> Iterator[Repeat]:
+    trio = _Trio()
+    payloads = [
+        get_frame(index, 0, DEFAULT_TABLE_ID, key, b"", 0, DEFAULT)[4:]
+        for index, key in enumerate(KEYS)
+    ]
+
+    def repeat(calls: int) -> None:
+        for _ in range(calls):
+            trio.get_all(trio.coordinator, payloads)
+
+    yield repeat

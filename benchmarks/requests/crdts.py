@@ -1,0 +1,85 @@
+"""Adds to sets, maps and counters beside puts: CPU time of three real nodes, as a ratio.
+
+One request comes after the other. The set that gets all elements travels whole with each of them,
+so its last ones cost more than its first ones.
+"""
+
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+import kvorum
+from benchmarks.harness.clusters import kvorum_cluster
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import DURABILITIES, cpu_seconds, settle
+from kvorum.model.quorum import Durability
+from scripts import compiled
+
+FIGURE: Final = "adds beside puts"
+
+
+class Plan(NamedTuple):
+    """How many requests each round makes of each kind."""
+
+    engines: tuple[str, ...] = ("memory", "lmdb")
+    requests: int = 1000
+    rounds: int = 3
+    is_compiled: bool = False
+
+
+def measure(engine: str, plan: Plan) -> list[dict[str, Any]]:
+    """Load one cluster with all kinds of requests in turn."""
+    used: dict[str, list[float]] = {}
+    source = compiled.folder() if plan.is_compiled else compiled.SOURCE
+    with (
+        tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
+        kvorum_cluster(engine, None, Path(folder), source=source) as cluster,
+        kvorum.connect([f"127.0.0.1:{port}" for port in cluster.ports]) as client,
+    ):
+        processes = [psutil.Process(pid) for pid in cluster.pids]
+        durability = Durability(DURABILITIES[engine]).name.lower()
+        for kind in ("siblings", "set", "map", "counter"):
+            client.create_table(
+                kind, resolution=kind, durability=durability, max_siblings=10 * plan.requests
+            )
+        plain, sets = client.table("siblings"), client.sets("set")
+        maps, counters = client.maps("map"), client.counters("counter")
+        loads: dict[str, Callable[[str, int], object]] = {
+            "put": lambda key, _: plain.put(key, b"value"),
+            "put over what is there": lambda key, _: plain.set(key, b"value"),
+            "add to a set each": lambda key, _: sets[key].add("value"),
+            "write to a map each": lambda key, _: maps[key].update(a=1),
+            "add to a counter each": lambda key, _: counters[key].add(),
+            "add to one set": lambda _, number: sets["all"].add(f"element {number}"),
+            "add to one counter": lambda _, number: counters["all"].add(number),
+        }
+        for at in range(plan.rounds):
+            sets["all"].clear()
+            for name, load in loads.items():
+                settle(cluster.pids)
+                before = cpu_seconds(processes)
+                for number in range(plan.requests):
+                    load(f"{at} {number}", number)
+                used.setdefault(name, []).append(cpu_seconds(processes) - before)
+    return [
+        {
+            "figure": FIGURE, "build": "compiled" if plan.is_compiled else "pure",
+            "engine": engine, "request": name,
+            "cpu_ms": 1000 * median(seconds) / plan.requests,
+            "times_a_put": median(seconds) / max(median(used["put"]), 1e-9),
+        }
+        for name, seconds in used.items()
+    ]  # fmt: skip
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure all of it, print it, keep it."""
+    rows = [row for engine in plan.engines for row in measure(engine, plan)]
+    show(FIGURE, rows, console)
+    append("merges", rows, results)
+    return rows

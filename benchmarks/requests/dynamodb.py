@@ -1,0 +1,162 @@
+"""DynamoDB's API beside dynalite, an emulator in one Node.js process, all with data in memory.
+
+The load comes from wrk, in turn, round after round. Servers and load share all cores.
+"""
+
+import http.client
+import json
+import shutil
+import statistics
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
+from benchmarks.harness.load import LoadFailed
+from benchmarks.harness.other_stores import NotHere, started, wait_until
+from benchmarks.harness.results import append, show
+from benchmarks.requests.macro import cpu_seconds, settle
+from kvorum.cli.node.child_processes import free_ports
+from scripts import compiled
+
+SCRIPT: Final = Path(__file__).parents[1] / "limit" / "dynamodb.lua"
+EMULATOR: Final = "dynalite"
+FIGURE: Final = "DynamoDB's API, beside an emulator"
+NODES: Final = {1: "kvorum, 1 node", 3: "kvorum, 3 nodes"}
+OPERATIONS: Final = ("GetItem", "PutItem")
+METRICS: Final = ("a second", "CPU µs")
+TABLE: Final = {
+    "TableName": "bench",
+    "BillingMode": "PAY_PER_REQUEST",
+    "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+    "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+}
+
+
+class Plan(NamedTuple):
+    """What to measure, and how long."""
+
+    seconds: int = 2
+    rounds: int = 5
+    keys: int = 10_000
+    connections: int = 63
+    is_compiled: bool = False
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure, print, keep."""
+    samples: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    source = compiled.folder() if plan.is_compiled else compiled.SOURCE
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
+        targets: dict[str, Cluster] = {}
+        for count, name in NODES.items():
+            own = folder / str(count)
+            own.mkdir()
+            targets[name] = stack.enter_context(
+                kvorum_cluster("memory", None, own, count, "--dynamodb", source)
+            )
+        try:
+            targets[EMULATOR] = stack.enter_context(_emulator(folder))
+        except NotHere as error:
+            console.print(f"not measured: {EMULATOR}: {error}")
+        for cluster in targets.values():
+            wait_until(partial(create_table, cluster.http_ports[0]), "the table")
+        for number in range(1, plan.rounds + 1):
+            for operation in OPERATIONS:
+                console.log(f"round {number} of {plan.rounds}: {operation}")
+                for name, cluster in targets.items():
+                    taken = _load(plan, cluster, operation)
+                    samples.setdefault((name, operation), []).append(taken)
+    rows = [_row(samples, *measured) for measured in sorted(samples)]
+    show(FIGURE, rows, console)
+    append("dynamodb", rows, results)
+    return rows
+
+
+def _row(
+    samples: dict[tuple[str, str], list[dict[str, Any]]], name: str, operation: str
+) -> dict[str, Any]:
+    """Return medians, and those of the ratios to the emulator in the same round."""
+    row: dict[str, Any] = {"figure": FIGURE, "store": name, "operation": operation}
+    found = samples[name, operation]
+    beside = samples.get((EMULATOR, operation), ())
+    for metric in METRICS:
+        row[metric] = statistics.median(one[metric] for one in found)
+        ratios = [one[metric] / other[metric] for one, other in zip(found, beside, strict=False)]
+        row[f"{metric}, ratio"] = statistics.median(ratios) if ratios else "not measured"
+    return row
+
+
+@contextmanager
+def _emulator(folder: Path) -> Iterator[Cluster]:
+    program = shutil.which(EMULATOR)
+    if program is None:
+        raise NotHere(f"no {EMULATOR} on the path (npm install {EMULATOR})")
+    (port,) = free_ports(1)
+    command = [program, "--host", "127.0.0.1", "--port", port, "--createTableMs", 0]
+    with started(None, [command], folder) as pids:
+        yield Cluster([], pids, (port,))
+
+
+def create_table(port: int) -> bool:
+    """Create the table; return whether it is there."""
+    status, said = _request(port, "CreateTable", TABLE)
+    if status >= 500:
+        return False
+    if status >= 400 and b"ResourceInUse" not in said:
+        raise ClusterFailed(said.decode())
+    return True
+
+
+def ask(port: int, operation: str, document: dict[str, Any]) -> dict[str, Any]:
+    """Return what an operation answers."""
+    status, said = _request(port, operation, document)
+    if status != 200:
+        raise ClusterFailed(said.decode())
+    answer: dict[str, Any] = json.loads(said)
+    return answer
+
+
+def _request(port: int, operation: str, document: dict[str, Any]) -> tuple[int, bytes]:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+    headers = {
+        "Content-Type": "application/x-amz-json-1.0",
+        "X-Amz-Target": f"DynamoDB_20120810.{operation}",
+        "X-Amz-Date": "20260101T000000Z",
+        "Authorization": "AWS4-HMAC-SHA256 SignedHeaders=host, Signature=0, "
+        "Credential=key/20260101/us-east-1/dynamodb/aws4_request",
+    }
+    try:
+        connection.request("POST", "/", json.dumps(document), headers)
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+    finally:
+        connection.close()
+
+
+def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
+    settle(cluster.pids)
+    processes = [psutil.Process(pid) for pid in cluster.pids]
+    before = cpu_seconds(processes)
+    ports = [str(port) for port in cluster.http_ports]
+    done = subprocess.run(
+        ["wrk", "-t3", f"-c{plan.connections}", f"-d{plan.seconds}s", "-s", SCRIPT,
+         f"http://127.0.0.1:{ports[0]}", "--", operation, str(plan.keys), *ports],
+        capture_output=True, text=True, check=True,
+    )  # fmt: skip
+    used = cpu_seconds(processes) - before
+    result = json.loads(done.stdout.strip().splitlines()[-1])
+    if result["errors"] or not result["operations"]:
+        raise LoadFailed(f"wrk met {result['errors']} errors in {result['operations']} requests")
+    return {
+        "a second": result["operations"] / result["seconds"],
+        "CPU µs": used * 1e6 / result["operations"],
+    }

@@ -1,0 +1,237 @@
+"""kvorum beside the stores that people would pick instead, in one run on the same cores.
+
+All stand side by side, three processes of each on the first core, and are loaded in turn from the
+last one, round after round. What counts is CPU time per operation and its ratio to that of
+``REFERENCE`` in the same round, since a shared machine changes between rounds.
+"""
+
+import json
+import os
+import signal
+import statistics
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+from benchmarks.harness.bar_chart import bars
+from benchmarks.harness.c_programs import program
+from benchmarks.harness.clusters import (
+    Cluster,
+    ClusterFailed,
+    kvorum_cluster,
+    limit_cluster,
+    pinned,
+)
+from benchmarks.harness.load import TABLE_DURABILITY, Load, LoadFailed, Step
+from benchmarks.harness.other_stores import STORES, NotHere
+from benchmarks.harness.results import append
+from benchmarks.requests.atomic import create_seats, first_owners
+from benchmarks.requests.macro import settle
+from kvorum.model.quorum import Durability
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from scripts import compiled
+
+REFERENCE: Final = "Redis, 2 replicas, WAIT 1"
+LIMIT: Final = "the limit in C"
+ATOMIC: Final = "kvorum, LMDB, atomic table"
+ONE_DEAD: Final = "kvorum, in memory, 1 of 3 dead"
+OURS: Final = {
+    "kvorum, in memory": ("memory", Durability.NONE),
+    "kvorum, LMDB, durability none": ("lmdb", Durability.NONE),
+    "kvorum, LMDB, durability one": ("lmdb", Durability.ONE),
+    "kvorum, LMDB, durability quorum": ("lmdb", Durability.QUORUM),
+    "kvorum, LMDB, durability all": ("lmdb", Durability.ALL),
+    ATOMIC: ("lmdb", TABLE_DURABILITY),
+    ONE_DEAD: ("memory", Durability.NONE),
+}
+BARS: Final = f"CPU time per put, as a multiple of {REFERENCE!r}"
+
+
+class Plan(NamedTuple):
+    """What to measure, and how long."""
+
+    rounds: int = 5
+    seconds: float = 2.0
+    warm_seconds: float = 0.5
+    connections: int = 256
+    keys: int = 20_000
+    value_bytes: int = 256
+    rate: float = 500.0  # at which latencies are measured
+    only: tuple[str, ...] = ()  # words of which one must stand in a name
+
+    def chosen(self) -> list[str]:
+        """Return the names of the stores to measure; the reference is always one of them."""
+        names = [*OURS, LIMIT, *STORES]
+        wanted = [name for name in names if any(word in name for word in self.only or ("",))]
+        return list(dict.fromkeys([*wanted, REFERENCE]))
+
+
+class Loaded(NamedTuple):
+    """A running store and its load, which takes the word ``put`` or ``get`` and a rate."""
+
+    pids: list[int]
+    run: Callable[[str, float], dict[str, Any]]
+    bytes_per_key: float
+
+
+@contextmanager
+def _ours(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
+    engine, durability = OURS.get(name, ("", TABLE_DURABILITY))
+    core, load_core = cores
+    with ExitStack() as stack:
+        cluster = stack.enter_context(
+            kvorum_cluster(engine, core, folder, source=compiled.folder())
+            if engine
+            else limit_cluster(core)
+        )
+        table, nodes = DEFAULT_TABLE_ID, b""
+        if name == ATOMIC:
+            table, topology = create_seats(cluster)
+            nodes = first_owners(topology, table, plan.keys)
+        if name == ONE_DEAD:
+            os.kill(cluster.pids[-1], signal.SIGKILL)
+            cluster = Cluster(cluster.ports[:-1], cluster.pids[:-1])
+        load = stack.enter_context(
+            Load(cluster, load_core, plan.keys, plan.value_bytes, int(durability), table, nodes)
+        )
+
+        def run(what: str, rate: float) -> dict[str, Any]:
+            percent = 100 if what == "put" else 0
+            times = (plan.warm_seconds, plan.seconds, rate)
+            return load.run(Step(plan.connections, 1, percent, *times))
+
+        yield Loaded(cluster.pids, run, _filled(cluster, load.fill, plan.keys))
+
+
+@contextmanager
+def _theirs(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
+    store = STORES[name]
+    core, load_core = cores
+    with ExitStack() as stack:
+        cluster = stack.enter_context(store.start(core, folder))
+        frames = (store.hello, store.put(b"v" * plan.value_bytes), store.get)
+        numbers = [",".join(map(str, each)) for each in (cluster.ports, cluster.pids)]
+        command = [program("peerload"), store.framing, *numbers, str(plan.keys)]
+        with pinned(load_core):
+            process = subprocess.Popen(
+                [*command, *(frame.hex() or "-" for frame in frames)],
+                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            )  # fmt: skip
+        stack.enter_context(process)
+        assert process.stdin is not None
+        assert process.stdout is not None
+        asked, said = process.stdin, process.stdout
+
+        def ask(step: str) -> dict[str, Any]:
+            print(step, file=asked, flush=True)
+            answer = said.readline()
+            if not answer:
+                raise LoadFailed(f"the load of {name} ended at step {step!r}")
+            result: dict[str, Any] = json.loads(answer)
+            return result
+
+        def run(what: str, rate: float) -> dict[str, Any]:
+            return ask(f"{what} {plan.connections} {plan.warm_seconds} {plan.seconds} {rate}")
+
+        yield Loaded(cluster.pids, run, _filled(cluster, lambda: ask("fill"), plan.keys))
+
+
+def _filled(cluster: Cluster, fill: Callable[[], object], keys: int) -> float:
+    """Put every key; return how many bytes of memory one takes, in all processes together."""
+    processes = [psutil.Process(pid) for pid in cluster.pids]
+    before = sum(process.memory_info().rss for process in processes)
+    fill()
+    settle(cluster.pids)
+    return (sum(process.memory_info().rss for process in processes) - before) / keys
+
+
+def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """Return a row for each store, and why the others were not measured."""
+    cores = sorted(os.sched_getaffinity(0))
+    missing: dict[str, str] = {}
+    found: dict[str, dict[str, list[dict[str, Any]]]] = {}
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
+        running: dict[str, Loaded] = {}
+        for number, name in enumerate(plan.chosen()):
+            console.log(f"starting {name}")
+            own = folder / str(number)
+            own.mkdir()
+            start = _theirs if name in STORES else _ours
+            try:
+                running[name] = stack.enter_context(start(name, plan, (cores[0], cores[-1]), own))
+            except (NotHere, ClusterFailed) as error:
+                missing[name] = str(error)
+        for number in range(1, plan.rounds + 1):
+            for name, loaded in running.items():
+                console.log(f"round {number} of {plan.rounds}: {name}")
+                taken = found.setdefault(name, {"put": [], "get": [], "paced": []})
+                for what, (operation, rate) in {
+                    "put": ("put", 0.0), "get": ("get", 0.0), "paced": ("put", plan.rate)
+                }.items():  # fmt: skip
+                    taken[what].append(loaded.run(operation, rate))
+                    settle(loaded.pids)
+    if REFERENCE in missing:
+        raise ClusterFailed(f"{REFERENCE} is what all are compared with: {missing[REFERENCE]}")
+    return [_row(name, found[name], found[REFERENCE], running[name]) for name in running], missing
+
+
+def _row(
+    name: str, own: dict[str, list[dict[str, Any]]], reference: dict[str, list[dict[str, Any]]],
+    loaded: Loaded,
+) -> dict[str, Any]:  # fmt: skip
+    cost = "server_cpu_us_per_op"
+    row: dict[str, Any] = {"store": name, "rounds": len(own["put"])}
+    for what in ("put", "get"):
+        pairs = zip(own[what], reference[what], strict=True)
+        ratios = [ours[cost] / theirs[cost] for ours, theirs in pairs]
+        row[f"{what}_us"] = statistics.median(each[cost] for each in own[what])
+        row[f"{what}_ratio"] = statistics.median(ratios)
+        row[f"{what}_ratio_lowest"], row[f"{what}_ratio_highest"] = min(ratios), max(ratios)
+        row[f"{what}s_per_second"] = statistics.median(each["ops_per_second"] for each in own[what])
+    for share in ("p50_us", "p99_us", "p999_us"):
+        row[share] = statistics.median(each[share] for each in own["paced"])
+    return row | {"bytes_per_key": loaded.bytes_per_key}
+
+
+def table(rows: list[dict[str, Any]], plan: Plan) -> str:
+    """Return the rows as a table for ``README.md``."""
+    heads = ("", "put, CPU", "range", "puts/s", "get, CPU", "gets/s",
+             f"p50, p99, p99.9 at {plan.rate:.0f} puts/s", "memory a key")  # fmt: skip
+    lines = [heads, ("---", *("---:" for _ in heads[1:]))]
+    for row in sorted(rows, key=lambda row: float(row["put_ratio"])):
+        lines.append(
+            (
+                row["store"],
+                f"{row['put_ratio']:.2f}",
+                f"{row['put_ratio_lowest']:.2f} to {row['put_ratio_highest']:.2f}",
+                f"{row['puts_per_second']:,.0f}",
+                f"{row['get_ratio']:.2f}",
+                f"{row['gets_per_second']:,.0f}",
+                ", ".join(f"{row[each] / 1000:.1f}" for each in ("p50_us", "p99_us", "p999_us"))
+                + " ms",
+                f"{row['bytes_per_key']:,.0f} B",
+            )
+        )
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+
+
+def run(
+    plan: Plan, console: Console, results: Path, picture: Path | None = None
+) -> list[dict[str, Any]]:
+    """Measure, print, keep."""
+    rows, missing = measure(plan, console)
+    console.print(f"CPU time of all processes, as a multiple of that of {REFERENCE!r}:\n")
+    console.print(table(rows, plan), soft_wrap=True, highlight=False)
+    if picture is not None:
+        picture.write_text(bars({row["store"]: row["put_ratio"] for row in rows}, BARS))
+    for name, why in missing.items():
+        console.print(f"not measured: {name}: {why}")
+    append("peers", rows, results)
+    return rows

@@ -1,0 +1,175 @@
+"""What TLS costs the nodes: CPU time per request, beside that of the same cluster without it.
+
+All clusters run side by side on one core, and are loaded in turn, round after round. The load is
+made by kvorum's own clients, as it has to speak TLS; only the nodes' time counts.
+"""
+
+import asyncio
+import os
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from itertools import cycle
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from rich.console import Console
+
+from benchmarks.harness.clusters import local_topology, pinned
+from benchmarks.harness.results import ROOT, append, show
+from benchmarks.requests.macro import cpu_seconds, settle
+from kvorum.cli.cluster.certificates import make_file
+from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.client.async_client import AsyncClient
+from kvorum.client.net.credentials import login_url, read_ca
+from kvorum.client.sync_client import Client
+
+KEYS: Final = 1000
+VALUE: Final = b"v" * 100
+FIGURE: Final = "CPU time of the nodes per request with TLS, beside that without"
+PLAIN: Final = "plain"
+BETWEEN: Final = "TLS between nodes"
+EVERYWHERE: Final = "TLS, clients too"
+LOADS: Final = ("put", "get")
+
+
+class Plan(NamedTuple):
+    """What to measure, and how long."""
+
+    rounds: int = 9
+    seconds: float = 2.0
+    connections: int = 64
+    before: str = ""  # a commit whose nodes, without TLS, are measured too
+
+
+class Target(NamedTuple):
+    """A cluster with its clients."""
+
+    processes: list[psutil.Process]
+    clients: list[AsyncClient]
+
+
+@contextmanager
+def _source(commit: str, folder: Path) -> Iterator[None]:
+    """Have nodes that are started inside run the package of a commit."""
+    folder.mkdir()
+    archive = subprocess.run(
+        ["git", "archive", commit, "src"], cwd=ROOT, stdout=subprocess.PIPE, check=True
+    )
+    subprocess.run(["tar", "x"], cwd=folder, input=archive.stdout, check=True)
+    os.environ["PYTHONPATH"] = str(folder / "src")
+    try:
+        yield
+    finally:
+        del os.environ["PYTHONPATH"]
+
+
+def _cluster(kind: str, folder: Path) -> LocalCluster:
+    """Return a cluster that is yet to start."""
+    folder.mkdir()
+    secure = ""
+    if kind in (BETWEEN, EVERYWHERE):
+        secure = str(folder / "cluster.pem")
+        make_file(secure)
+    options = ["--allow-insecure-network"] if kind == BETWEEN else []
+    return LocalCluster(local_topology(64), folder, "memory", options, secure=secure)
+
+
+def _logins(kind: str, cluster: LocalCluster) -> list[str]:
+    """Return an address for each node, with the login of a user where it takes one."""
+    if kind != EVERYWHERE:
+        return cluster.addresses
+    with Client(cluster.addresses, secure=cluster.secure) as client:
+        changed = client.change_user("bench", "add", rights={"def*": "write"})
+    ca = b"".join(read_ca(cluster.secure))
+    return [login_url(address, ca, "bench.1", changed.key) for address in cluster.addresses]
+
+
+async def _measure(plan: Plan, clusters: dict[str, LocalCluster], console: Console) -> list[Any]:
+    async with AsyncExitStack() as stack:
+        targets: dict[str, Target] = {}
+        for kind, cluster in clusters.items():
+            clients = [
+                AsyncClient(address, only_given=True)
+                for _, address in zip(range(plan.connections), cycle(_logins(kind, cluster)))
+            ]
+            for client in clients:
+                await stack.enter_async_context(client)
+            pids = [psutil.Process(node.pid) for node in cluster.processes.values()]
+            targets[kind] = Target(pids, clients)
+            await _load(targets[kind], "put", plan.seconds)
+        costs: dict[tuple[str, str], list[float]] = {}
+        for number in range(1, plan.rounds + 1):
+            console.log(f"round {number} of {plan.rounds}")
+            for load in LOADS:
+                order = list(targets) if number % 2 else list(targets)[::-1]
+                for kind in order:
+                    cost = await _load(targets[kind], load, plan.seconds)
+                    costs.setdefault((load, kind), []).append(cost)
+        return _rows(costs, list(targets))
+
+
+async def _load(target: Target, load: str, seconds: float) -> float:
+    """Return the microseconds of CPU time that the nodes take for a request."""
+    end = time.monotonic() + seconds
+    count = 0
+
+    async def work(client: AsyncClient, key: int) -> None:
+        nonlocal count
+        table = client.table("default")
+        while time.monotonic() < end:
+            if load == "put":
+                await table.set(f"key{key % KEYS}", VALUE)
+            else:
+                await table.get(f"key{key % KEYS}")
+            key += 7
+            count += 1
+
+    before = cpu_seconds(target.processes)
+    await asyncio.gather(*(work(client, key) for key, client in enumerate(target.clients)))
+    taken = cpu_seconds(target.processes) - before
+    await asyncio.to_thread(settle, [process.pid for process in target.processes])
+    return taken / count * 1_000_000
+
+
+def _rows(costs: dict[tuple[str, str], list[float]], kinds: list[str]) -> list[dict[str, Any]]:
+    """Return medians, and those of the ratios of each round."""
+    rows = []
+    for load in LOADS:
+        for kind in kinds:
+            found, plain = costs[load, kind], costs[load, PLAIN]
+            ratios = [one / other for one, other in zip(found, plain, strict=True)]
+            rows.append(
+                {
+                    "figure": FIGURE, "load": load, "nodes": kind, "rounds": len(found),
+                    "cpu_us": statistics.median(found), "ratio": statistics.median(ratios),
+                    "lowest": min(ratios), "highest": max(ratios),
+                }
+            )  # fmt: skip
+    return rows
+
+
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
+    """Measure all of it, print it, keep it."""
+    cores = sorted(os.sched_getaffinity(0))
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
+        clusters: dict[str, LocalCluster] = {}
+        for kind in (PLAIN, BETWEEN, EVERYWHERE, *([plan.before] if plan.before else [])):
+            with ExitStack() as started:
+                if kind == plan.before:
+                    started.enter_context(_source(kind, folder / "source"))
+                started.enter_context(pinned(cores[0]))
+                cluster = stack.enter_context(_cluster(kind, folder / f"cluster{len(clusters)}"))
+                cluster.start()
+                cluster.wait_until_ready(whole=True)
+            clusters[kind] = cluster
+        with pinned(cores[-1]):
+            rows = asyncio.run(_measure(plan, clusters, console))
+    show(FIGURE, rows, console)
+    append("secure", rows, results)
+    return rows

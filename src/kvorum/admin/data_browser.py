@@ -1,0 +1,238 @@
+"""What the page with the data asks: keys, the records of a key, and deletes.
+
+Keys come in pages, and a cursor says where the next one begins. Values are cut, as
+the page shows them and does not fetch files.
+"""
+
+from collections import Counter
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import msgspec
+
+from kvorum.admin import item_browser
+from kvorum.admin.json_views import (
+    context_from_text,
+    context_text,
+    instant_text,
+    stored_document,
+    written_text,
+)
+from kvorum.admin.schemas import Encoding, Key, Request, TableName, decoded, json_response
+from kvorum.client.api.crdt_types import document_of
+from kvorum.client.dynamodb import Item, ItemTable
+from kvorum.client.listing import Record, ask_keys
+from kvorum.client.results import Stored, oldest_first
+from kvorum.errors import BadRequest, QuorumNotMet
+from kvorum.http.exchange import Answer
+from kvorum.http.openapi_schemas import Bytes, bytes_document, documented
+from kvorum.http.query_string import whole_number
+from kvorum.model.dynamodb_names import is_storage_name
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.text_encoding import cut_text, from_base64url, to_base64url
+
+if TYPE_CHECKING:
+    from kvorum.admin.handlers import Api
+
+RECORDS_DEFAULT: Final = 50
+RECORDS_MAX: Final = 200
+VALUE_SHOWN_BYTES: Final = 4096
+
+
+class ListedKey(msgspec.Struct, forbid_unknown_fields=True):
+    """A key, and how many records of it were seen."""
+
+    key: Bytes
+    records: int
+
+
+class Keys(msgspec.Struct, forbid_unknown_fields=True):
+    """Some keys of a table."""
+
+    keys: list[ListedKey]
+    after: str | None  # where the next page begins
+
+
+class BrowsedValue(msgspec.Struct, forbid_unknown_fields=True):
+    """The beginning of a value."""
+
+    value: Bytes
+    bytes: int  # that the whole has
+    content_type: str
+    written_at: str
+    expires_at: str
+
+
+class BrowsedRecord(msgspec.Struct, forbid_unknown_fields=True):
+    """One record of a key."""
+
+    sort_key: Bytes
+    context: str
+    values: list[BrowsedValue]
+    merges: bool  # the one value shows a set or map, which is changed by its elements
+    read_only: bool = False  # it belongs to a DynamoDB table, which only that API may change
+
+
+class Records(msgspec.Struct, forbid_unknown_fields=True):
+    """Some records of a key."""
+
+    records: list[BrowsedRecord]
+    more: bool
+
+
+class DeleteWish(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of ``POST /api/delete``: what to delete, as its reader has seen it."""
+
+    table: TableName
+    key: Key
+    context: Annotated[str, documented(minLength=1)]
+    sort_key: str = ""
+    encoding: Encoding = "text"
+
+
+class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of ``POST /api/elements``: a map, set or counter as its reader saw it, and wants it.
+
+    Only what differs is changed, so that what others write meanwhile stays.
+    """
+
+    table: TableName
+    key: Key
+    before: dict[str, Any] | list[Any] | int
+    after: dict[str, Any] | list[Any] | int
+    sort_key: str = ""
+    encoding: Encoding = "text"
+
+
+async def show_keys(api: "Api", request: Request) -> Answer:
+    """Return some keys of a table, each once, with how many records of it were seen."""
+    query = request.query
+    prefix = decoded(query.get("prefix", ""), query.get("encoding", "text"), "prefix")
+    start = _position(query["after"]) if query.get("after") else b""
+    client = await api.cluster.client()
+    name = query.get("table", DEFAULT_TABLE)
+    if api.means_dynamodb_table(name):
+        items = await item_browser.describe(client, name)
+        counts, cursor = await item_browser.count_keys(client, items, prefix, start)
+    else:
+        answer = await client._run(ask_keys(name, prefix, start))
+        if answer.text and not answer.keys:
+            raise QuorumNotMet(answer.text)
+        counts, cursor = Counter(key for key, _ in answer.keys), answer.start
+    found = [ListedKey(bytes_document(key), count) for key, count in counts.items()]
+    after = to_base64url(cursor).decode() if cursor else None
+    return json_response(Keys(found, after))
+
+
+async def show_records(api: "Api", request: Request) -> Answer:
+    """Return some records of a key, in the order of their sort keys."""
+    query = request.query
+    encoding = query.get("encoding", "text")
+    limit = whole_number("limit", query, 1, RECORDS_MAX, RECORDS_DEFAULT)
+    reverse = whole_number("reverse", query, 0, 1, 0)
+    client = await api.cluster.client()
+    start, end = (
+        decoded(query[bound], encoding, bound) if query.get(bound) else None
+        for bound in ("start", "end")
+    )
+    name, key = query.get("table", DEFAULT_TABLE), decoded(query["key"], encoding, "key")
+    if api.means_dynamodb_table(name):
+        table = await item_browser.describe(client, name)
+        items = await item_browser.read_items(
+            client, table, key, (start, end), reverse == 1, limit + 1
+        )
+        found = [_item_document(table, item) for item in items]
+    else:
+        records = client.table(name).range(
+            key, start=start, end=end, reverse=reverse == 1, limit=limit + 1
+        )
+        resolution = api.resolution_of(name)
+        read_only = resolution == Resolution.ATOMIC and is_storage_name(name)
+        found = [_record_document(record, resolution, read_only) async for record in records]
+    return json_response(Records(found[:limit], len(found) > limit))
+
+
+async def delete(api: "Api", request: Request) -> Answer:
+    """Delete what a reader has seen; what others have written since stays."""
+    wish: DeleteWish = request.body
+    client = await api.cluster.client()
+    stored = await client.table(wish.table).delete(
+        decoded(wish.key, wish.encoding, "key"), context_from_text(wish.context),
+        sort_key=decoded(wish.sort_key, wish.encoding, "sort_key"),
+    )  # fmt: skip
+    return json_response(stored_document(wish.key, stored, client.topology))
+
+
+async def change(api: "Api", request: Request) -> Answer:
+    """Change the elements in which two documents differ."""
+    wish: ChangeWish = request.body
+    client = await api.cluster.client()
+    place = (
+        decoded(wish.key, wish.encoding, "key"), decoded(wish.sort_key, wish.encoding, "sort_key"),
+    )  # fmt: skip
+    before, after = wish.before, wish.after
+    if isinstance(before, int) and isinstance(after, int):
+        stored = await client.counters(wish.table)[place].add(after - before)
+        return json_response(stored_document(wish.key, stored, client.topology))
+    found = await client.table(wish.table).get(place[0], sort_key=place[1])
+    if any(each.content_type for each in found.siblings if each.value is not None):
+        raise BadRequest("its elements are not JSON: change them by the program that writes them")
+    changed: Stored[Any] | None = None
+    if isinstance(before, dict) and isinstance(after, dict):
+        fields = dict(_without([*after.items()], [*before.items()]))
+        changed = await client.maps(wish.table)[place].change(fields, before.keys() - after.keys())
+    elif isinstance(before, list) and isinstance(after, list):
+        more, gone = _without(after, before), _without(before, after)
+        changed = await client.sets(wish.table)[place].change(more, gone)
+    else:
+        raise BadRequest("a map is an object, a set a list, and a counter a whole number")
+    if changed is None:
+        raise BadRequest("nothing was changed")
+    return json_response(stored_document(wish.key, changed, client.topology))
+
+
+def _without(elements: list[Any], others: list[Any]) -> list[Any]:
+    """Return the elements that are not among the others, as JSON tells them apart."""
+    known = dict.fromkeys(map(msgspec.json.encode, others))  # To Python, 1 is True.
+    return [each for each in elements if msgspec.json.encode(each) not in known]
+
+
+def _position(after: str) -> bytes:
+    try:
+        return from_base64url(after.encode())
+    except ValueError:
+        raise BadRequest("after: not the cursor of an earlier answer") from None
+
+
+def _item_document(table: ItemTable, item: Item) -> BrowsedRecord:
+    json = msgspec.json.encode(item)
+    shown = bytes_document(cut_text(json, VALUE_SHOWN_BYTES))
+    value = BrowsedValue(shown, len(json), "application/json", written_at="", expires_at="")
+    sort_key = bytes_document(table.key_bytes(1, item))
+    return BrowsedRecord(sort_key, "", [value], merges=False, read_only=True)
+
+
+def _record_document(
+    record: Record[bytes], resolution: Resolution, read_only: bool
+) -> BrowsedRecord:
+    found = record.found
+    versions = [(each, each.value) for each in oldest_first(found) if each.value is not None]
+    merges = resolution >= Resolution.SET
+    if merges and versions:
+        versions = [(versions[-1][0], msgspec.json.encode(document_of(found)))]
+    return BrowsedRecord(
+        bytes_document(record.sort_key),
+        context_text(found.context),
+        [
+            BrowsedValue(
+                value=bytes_document(cut_text(value, VALUE_SHOWN_BYTES)),
+                bytes=len(value),
+                content_type="" if merges else each.content_type,
+                written_at=written_text(each.clock, resolution),
+                expires_at=instant_text(each.expiry),
+            )
+            for each, value in versions
+        ],
+        merges,
+        read_only,
+    )

@@ -1,0 +1,172 @@
+"""What the owners of a key hold of it, judged against what all their copies say together."""
+
+from typing import Final, Literal
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from kvorum.admin.json_views import Version, instant_text, member_name, text_document, written_text
+from kvorum.http.openapi_schemas import Base64, Bytes, bytes_document
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import unpack_field
+from kvorum.model.records.merge import merge
+from kvorum.model.records.record import LWW, Value, check_record, split_values
+from kvorum.wire.messages import ExplainAnswer, LocalRecord
+
+Durable = Literal["yes", "not yet", "never", "unknown"]
+# What several values under one key are, by the table's resolution.
+SEVERAL: Final = {
+    Resolution.SET: "elements", Resolution.MAP: "fields", Resolution.COUNTER: "parts of a sum",
+}  # fmt: skip
+
+
+class ShownValue(Version, kw_only=True):
+    """One version of a value with its bytes; a delete has none."""
+
+    field: str | UnsetType = UNSET  # its name, in a map
+    text: str | UnsetType = UNSET
+    base64: Base64 | UnsetType = UNSET
+
+
+class ShownReplica(msgspec.Struct, forbid_unknown_fields=True):
+    """One owner's copy of a key."""
+
+    node: str
+    state: str  # "current", "behind", "nothing", "damaged", "no answer"
+    on_disk: bool
+    durability: Durable  # "never": it keeps all in memory
+    own_dot: str  # the last one that the node has created for the key; empty: none
+    values: list[ShownValue]
+    text: str  # why there is no answer
+
+
+class ShownHint(msgspec.Struct, forbid_unknown_fields=True, rename={"owners": "for"}):
+    """One fallback's hint for absent owners."""
+
+    node: str
+    owners: list[str]
+    age_seconds: float
+    values: list[ShownValue]
+
+
+class Explained(msgspec.Struct, forbid_unknown_fields=True):
+    """The owners of a key, and the copy of each."""
+
+    key: str | Bytes
+    position: str  # on the ring
+    partition: int
+    epoch: int
+    owners: list[str]
+    replicas: list[ShownReplica]
+    hints: list[ShownHint]
+    verdict: str
+
+
+def explain_document(key: str, topology: Topology, answer: ExplainAnswer) -> Explained:
+    """Return who owns a key, and what each of them holds, as JSON has it."""
+    kind = answer.resolution
+    merged = _merged_of([*answer.replicas, *answer.fallbacks])
+    replicas = [judge(topology, replica, merged, kind) for replica in answer.replicas]
+    return Explained(
+        key=text_document(key),
+        position=answer.position.hex(),
+        partition=answer.partition,
+        epoch=answer.epoch,
+        owners=[member_name(topology, owner) for owner in answer.owners],
+        replicas=replicas,
+        hints=[
+            ShownHint(
+                member_name(topology, fallback.member),
+                [member_name(topology, owner) for owner in fallback.hint_for],
+                fallback.hint_age / 1_000_000,
+                _values_of(fallback.hint, kind),
+            )
+            for fallback in answer.fallbacks
+            if fallback.hint is not None
+        ],
+        verdict=verdict(replicas, merged, kind),
+    )
+
+
+def _merged_of(replicas: list[LocalRecord]) -> bytes | None:
+    """Return the record merged from all copies; None if nobody has one."""
+    merged: bytes | None = None
+    for replica in replicas:
+        for record in (replica.record, replica.hint):
+            if record is not None:
+                check_record(record)
+                merged = record if merged is None else merge(merged, record)
+    return merged
+
+
+def judge(
+    topology: Topology, replica: LocalRecord, merged: bytes | None, resolution: int
+) -> ShownReplica:
+    """Return one owner's copy, judged against what all copies say together."""
+    record = replica.record
+    durability: Durable = "unknown"
+    values: list[ShownValue] = []
+    if replica.text:
+        state = "no answer"
+    elif replica.quarantined:
+        state = "damaged"
+    elif record is None:
+        state = "behind, holds nothing" if merged is not None else "nothing"
+    else:
+        state = "current" if record == merged else "behind"
+        durability = "never" if replica.volatile else "yes" if replica.on_disk else "not yet"
+        values = _values_of(record, resolution)
+    return ShownReplica(
+        member_name(topology, replica.member), state, durability == "yes", durability,
+        replica.own_dot.hex(), values, replica.text,
+    )  # fmt: skip
+
+
+def _values_of(record: bytes, resolution: int) -> list[ShownValue]:
+    return [_value_document(Value(value), resolution) for value in split_values(record)]
+
+
+def verdict(replicas: list[ShownReplica], merged: bytes | None, resolution: int) -> str:
+    """Return a sentence that says how the replicas of a record stand to each other."""
+    absent = [replica.node for replica in replicas if replica.state == "no answer"]
+    behind = [replica.node for replica in replicas if replica.state.startswith("behind")]
+    damaged = [replica.node for replica in replicas if replica.state == "damaged"]
+    parts = []
+    if merged is None:
+        parts.append("nobody who answered holds anything under this key")
+    else:
+        values = [Value(value) for value in split_values(merged)]
+        count = sum(not value.tombstone for value in values)
+        several = SEVERAL.get(Resolution(resolution), "siblings")
+        what = f"{count} {several}" if count > 1 else "1 value" if count else "deleted"
+        if resolution == Resolution.ATOMIC:
+            what += " (atomic)"
+        elif merged[1] & LWW:
+            what += " (last write wins)"
+        parts.append(f"all copies together: {what}")
+    for names, text in ((behind, "behind"), (damaged, "damaged"), (absent, "without an answer")):
+        if names:
+            parts.append(f"{text}: {', '.join(names)}")
+    if merged is not None and len(parts) == 1:
+        parts.append("every owner is current")
+    return "; ".join(parts)
+
+
+def _value_document(value: Value, resolution: int) -> ShownValue:
+    """Return one version as JSON has it, and of a field of a map its name."""
+    field, data = b"", value.data
+    if resolution == Resolution.MAP and not value.tombstone:
+        field, data = unpack_field(data)
+    shown = Bytes() if value.tombstone else bytes_document(data)
+    return ShownValue(
+        deleted=value.tombstone,
+        dot=value.dot.hex(),
+        written_at=written_text(value.clock, resolution),
+        expires_at=instant_text(value.expiry),
+        content_type=value.content_type.decode("utf-8", "replace"),
+        put_id=value.put_id.hex(),
+        field=field.decode("utf-8", "replace") or UNSET,
+        text=shown.text,
+        base64=shown.base64,
+    )

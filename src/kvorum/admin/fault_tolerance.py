@@ -1,0 +1,140 @@
+"""Tells people how many more failures their cluster survives, before they come.
+
+A table goes on while enough owners of each partition answer: a majority for an atomic one, the
+larger of ``r`` and ``w`` for the others, for which fallbacks may stand in if the table is sloppy.
+"""
+
+from collections import Counter
+from collections.abc import Container, Iterable
+from typing import Final
+
+import msgspec
+
+from kvorum.client.inspection_results import TableDescription
+from kvorum.model.cluster.regions import home_of, region_name, views_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
+
+FALLBACKS_MAX: Final = 3  # of one partition
+NAMES_MAX: Final = 3
+
+Tables = Iterable[TableDescription | TableSettings]
+
+
+class Margin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The failures that a cluster survives, for people."""
+
+    text: str  # in sentences; empty: everything works, and would go on
+    lacking: int  # nodes that have to join, or records have fewer copies than they should
+
+
+def is_atomic(table: TableDescription | TableSettings) -> bool:
+    return table.resolution in (Resolution.ATOMIC, "atomic")
+
+
+def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
+    """Return how the cluster stands if the members ``up`` answer and take writes.
+
+    Each region stands by itself. One of which nobody is up may only be cut off, and is left out.
+    """
+    tables = list(tables)
+    # Atomic tables depend on the nodes of the primary region only.
+    primary = home_of(topology.members, topology.voters)
+    others = [table for table in tables if not is_atomic(table)]
+    found = {
+        region_name(region): _margin_within(view, tables if region == primary else others, up)
+        for region, view in zip(topology.regions, views_of(topology), strict=True)
+        if any(member.id in up for member in view.members)
+    }
+    if len(found) < 2:
+        return next(iter(found.values()), None) or _margin_within(topology, tables, up)
+    told = [f"{region}: {margin.text}" for region, margin in found.items() if margin.text]
+    return Margin(" ".join(told), sum(margin.lacking for margin in found.values()))
+
+
+def _margin_within(
+    topology: Topology, tables: list[TableDescription | TableSettings], up: Container[int]
+) -> Margin:
+    """Return how a cluster stands that has one region."""
+    members = topology.members
+    placements = dict.fromkeys(entry.owners for entry in topology.partitions)
+    copies = min(map(len, placements))
+    owners = min(sum(owner in up for owner in each) for each in placements)
+    nodes = sum(member.id in up for member in members)
+    everywhere = len(members) <= copies  # Each node has a copy of everything.
+    lacking = max(topology.n - len(topology.staying), 0)
+    if now := _stopped(tables, copies, owners, nodes, everywhere):
+        return Margin(f"{now[0].upper()}{now[1:]}.", lacking)
+    after = _stopped(tables, copies, owners - 1, nodes - 1, everywhere)
+    parts = ["Reads and writes go on."] if nodes < len(members) else []
+    one = "one more node" if lacking or parts else "one node"
+    if len(members) == 1:
+        one = "the node"
+    if lacking:
+        left = min(copies, len(topology.staying))  # when who is lost or leaves has gone
+        few = "1 copy" if left == 1 else f"{left} copies"
+        risk = f": if {one} fails, {after}" if after else ""
+        wanted = "a node" if lacking == 1 else f"{lacking} nodes"
+        parts.append(f"Each record has {few}, not {topology.n}{risk}. Add {wanted}.")
+    elif after:
+        parts.append(f"If {one} fails, {after}.")
+    elif nodes == len(members):
+        parts.append(_zones_text(topology, tables, copies))
+    return Margin(" ".join(filter(None, parts)), lacking)
+
+
+def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
+    """Return how its region will stand without a member, when all copies have their places."""
+    for view in views_of(topology):
+        if view.named(name) is not None:
+            topology = view
+    staying = tuple(member for member in topology.staying if member.name != name)
+    owners = tuple(member.id for member in staying)[: topology.n]
+    if not owners:
+        return Margin("", 0)
+    entry = msgspec.structs.replace(topology.partitions[0], owners=owners)
+    after = msgspec.structs.replace(topology, members=staying, partitions=(entry,))
+    return margin_of(after, tables, [member.id for member in staying])
+
+
+def _stopped(
+    tables: list[TableDescription | TableSettings], copies: int, owners: int, nodes: int,
+    everywhere: bool,
+) -> str:  # fmt: skip
+    """Return what fails if so many ``owners`` of a partition and ``nodes`` in all answer."""
+    names = []
+    for table in tables:
+        able, needed = owners, min(max(table.r, table.w), copies)
+        if is_atomic(table):
+            needed = copies // 2 + 1
+        elif table.sloppy:
+            able = min(nodes, owners + FALLBACKS_MAX)
+        if able < needed:
+            names.append(table.name)
+    if not names:
+        return ""
+    if len(names) == len(tables):
+        return (
+            "nothing can be read or written" if everywhere
+            else "some keys can be neither read nor written"
+        )  # fmt: skip
+    shown = ", ".join(names[:NAMES_MAX])
+    if len(names) > NAMES_MAX:
+        shown += f" and {len(names) - NAMES_MAX} more tables"
+    return f"{'' if everywhere else 'some '}requests for {shown} are refused"
+
+
+def _zones_text(
+    topology: Topology, tables: list[TableDescription | TableSettings], copies: int
+) -> str:
+    """Return what the loss of a zone would stop, if it has several copies of a record."""
+    zones = Counter(member.zone for member in topology.staying)
+    if not 1 < len(zones) < copies:
+        return ""
+    zone, nodes = zones.most_common(1)[0]
+    owners = copies - -(-copies // len(zones))  # Copies are spread evenly over the zones.
+    after = _stopped(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
+    if not after:
+        return ""
+    return f"There are {len(zones)} zones for {copies} copies: if {zone or 'one'} fails, {after}."

@@ -1,0 +1,191 @@
+"""What the administration port answers: health, metrics, JSON for people's tools."""
+
+from typing import Final, NamedTuple
+
+import msgspec
+from prometheus_client.exposition import choose_encoder
+
+from kvorum.admin import item_browser
+from kvorum.admin.cluster_client import Cluster
+from kvorum.admin.explain import explain_document
+from kvorum.admin.json_views import (
+    context_from_text,
+    found_document,
+    stored_document,
+    table_document,
+)
+from kvorum.admin.metrics import make_registry
+from kvorum.admin.overview import About, event_document, overview_document, topology_document
+from kvorum.admin.repair_status import repairs_document
+from kvorum.admin.request_history import INTERVAL, history_document
+from kvorum.admin.schemas import (
+    NUMBER_MAX,
+    Health,
+    Live,
+    PutWish,
+    Ready,
+    Request,
+    answer_of,
+    decoded,
+    json_response,
+)
+from kvorum.admin.status import status_document
+from kvorum.counters import DURATION_BOUNDS, MEANINGS
+from kvorum.errors import BadContext, TooLarge
+from kvorum.http.exchange import Answer
+from kvorum.http.query_string import whole_number
+from kvorum.model.dynamodb_names import PREFIX
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.server.process import RunningNode
+
+SHOWN_BYTES_MAX: Final = 256 << 10  # of one value; the page is not for fetching files
+
+
+class Api:
+    """Answers requests from the node's state, or by way of the cluster's clients."""
+
+    def __init__(self, node: RunningNode, cluster: Cluster) -> None:
+        self._node = node
+        self.cluster = cluster
+        self.software = node.turns.node.software
+        self._registry = make_registry(node)
+
+    # Health.
+
+    async def live(self, request: Request) -> Answer:
+        """Answer at all, which shows that the node's loop turns."""
+        return json_response(Live(True))
+
+    async def ready(self, request: Request) -> Answer:
+        problem_text = self._why_not_ready()
+        return json_response(Ready(not problem_text, problem_text), 503 if problem_text else 200)
+
+    async def health(self, request: Request) -> Answer:
+        problem_text = self._why_not_ready()
+        document = Health(True, not problem_text, problem_text, self._node.member.name)
+        return json_response(document, 503 if problem_text else 200)
+
+    def _why_not_ready(self) -> str:
+        """Return why clients should ask another node; empty if there is no reason."""
+        if self._node.stopping:
+            return "the node is stopping"
+        status = self._node.status()
+        if not status.writable:
+            return f"the node takes no writes: {status.unwritable_reason}"
+        if status.peers and not any(peer.connected for peer in status.peers):
+            return "the node is connected to no other node"
+        return ""
+
+    async def metrics(self, request: Request) -> Answer:
+        accepted = request.headers.get(b"accept", b"").decode("latin-1")
+        encode, content_type = choose_encoder(accepted)
+        return answer_of(content_type, encode(self._registry))
+
+    # What the node itself knows.
+
+    async def about(self, request: Request) -> Answer:
+        node = self._node.turns.node
+        return json_response(About(node.name, node.software, MEANINGS, DURATION_BOUNDS))
+
+    async def events(self, request: Request) -> Answer:
+        after = whole_number("after", request.query, 0, NUMBER_MAX, 0)
+        found = [event for event in self._node.turns.env.events if event.number > after]
+        return json_response([event_document(event) for event in found])
+
+    # What the cluster says.
+
+    async def status(self, request: Request) -> Answer:
+        return json_response(status_document(*await self.cluster.statuses()))
+
+    async def overview(self, request: Request) -> Answer:
+        topology, statuses = await self.cluster.statuses()
+        own, wall = self._node.status(), self._node.turns.env.wall
+        tables = self._node.turns.node.registry.tables()
+        return json_response(overview_document(topology, statuses, own, wall, tables))
+
+    async def history(self, request: Request) -> Answer:
+        after = whole_number("after", request.query, 0, NUMBER_MAX, 0)
+        answers = await self.cluster.samples(after // INTERVAL)
+        return json_response(await history_document(answers, self._node.turns.env.wall))
+
+    async def repairs(self, request: Request) -> Answer:
+        _, statuses = await self.cluster.statuses()
+        return json_response(repairs_document(statuses, self._node.turns.env.wall))
+
+    async def topology(self, request: Request) -> Answer:
+        return json_response(topology_document(self._node.turns.node.ring.topology))
+
+    def resolution_of(self, table: str) -> Resolution:
+        """Return what becomes of concurrent writes to a table; siblings if it is not there."""
+        settings = self._node.turns.node.registry.by_name(table)
+        return Resolution.SIBLINGS if settings is None else settings.resolution
+
+    def means_dynamodb_table(self, name: str) -> bool:
+        """Return whether a name is like ``dynamodb.carts``, and no native table has it."""
+        return name.startswith(PREFIX) and self._node.turns.node.registry.by_name(name) is None
+
+    async def tables(self, request: Request) -> Answer:
+        client = await self.cluster.client()
+        tables = await client.tables()
+        tables += item_browser.under_own_names(tables)
+        return json_response([table_document(table, client.topology) for table in tables])
+
+    async def explain(self, request: Request) -> Answer:
+        wanted = _wanted(request)
+        client = await self.cluster.client()
+        answer = await client.explain(wanted.table, wanted.key, sort_key=wanted.sort_key)
+        return json_response(explain_document(wanted.shown, client.topology, answer))
+
+    async def key(self, request: Request) -> Answer:
+        wanted = _wanted(request)
+        client = await self.cluster.client()
+        found = await client.table(wanted.table).get(wanted.key, sort_key=wanted.sort_key)
+        longest = max(map(len, found.values), default=0)
+        if longest > SHOWN_BYTES_MAX:
+            raise TooLarge(
+                f"a value has {longest} bytes, and at most {SHOWN_BYTES_MAX} are shown here; "
+                "use kvorum get"
+            )
+        return json_response(found_document(wanted.shown, found, client.topology))
+
+    async def put_key(self, request: Request) -> Answer:
+        wish: PutWish = request.body
+        client = await self.cluster.client()
+        stored = await client.table(wish.table).put(
+            decoded(wish.key, wish.key_encoding, "key"),
+            decoded(wish.value, wish.value_encoding, "value"),
+            context=_context_of(wish),
+            sort_key=decoded(wish.sort_key, wish.key_encoding, "sort_key"),
+            content_type=wish.content_type,
+            ttl_seconds=wish.ttl_seconds,
+        )
+        return json_response(stored_document(wish.key, stored, client.topology))
+
+
+def _context_of(wish: PutWish) -> bytes | None:
+    if wish.context is msgspec.UNSET:
+        return None
+    if not wish.context:
+        raise BadContext("the context is empty; leave it out to write blindly")
+    return context_from_text(wish.context)
+
+
+class _Wanted(NamedTuple):
+    """The key that a query names."""
+
+    table: str
+    key: bytes
+    sort_key: bytes
+    shown: str  # the key as it was given
+
+
+def _wanted(request: Request) -> _Wanted:
+    query = request.query
+    encoding = query.get("encoding", "text")
+    return _Wanted(
+        query.get("table", DEFAULT_TABLE),
+        decoded(query["key"], encoding, "key"),
+        decoded(query.get("sort_key", ""), encoding, "sort_key"),
+        query["key"],
+    )

@@ -1,0 +1,83 @@
+"""Reads DynamoDB tables for the data page, which shows their items and cannot change them."""
+
+from dataclasses import replace
+from itertools import groupby
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.client.async_client import AsyncClient
+from kvorum.client.dynamodb import AskDynamo, Item, ItemTable, Page, body_of
+from kvorum.client.inspection_results import TableDescription
+from kvorum.errors import BadRequest
+from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
+
+ITEMS_SCANNED: Final = 1000  # for one page of keys
+
+
+async def _run(client: AsyncClient, operation: str, request: dict[str, Any]) -> bytes:
+    answer = await client._run(AskDynamo(operation, request))
+    return body_of(answer, request.get("TableName", ""))
+
+
+def under_own_names(tables: list[TableDescription]) -> list[TableDescription]:
+    """Return the storage tables that have items once more, named as ``dynamodb.carts``."""
+    taken = {table.name for table in tables}
+    found: dict[str, TableDescription] = {}
+    for table in tables:
+        parts = parse_storage_name(table.name) if table.resolution == "atomic" else None
+        if parts is not None and not parts.is_index and PREFIX + parts.table not in taken:
+            found[parts.table] = replace(table, name=PREFIX + parts.table)
+    return list(found.values())
+
+
+async def describe(client: AsyncClient, name: str) -> ItemTable:
+    """Return the DynamoDB table for a name such as ``dynamodb.carts``. Raises ``UnknownTable``."""
+    body = await _run(client, "DescribeKeys", {"TableName": name.removeprefix(PREFIX)})
+    return msgspec.json.decode(body, type=ItemTable)
+
+
+async def count_keys(
+    client: AsyncClient, table: ItemTable, prefix: bytes, cursor: bytes
+) -> tuple[dict[bytes, int], bytes]:
+    """Return the next partition keys with their numbers of items, and the cursor after them."""
+    request = table.scan_request(keys_only=True) | {"Limit": ITEMS_SCANNED}
+    if cursor:
+        try:
+            request["ExclusiveStartKey"] = msgspec.json.decode(cursor, type=Item)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise BadRequest("after: not the cursor of an earlier answer") from None
+    page = msgspec.json.decode(await _run(client, "Scan", request), type=Page)
+    keys = groupby(table.key_bytes(0, item) for item in page.items)
+    counts = {key: len(list(same)) for key, same in keys if key.startswith(prefix)}
+    last = page.last_evaluated_key
+    return counts, b"" if last is None else msgspec.json.encode(last)
+
+
+async def read_items(
+    client: AsyncClient,
+    table: ItemTable,
+    key: bytes,
+    bounds: tuple[bytes | None, bytes | None],
+    reverse: bool,
+    limit: int,
+) -> list[Item]:
+    """Return up to ``limit`` items of a key, from the first bound up to but without the second."""
+    start, end = bounds
+    after = None
+    if start and start.endswith(b"\0") and table.keys[-1][1] == "N":
+        # The page asks for the records after a sort key by appending a zero byte to that key.
+        start = after = start[:-1]
+    request = table.query_request(key, start, end, reverse) | {"Limit": limit + 2}
+    items: list[Item] = []
+    while len(items) < limit:
+        page = msgspec.json.decode(await _run(client, "Query", request), type=Page)
+        items += [
+            item
+            for item in page.items
+            if not table.has_sort_key(item, end) and not table.has_sort_key(item, after)
+        ]
+        if page.last_evaluated_key is None:
+            break
+        request["ExclusiveStartKey"] = page.last_evaluated_key
+    return items[:limit]

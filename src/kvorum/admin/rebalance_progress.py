@@ -1,0 +1,192 @@
+"""What moves while members of a cluster come and go: copies, how fast, and for about how long.
+
+Copies move within a region. So placements and plans are those of one region, or of its view
+(``model/cluster/regions.py``).
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal
+
+import msgspec
+
+from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.features.rebalancing.transitions import gone_members
+from kvorum.model.cluster.regions import views_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.placement.legacy_fallbacks import written_down
+from kvorum.model.placement.rebalance import Placed, rebalance
+from kvorum.model.placement.report import PlacementReport, joined_report, judge_placement
+from kvorum.wire.messages import StatusAnswer
+
+USUAL_RATE: Final = 15_000  # records a second that come to a node: half of what its budget allows
+
+
+def present_placement(topology: Topology) -> list[Placed]:
+    """Return where each partition is, or is on its way to."""
+    return [
+        Placed(entry.next_owners or entry.owners, entry.fallbacks or ())
+        for entry in written_down(topology)
+    ]
+
+
+def judge_topology(topology: Topology) -> PlacementReport:
+    """Return how good the present placement is, or that to which copies are on their way."""
+    reports = []
+    for view in views_of(topology):
+        placement = present_placement(view)
+        copies = max(len(placed.owners) for placed in placement)
+        reports.append(judge_placement(view.members, placement, copies))
+    return joined_report(reports)
+
+
+def copies_to_move(topology: Topology, planned: Sequence[Placed]) -> dict[int, int]:
+    """Return for each member that gets copies how many it gets."""
+    found: dict[int, int] = {}
+    for entry, placed in zip(topology.partitions, planned, strict=True):
+        for member in placed.owners:
+            if member not in entry.owners:
+                found[member] = found.get(member, 0) + 1
+    return found
+
+
+def planned_copies(topology: Topology) -> dict[int, int]:
+    """Return for each member that gets copies, with the members as they are now, how many."""
+    found: dict[int, int] = {}
+    for view in views_of(topology):
+        leaving = [each.id for each in view.members if each.state]
+        planned = rebalance(view.members, view.n, present_placement(view), leaving)
+        found |= copies_to_move(view, planned)
+    return found
+
+
+def copies_on_their_way(topology: Topology) -> int:
+    """Return how many copies members have yet to get before they own them."""
+    return sum(
+        member not in entry.owners for entry in topology.partitions for member in entry.next_owners
+    )
+
+
+def per_copy(statuses: Statuses, field: Literal["records", "used_bytes"]) -> float:
+    """Return about how many records, or bytes, one copy of a partition has."""
+    answers = answers_in(statuses).values()
+    held = sum(answer.partitions_owned for answer in answers)
+    return sum(getattr(answer, field) for answer in answers) / held if held else 0.0
+
+
+def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
+    """Return about how long it takes until members have so many copies more."""
+    return max(copies.values(), default=0) * per_copy(statuses, "records") / USUAL_RATE
+
+
+def lacking(answer: StatusAnswer) -> int:
+    """Return of how many partitions a node that owns them may lack acknowledged writes."""
+    return max(
+        answer.partitions_behind - answer.partitions_coming + answer.partitions_filled, 0
+    )  # Those that are still to come are behind, too.
+
+
+def unheard_regions(topology: Topology, statuses: Statuses) -> list[str]:
+    """Return the regions of which no node answers, while others do: they are cut off, or lost."""
+    answers = answers_in(statuses)
+    heard = {member.region: None for member in topology.members if member.name in answers}
+    return [region for region in topology.regions if region not in heard] if heard else []
+
+
+def _gone(topology: Topology, silent: list[int]) -> list[int]:
+    """Return the members that are to hold nothing; all of a region that leaves are among them."""
+    views = views_of(topology)
+    staying = [
+        member.id for view in views for member in view.members
+        if member.id not in gone_members(view, silent)
+    ]  # fmt: skip
+    return [member.id for member in topology.members if member.id not in staying]
+
+
+def _is_new(topology: Topology, statuses: Statuses) -> bool:
+    """Return whether the nodes of a new cluster have yet to find out that nobody lacks anything."""
+    answers = answers_in(statuses).values()
+    return len(answers) == len(topology.members) and all(
+        answer.start_count == 1 and lacking(answer) >= answer.partitions_owned for answer in answers
+    )
+
+
+class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The moves under way in a cluster, in copies of partitions. All figures go to 0."""
+
+    joining: tuple[str, ...]  # members that own nothing yet
+    leaving: tuple[str, ...]
+    awaited: tuple[str, ...]  # silent members: until they are back or lost, nobody can leave
+    coming: int  # copies that members get
+    filled: int  # of these, those that are whole
+    missing: int  # copies whose owners do not answer, or have yet to catch up
+    kept: int  # copies that former owners keep until the present ones have what they hold
+    seconds: int  # about how long the rest takes
+
+
+def moves_of(topology: Topology, statuses: Statuses) -> Moves:
+    """Return what moves, as the nodes say that answer."""
+    answers = answers_in(statuses)
+    owned: dict[int, int] = dict.fromkeys([member.id for member in topology.members], 0)
+    for entry in topology.partitions:
+        for owner in entry.owners:
+            owned[owner] += 1
+    to_come = {
+        answer.member: answer.partitions_coming - answer.partitions_filled
+        for answer in answers.values()
+    }
+    leaving = [each for each in topology.members if each.state == "leaving"]
+    silent = [each.id for each in topology.members if each.name not in answers]
+    gone = _gone(topology, silent)
+    unheard = unheard_regions(topology, statuses)
+    is_new = _is_new(topology, statuses)
+    waits = any(each.name in answers and each.id not in gone for each in leaving)
+    return Moves(
+        tuple(each.name for each in topology.members if not owned[each.id] and not each.state),
+        tuple(each.name for each in leaving),
+        tuple(
+            each.name for each in topology.members if waits and each.id in silent and not each.state
+        ),
+        sum(answer.partitions_coming for answer in answers.values()),
+        sum(answer.partitions_filled for answer in answers.values()),
+        0
+        if is_new
+        else sum(
+            lacking(answers[each.name]) if each.name in answers else owned[each.id]
+            for each in topology.members
+            if each.region not in unheard
+        ),
+        sum(len(entry.keepers) for entry in topology.partitions),
+        round(seconds_to_move(to_come, statuses)),
+    )
+
+
+def moves_text(moves: Moves) -> str:
+    """Return a line that tells of the moves; empty if nothing moves and nothing is missing."""
+    who = [f"{name} joins" for name in moves.joining] + [f"{name} leaves" for name in moves.leaving]
+    parts = [", ".join(who)] if who else []
+    if moves.awaited:
+        parts.append(
+            f"nobody can leave without an answer of {', '.join(moves.awaited)}, or too few nodes "
+            "would have copies: start them, or give them up with kvorum remove NAME --lost"
+        )
+    if moves.coming:
+        parts.append(
+            f"{moves.filled:,} of {moves.coming:,} copies have moved, {about_text(moves.seconds)} "
+            "left"
+        )
+    if moves.kept:
+        parts.append(f"former owners keep {moves.kept:,} copies until the present ones have all")
+    if moves.missing:
+        parts.append(f"{moves.missing:,} copies are missing")
+    return "; ".join(parts)
+
+
+def about_text(seconds: float) -> str:
+    """Return a duration as it is told where nobody knows it well."""
+    if seconds < 10:
+        return "a few seconds"
+    if seconds < 90:
+        return f"about {round(seconds, -1):.0f} seconds"
+    if seconds < 5400:
+        return f"about {seconds / 60:.0f} minutes"
+    return f"about {seconds / 3600:.0f} hours"

@@ -1,0 +1,157 @@
+"""The administration port: its routes on the engine of ``http/``, and who may use them.
+
+It runs on the node's own loop, so that what it shows is the node's own state, read between two
+turns without locks, and so that ``/health/live`` answers if and only if the loop turns. It answers
+until the node has stopped, for whoever asks whether it still does.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import ClassVar, Final
+from urllib.parse import unquote
+
+import structlog
+
+from kvorum.admin.cluster_client import Cluster
+from kvorum.admin.handlers import Api
+from kvorum.admin.origin_check import HEALTH, SEAL, known_names, need_of, refuse_other_sites
+from kvorum.admin.routes import ROUTES, Operation, query_of
+from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
+from kvorum.client.net.addresses import Address
+from kvorum.errors import KvorumError
+from kvorum.http.basic_auth import admit
+from kvorum.http.connection import HttpConnection
+from kvorum.http.errors import HttpProblem
+from kvorum.http.exchange import Answer, Exchange, Fixed
+from kvorum.http.headers import Headers, accepts_gzip, host_of, is_local_host
+from kvorum.http.request_parser import THROWN_AWAY_MAX
+from kvorum.http.server import HttpServer
+from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.server.process import RunningNode
+
+CONNECTIONS_MAX: Final = 200
+
+
+class Worked(Exchange):
+    """A request that the coroutine ``answer`` answers, given its body. It raises nothing.
+
+    Each turn of the loop begins at most one of them, in the order in which they came, so that many
+    at once do not hold up the data path. While one waits for other nodes, the next ones begin.
+    """
+
+    __slots__ = ("_answer", "_task", "_turn")
+
+    def __init__(
+        self, connection: HttpConnection, answer: Callable[[bytes], Awaitable[Answer]],
+        turn: asyncio.Lock,
+    ) -> None:  # fmt: skip
+        """``turn`` is shared by all requests that are to begin one after the other."""
+        super().__init__(connection)
+        self._answer = answer
+        self._turn = turn
+        self._task: asyncio.Task[None] | None = None
+        self.body_bytes_max = THROWN_AWAY_MAX
+
+    def begin(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._work())
+
+    async def _work(self) -> None:
+        async with self._turn:
+            await asyncio.sleep(0)
+        if self.connection.closed:
+            return
+        answer = await self._answer(self.body)
+        # A write goes on when who asked for it has gone; only the answer is nobody's then.
+        if not self.connection.closed:
+            self.connection.turns.begin()
+            self.finish(answer)
+
+
+class AdminPort(HttpServer):
+    """The administration port of one node."""
+
+    single_headers: tuple[bytes, ...] = (b"authorization", b"origin", b"sec-fetch-site")
+    event: ClassVar[str] = "administration_port"
+    outlasts_requests: ClassVar[bool] = True
+
+    def __init__(self, node: RunningNode, address: Address, cluster: Cluster | None = None) -> None:
+        super().__init__(node.turns, node.config, is_loopback(address.host))
+        self.connections_max = CONNECTIONS_MAX
+        core = node.turns.node
+        software = f"{core.software} admin of {core.name}"
+        self._cluster = cluster or Cluster(node.member.address, software, node.security)
+        members = core.ring.topology.members
+        self._names = known_names([address.host, *(member.host for member in members)])
+        self._api = Api(node, self._cluster)
+        self._turn = asyncio.Lock()
+        # Whoever asks for the health restarts a node that takes a second to answer, and a few
+        # hundred requests for metrics may well take that.
+        self._health_turn = asyncio.Lock()
+
+    async def close(self) -> None:
+        await super().close()
+        await self._cluster.close()
+
+    def knows_host(self, host: bytes) -> bool:
+        return is_local_host(host) or host_of(host) in self._names
+
+    def is_open(self, url: bytes) -> bool:
+        return url.startswith(HEALTH.encode())  # Proxies ask by names of their own.
+
+    def answer_problem(self, problem: HttpProblem) -> Answer:
+        return self._sealed(answer_problem(problem))
+
+    def exchange(
+        self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
+    ) -> Exchange:
+        target, _, encoded = url.partition(b"?")
+        path = unquote(target.decode("latin-1"))
+        wanted = "GET" if method == b"HEAD" else method.decode("latin-1")
+        refuse_other_sites(wanted, path, headers)
+        is_health = path.startswith(HEALTH)
+        operation = ROUTES.get(path, {}).get(wanted)
+        query = {} if operation is None else query_of(path, operation, encoded)
+        if self.access is not None and not is_health:
+            admit(self.access, connection, headers, need_of(wanted, path, query))
+        if operation is None:
+            return self._answer_other(connection, wanted, path)
+        request = Request(headers, query)
+        turn = self._health_turn if is_health else self._turn
+        made = Worked(connection, partial(self._answer, operation, request), turn)
+        made.gzip = accepts_gzip(headers.get(b"accept-encoding"))
+        if operation.takes is not None:
+            made.body_bytes_max = BODY_BYTES_MAX
+        return made
+
+    def _answer_other(self, connection: HttpConnection, method: str, path: str) -> Exchange:
+        """Answer OPTIONS, and refuse what no route is for."""
+        if path != "*" and path not in ROUTES:
+            raise HttpProblem("not_found", "there is nothing under this path")
+        known = ["GET", "POST"] if path == "*" else [*ROUTES[path]]
+        if "GET" in known:
+            known.append("HEAD")
+        if method != "OPTIONS":
+            text = "this path does not take that method"
+            raise HttpProblem("method_not_allowed", text, ", ".join(known))
+        allowed = ", ".join(sorted([*known, "OPTIONS"]))
+        return Fixed(connection, self._sealed(Answer(204, b"Allow: %b\r\n" % allowed.encode())))
+
+    async def _answer(self, operation: Operation, request: Request, body: bytes) -> Answer:
+        try:
+            if operation.takes is not None:
+                request = request._replace(body=body_of(request.headers, body, operation.takes))
+            return self._sealed(await operation.answer(self._api, request))
+        except HttpProblem as problem:
+            return self.answer_problem(problem)
+        except KvorumError as error:
+            return self.answer_problem(problem_of(error))
+        except Exception as error:
+            structlog.get_logger("kvorum").error(
+                "admin_failed", operation=operation.name, error=repr(error), exc_info=error
+            )
+            text = "this is a fault in kvorum; the node's log says more"
+            return self.answer_problem(HttpProblem("failed", text))
+
+    def _sealed(self, answer: Answer) -> Answer:
+        return answer._replace(fields=answer.fields + SEAL)

@@ -1,0 +1,155 @@
+"""Makes a backup of a whole cluster: every partition, then the tables, then the manifest."""
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from kvorum.backup.data_file import Content, DataFile, Row
+from kvorum.backup.files import is_full
+from kvorum.backup.manifest import FORMAT, Manifest
+from kvorum.backup.partition_copier import HASHES_TIMEOUT, Copier, PartitionCopy, Progress
+from kvorum.backup.repository import Backup, Clock, Target, now_in_utc
+from kvorum.backup.users import read_users
+from kvorum.client.inspection_results import answers_in
+from kvorum.client.ops.control_requests import Ask
+from kvorum.client.sync_client import Client
+from kvorum.errors import KvorumError
+from kvorum.model.cluster.regions import region_name
+from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+
+
+def make_backup(
+    client: Client, folder: Path, software: str, takes_short: bool = False,
+    progress: Progress = lambda percent, records: None, now: Clock = now_in_utc,
+) -> tuple[Path, Manifest]:  # fmt: skip
+    """Back up the cluster; return the path of the manifest, and what it says.
+
+    What earlier backups in ``folder`` have, also an interrupted one, is not copied again. If this
+    one is interrupted, nothing is lost but the manifest. For ``takes_short`` see ``Copier``.
+
+    Raises ``CommandFailed``, ``SettingsInvalid`` for a folder that cannot hold backups, and
+    ``OSError``.
+    """
+    started_at = _second(now())
+    statuses = answers_in(client.statuses()).values()
+    hints = sum(each.hints for each in statuses)
+    least_w = min(table.w for table in client.tables())
+    cluster = client.topology.cluster_id.hex()
+    with closing(Target(folder, cluster, now)) as target, _begun(target) as data:
+        last = target.last()
+        known = last.present() if last is not None else []
+        names = [*last.files] if last is not None else []
+        file = DataFile(data, len(names), writes=True)
+        names.append(file.path.name)
+        copies = _copy_all(client, file, last, known, takes_short, progress, least_w)
+        contents = [content for copy in copies for content in copy.contents]
+        used = sorted({content.file for content in contents})
+        if file.number not in used:
+            file.path.unlink()  # Nothing has changed.
+        topology = client.topology
+        # At last, so that a table made meanwhile is there, and a dropped one is not.
+        tables = client.tables()
+        users = read_users(client, [each.member for each in statuses])
+        lacking = {region_name(region) for copy in copies for region in copy.lacking}
+        has_regions = len({member.region for member in topology.members}) > 1
+        manifest = Manifest(
+            format=FORMAT,
+            cluster=cluster,
+            started_at=started_at,
+            finished_at=_second(now() + timedelta(microseconds=999_999)),  # It had ended by then.
+            software=software,
+            n=topology.n,
+            partitions=topology.ring_size,
+            records=sum(content.rows for content in contents),
+            bytes=sum(content.size for content in contents),
+            copied_bytes=sum(each.size for each in contents if each.file == file.number),
+            hints=hints,
+            partitions_short=sum(bool(copy.lacking) for copy in copies),
+            partitions_moving=sum(copy.is_moving for copy in copies),
+            tables=[{"name": one.name, "id": one.table_id.hex(), **one.options} for one in tables],
+            files=[names[number] for number in used],
+            index="",  # as ``finish`` writes it
+            missing_regions=sorted(lacking) if has_regions else [],
+            table_limits={one.table_id.hex(): one.limits for one in tables if one.limits},
+            users=users,
+        )
+        renumbered = [content._replace(file=used.index(content.file)) for content in contents]
+        return target.finish(file.path, manifest, renumbered), manifest
+
+
+def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> None:
+    """Tell all nodes that a backup has ended, and how often there is to be one, if that is known.
+
+    Raises the error of a node if none of them takes it.
+    """
+    ended = round(manifest.ended.timestamp())
+    seconds = round(every.total_seconds()) if every is not None else 0
+    query = HashesQuery(0, [], ended, seconds)
+    if not manifest.is_complete:
+        query = HashesQuery(0, [], 0, seconds, ended, manifest.missing_regions)
+    asks = []
+    for member in client.topology.members:
+        ask = Ask(replace(query), HashesAnswer, target=member.id)
+        ask.timeout = HASHES_TIMEOUT
+        asks.append(ask)
+    answers: list[HashesAnswer | KvorumError] = client._run_many([*asks], True)
+    errors = [answer for answer in answers if isinstance(answer, KvorumError)]
+    if len(errors) == len(answers):
+        raise errors[0]
+
+
+def clock_lead(client: Client, now: Clock) -> timedelta:
+    """Return how far the local clock is ahead of a node's; zero if the node is too old to say."""
+    wall = client._run(Ask(HashesQuery(0, []), HashesAnswer)).wall
+    return now() - datetime.fromtimestamp(wall / 1_000_000, UTC) if wall else timedelta()
+
+
+@contextmanager
+def _begun(target: Target) -> Iterator[Path]:
+    """Yield the data file of a backup. What earlier attempts have left goes if the disk is full.
+
+    Much of it may be outdated, and then it would take the room of what is needed for ever.
+    """
+    data = target.begin()
+    is_old = data.exists()
+    try:
+        yield data
+    except OSError as error:
+        if is_old and is_full(error):
+            data.unlink(missing_ok=True)
+        raise
+
+
+def _copy_all(
+    client: Client,
+    file: DataFile,
+    last: Backup | None,
+    known: list[Content],
+    takes_short: bool,
+    progress: Progress,
+    least_w: int,
+) -> list[PartitionCopy]:
+    """Copy into ``file`` all that the last backup does not have; close both."""
+
+    def read(content: Content) -> Iterator[Row]:
+        if last is None or content.file == file.number:
+            return file.rows(content)
+        return last.rows(content)
+
+    try:
+        copies = Copier(
+            client, file, [*known, *file.take_up()], read, takes_short, progress, least_w
+        ).copy_all()
+        file.sync()
+        return copies
+    finally:
+        file.close()
+        if last is not None:
+            last.close()
+
+
+def _second(moment: datetime) -> str:
+    return f"{moment:%Y-%m-%dT%H:%M:%SZ}"

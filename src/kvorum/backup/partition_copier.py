@@ -1,0 +1,319 @@
+"""Copies the records of a running cluster, some partitions at a time.
+
+The client asks all owners of a partition for the hashes of its leaves, and reads the leaves that it
+does not have under these hashes. Then it asks again. If no hash has changed, and all these records
+are there, the owners held just them between the two answers: so the copy is of one moment, although
+writes went on. Where the owners differ their records are merged, as by a get. A majority of them
+must answer, so that no acknowledged write is missing.
+
+The owners in all regions are asked, because a write that one region has acknowledged may not have
+reached the others. Records are read from another region only where they differ from those in the
+client's region. If another region does not answer, the backup goes on and reports that region.
+
+A partition that is written all the time may not stand still for two answers. After some rounds its
+copy is taken as it is: each record is whole, but they may be of different moments.
+"""
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+from operator import attrgetter
+from struct import unpack
+from time import monotonic, sleep
+from typing import Final, NamedTuple
+
+from kvorum.backup.data_file import Content, DataFile, Row
+from kvorum.client.ops.control_requests import Ask
+from kvorum.client.sync_client import Client
+from kvorum.errors import PASSING, CommandFailed, KvorumError, Overloaded
+from kvorum.model.cluster.regions import entries_of
+from kvorum.model.merkle import LEAF_BYTES, LEAVES
+from kvorum.model.records.merge import merge
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.retry import Patience
+from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
+
+GROUP: Final = 64  # partitions that are copied together
+ROUNDS_MAX: Final = 16
+HASHES_TIMEOUT: Final = 3_000_000  # microseconds, for an answer that needs no reading
+PATIENCE_SECONDS: Final = 60.0  # for a majority of the owners
+PAUSE_SECONDS: Final = 0.2
+REMOTE_ATTEMPTS: Final = 3  # After so many attempts, the backup goes on without another region.
+AWAY_SECONDS: Final = 30.0  # for so long who has not answered is not waited for again
+
+Hashes = dict[int, dict[int, bytes]]  # by partition and owner, of all its leaves
+Latest = dict[int, dict[int, Content]]  # by leaf and member: what that has given last
+Progress = Callable[[int, int], None]  # of the partitions so many percent; records copied
+
+
+class PartitionCopy(NamedTuple):
+    """The records that were copied of one partition."""
+
+    contents: list[Content]
+    lacking: list[str]  # The regions whose acknowledged writes may be missing.
+    is_moving: bool  # it is not of one moment
+
+
+class Copier:
+    """Copies partitions into one data file, but for what earlier files have."""
+
+    def __init__(
+        self,
+        client: Client,
+        file: DataFile,
+        known: Iterable[Content],
+        read: Callable[[Content], Iterator[Row]],
+        takes_short: bool,
+        progress: Progress,
+        least_w: int,
+    ) -> None:
+        """``read`` returns the records of a known content.
+
+        With ``takes_short``, a single owner is enough where no majority answers. ``least_w`` is the
+        smallest number of replicas after which any table acknowledges a write.
+        """
+        self._least_w = least_w
+        # The client's own region, as the topology names it.
+        self._region = client._entered().routes.region or ""
+        self._given_up: set[str] = set()  # Other regions that are no longer waited for.
+        self._client = client
+        self._file = file
+        self._known = {(content.leaf, content.hash): content for content in known}
+        self._read = read
+        self._takes_short = takes_short
+        self._leaves = LEAVES // client.topology.ring_size  # of each partition
+        self._away: dict[int, float] = {}  # until when a member is not waited for
+        self._problem = "they are catching up"  # or the last error
+        self._progress = progress
+        self._percent = 0  # of the partitions that are done
+        self._records = 0  # read so far
+
+    def copy_all(self) -> list[PartitionCopy]:
+        """Copy all partitions. Raises ``CommandFailed``."""
+        copies: list[PartitionCopy] = []
+        count = self._client.topology.ring_size
+        for first in range(0, count, GROUP):
+            self._percent = 100 * first // count
+            self._progress(self._percent, self._records)
+            group = range(first, min(first + GROUP, count))
+            found = self._copy(group)
+            copies += [found[partition] for partition in group]
+        return copies
+
+    def _copy(self, partitions: Iterable[int]) -> dict[int, PartitionCopy]:
+        copies: dict[int, PartitionCopy] = {}
+        left = dict.fromkeys(partitions)
+        last: Hashes = {}
+        latest: Latest = {}
+        failed: set[int] = set()  # Members whose records could not be read in the last round.
+        for rounds_left in reversed(range(ROUNDS_MAX)):
+            hashes, current = self._hashes(left)
+            missing: dict[int, list[int]] = {}
+            for partition in [*left]:
+                owners = hashes[partition]
+                complete = self._note_missing(partition, owners, missing)
+                if (complete and owners == last.get(partition)) or not rounds_left:
+                    contents = self._contents(partition, owners, latest)
+                    read = current[partition]
+                    if not failed.isdisjoint(owners):
+                        read = {each for each in read if self._has_all(partition, owners[each])}
+                    lacking = self._lacking(partition, read) + self._leaving(partition)
+                    copies[partition] = PartitionCopy(contents, lacking, not complete)
+                    del left[partition]
+            if not left:
+                break
+            failed = {
+                member
+                for member, leaves in missing.items()
+                if not self._copy_leaves(member, leaves, latest)
+            }
+            last = hashes
+        return copies
+
+    def _has_all(self, partition: int, hashes: bytes) -> bool:
+        """Return whether all leaves with these hashes have been copied."""
+        named = enumerate(unpack(f"<{self._leaves}Q", hashes), partition * self._leaves)
+        return all(each in self._known for each in named if each[1])
+
+    def _owners(self, partition: int) -> dict[str, tuple[int, ...]]:
+        """Return the owners of a partition in each region."""
+        topology = self._client.topology
+        return {each: entries_of(topology, each)[partition].owners for each in topology.regions}
+
+    def _lacking(self, partition: int, current: set[int]) -> list[str]:
+        """Return the regions in which only owners outside ``current`` may have some write."""
+        return [
+            region
+            for region, owners in self._owners(partition).items()
+            if len(set(owners) - current) >= min(self._least_w, len(owners))
+        ]
+
+    def _leaving(self, partition: int) -> list[str]:
+        """Return the regions that are leaving and have not handed this partition over yet."""
+        topology = self._client.topology
+        keepers = {
+            keeper
+            for region in topology.regions
+            for keeper in entries_of(topology, region)[partition].keepers
+        }
+        if not keepers:
+            return []
+        regions = {member.region for member in topology.members if member.id in keepers}
+        return sorted(regions - set(topology.regions))
+
+    def _hashes(self, partitions: Iterable[int]) -> tuple[Hashes, dict[int, set[int]]]:
+        """Return the hashes of all owners that answer, and the owners that are not catching up.
+
+        Raises ``CommandFailed`` if no majority answers in the client's region.
+        """
+        patience = Patience(PATIENCE_SECONDS)
+        attempts = 0
+        while True:
+            found, current = self._ask_owners(partitions, is_retry=attempts > 0)
+            attempts += 1
+            entries = self._client._near.partitions
+            unheard = {each: len(set(entries[each].owners) - current[each]) for each in partitions}
+            short = [each for each in partitions if 2 * unheard[each] >= len(entries[each].owners)]
+            if not short or (self._takes_short and all(found.values())):
+                lacking = {
+                    region for each in partitions for region in self._lacking(each, current[each])
+                }
+                awaited = lacking - self._given_up - {self._region}
+                if not awaited or attempts >= REMOTE_ATTEMPTS:
+                    self._given_up |= awaited
+                    return found, current
+            elif attempts > 1 and patience.is_over():
+                raise CommandFailed(
+                    f"{unheard[short[0]]} of the {len(entries[short[0]].owners)} owners of "
+                    f"partition {short[0]} cannot say what it holds ({self._problem}). Start them "
+                    "and run the same command again, or take what there is with --incomplete"
+                )
+            if attempts > 1:
+                sleep(PAUSE_SECONDS)
+                self._client.learn_topology()
+
+    def _ask_owners(
+        self, partitions: Iterable[int], is_retry: bool
+    ) -> tuple[Hashes, dict[int, set[int]]]:
+        """Ask the owners once. Only a retry waits for owners that have recently been silent."""
+        now = monotonic()
+        asked: dict[int, list[int]] = {}
+        for partition in partitions:
+            for region, owners in self._owners(partition).items():
+                insists = is_retry and region not in self._given_up
+                for member in owners:
+                    if insists or self._away.get(member, 0) <= now:
+                        asked.setdefault(member, []).append(partition)
+        found: Hashes = {partition: {} for partition in partitions}
+        current: dict[int, set[int]] = {partition: set() for partition in partitions}
+        size = self._leaves * LEAF_BYTES
+        for member, answer in self._ask_hashes(asked):
+            self._away.pop(member, None)
+            for place, partition in enumerate(answer.partitions):
+                found[partition][member] = answer.hashes[place * size : (place + 1) * size]
+                if partition not in answer.behind:
+                    current[partition].add(member)
+        return found, current
+
+    def _ask_hashes(self, asked: dict[int, list[int]]) -> Iterator[tuple[int, HashesAnswer]]:
+        asks = []
+        for member, partitions in asked.items():
+            ask = Ask(HashesQuery(0, partitions), HashesAnswer, target=member)
+            ask.timeout = HASHES_TIMEOUT
+            asks.append(ask)
+        answers: list[HashesAnswer | KvorumError] = self._client._run_many([*asks], True)
+        for member, answer in zip(asked, answers, strict=True):
+            if isinstance(answer, KvorumError):
+                self._note(member, answer)
+            else:
+                yield member, answer
+
+    def _note(self, member: int, error: KvorumError) -> None:
+        """Note why a member has not answered; raise what no other member will answer either."""
+        if not isinstance(error, PASSING):
+            raise error
+        self._problem = str(error)
+        if not isinstance(error, Overloaded):
+            self._away[member] = monotonic() + AWAY_SECONDS
+
+    def _note_missing(
+        self, partition: int, owners: dict[int, bytes], missing: dict[int, list[int]]
+    ) -> bool:
+        """Note which leaves to read from which member; return whether none is missing."""
+        complete = True
+        first = partition * self._leaves
+        claimed: dict[tuple[int, int], None] = {}
+        # Owners in the client's region are preferred, and each is asked for an equal share.
+        near = self._owners(partition).get(self._region, ())
+        members = sorted(
+            owners, key=lambda member: (member not in near, (member + partition) % (len(near) or 1))
+        )
+        sources: dict[bytes, int] = {}
+        for member in members:
+            sources.setdefault(owners[member], member)
+        for hashes, member in sources.items():
+            for named in enumerate(unpack(f"<{self._leaves}Q", hashes), first):
+                if named[1] and named not in self._known and named not in claimed:
+                    claimed[named] = None
+                    missing.setdefault(member, []).append(named[0])
+                    complete = False
+        return complete
+
+    def _copy_leaves(self, member: int, leaves: list[int], latest: Latest) -> bool:
+        """Read some leaves from a member; return False if that fails and they are still missing."""
+        start = b""
+        while True:
+            ask = Ask(CopyQuery(0, leaves, start), CopyAnswer, target=member)
+            ask.repeatable = False  # Asked again, the member would only have more to read.
+            try:
+                answer: CopyAnswer = self._client._run(ask)
+            except KvorumError as error:
+                self._note(member, error)
+                self._file.give_up()
+                return False
+            done = self._file.add(answer.rows)
+            self._records += len(answer.rows)
+            self._progress(self._percent, self._records)
+            start = answer.next
+            if not start:
+                done += self._file.finish()
+            for content in done:
+                self._known[content.leaf, content.hash] = content
+                latest.setdefault(content.leaf, {})[member] = content
+            if not start:
+                return True
+
+    def _contents(self, partition: int, owners: dict[int, bytes], latest: Latest) -> list[Content]:
+        """Return the contents of the partition's leaves, merged where the owners differ."""
+        contents: list[Content] = []
+        versions = [unpack(f"<{self._leaves}Q", hashes) for hashes in set(owners.values())]
+        for leaf, hashes in enumerate(zip(*versions, strict=True), partition * self._leaves):
+            wanted = {each: self._known.get((leaf, each)) for each in hashes if each}
+            if None in wanted.values():
+                # It changes too fast. Together these have all that was written before the copy.
+                found = latest.get(leaf, {})
+                if not found:
+                    raise CommandFailed(
+                        f"no owner gives the records of partition {partition} ({self._problem}); "
+                        "run the same command again"
+                    )
+                wanted |= {content.hash: content for content in found.values()}
+            held = [content for content in wanted.values() if content is not None]
+            if held:
+                contents.append(self._merged(held))
+        return contents
+
+    def _merged(self, contents: list[Content]) -> Content:
+        """Return the one content, or write all of them merged."""
+        if len(contents) == 1:
+            return contents[0]
+        by_key = attrgetter("engine_key")
+        rows = heapq.merge(*map(self._read, contents), key=by_key)
+        for _, same in groupby(rows, by_key):
+            row, *others = same
+            record = row.record
+            for other in others:
+                record = merge(record, other.record)
+            self._file.add([(row.engine_key, pack_copy(NO_OWN, row.partition_key, record))])
+        [content] = self._file.finish()
+        return self._known.setdefault((content.leaf, content.hash), content)

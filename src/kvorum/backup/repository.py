@@ -1,0 +1,347 @@
+"""The folder in which the backups of one cluster stand.
+
+    kvorum-backup.json     says what the folder is, and of which cluster; locked by who writes
+    TIME.data              records that the backup begun at that time has copied (``data_file.py``)
+    TIME.index             which content of which data file each leaf has, in this backup
+    TIME.json              the manifest; it is written last, so a backup without it is unfinished
+
+A backup copies only what no earlier one in the folder has, and names the files that it needs. Once
+it is finished its data never changes. What becomes of it when backups are removed after some time
+stands in ``retention.py``. Files with other names are ignored.
+"""
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from struct import error as StructError
+from typing import BinaryIO, Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_128_hexdigest
+
+from kvorum.backup.data_file import BackupDamaged, Content, DataFile, Row
+from kvorum.backup.files import BACKUP_NAME, open_private, own_files, sync_folder
+from kvorum.backup.index_file import numbered, pack_index, read_places
+from kvorum.backup.locks import Locked, LockFile, try_lock
+from kvorum.backup.manifest import FORMAT, Manifest, pack_manifest, read_manifest
+from kvorum.backup.orphaned_data_files import OldFiles
+from kvorum.errors import InUse, SettingsInvalid
+from kvorum.model.records.record import RecordInvalid, check_record
+from kvorum.operating_system import sync_file
+
+MARKER: Final = "kvorum-backup.json"
+CLAIM: Final = "kvorum-backup.service"  # locked by the service that makes backups here, if any
+LOCK: Final = "kvorum-backup.lock"  # Replaces the lock on the marker where flock is unsupported.
+# Names that file servers and desktops put into folders that are otherwise empty. The same goes for
+# all names that begin with one of the prefixes, such as .snapshot, @eaDir and #recycle.
+SYSTEM_NAMES: Final = ("lost+found", "system volume information", "thumbs.db", "desktop.ini")
+SYSTEM_PREFIXES: Final = (".", "@", "#", "$", "~snap")
+
+NAME: Final = "%Y%m%dT%H%M%S.%fZ"  # with milliseconds
+MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+Clock = Callable[[], datetime]  # returns the time in UTC
+
+
+def now_in_utc() -> datetime:
+    return datetime.now(UTC)
+
+
+PROBLEMS_MAX = 10
+OPEN_MAX: Final = 8  # Data files that one backup keeps open. They are read one after the other.
+
+
+class Marker(msgspec.Struct):
+    """The contents of ``kvorum-backup.json``."""
+
+    format: int
+    cluster: str  # its id in hexadecimal
+
+
+class Backup:
+    """A finished backup, to be read. As long as it is open it is not removed."""
+
+    def __init__(self, path: Path) -> None:
+        """Open the backup whose manifest is ``path``. Raises ``BackupDamaged``."""
+        self.path = path
+        self._lock = path.open("rb")
+        try:
+            try_lock(self._lock, shared=True)  # A backup can be read without the lock, too.
+            self.manifest = read_manifest(path)
+            places = read_places(path, self.manifest)
+            self.files, self.contents = numbered(places.values())
+        except BaseException:
+            self._lock.close()
+            raise
+        self._open: dict[int, DataFile | None] = {}  # None: it has gone
+        self._old = OldFiles(path.parent)
+
+    def rows(self, content: Content) -> Iterator[Row]:
+        """Yield the records of a content. Raises ``BackupDamaged``."""
+        file = self._file(content.file)
+        if file is None:
+            found = self._old.find(content)
+            if found is None:
+                raise BackupDamaged(f"{self.path.with_name(self.files[content.file])}: missing")
+            file, content = found
+        return file.rows(content)
+
+    def _file(self, number: int) -> DataFile | None:
+        if number in self._open:
+            file = self._open.pop(number)
+        else:
+            if len(self._open) >= OPEN_MAX and (oldest := self._open.pop(next(iter(self._open)))):
+                oldest.close()
+            try:
+                file = DataFile(self.path.with_name(self.files[number]), number)
+            except FileNotFoundError:
+                file = None
+        self._open[number] = file  # The last one is that used last.
+        return file
+
+    def present(self) -> list[Content]:
+        """Return the contents whose data files are there, as long as they must be.
+
+        ``files`` then names those too which others have taken the place of.
+        """
+        paths = [self.path.with_name(name) for name in self.files]
+        sizes = [path.stat().st_size if os.access(path, os.R_OK) else -1 for path in paths]
+        contents = [each for each in self.contents if each.offset + each.size <= sizes[each.file]]
+        numbers: dict[str, int] = {}
+        for content in self.contents:
+            if sizes[content.file] < 0 and (found := self._find_readable(content)) is not None:
+                file, place = found
+                number = numbers.setdefault(file.path.name, len(self.files))
+                if number == len(self.files):
+                    self.files.append(file.path.name)
+                contents.append(place._replace(file=number))
+        return contents
+
+    def _find_readable(self, content: Content) -> tuple[DataFile, Content] | None:
+        try:
+            return self._old.find(content)
+        except PermissionError:
+            return None  # The new backup copies the content again.
+
+    def close(self) -> None:
+        for file in self._open.values():
+            if file is not None:
+                file.close()
+        self._open.clear()
+        self._old.close()
+        self._lock.close()
+
+
+def find_backup(source: Path, at: datetime | str | None = None) -> Path:
+    """Return the manifest of a backup in a folder; ``source`` may also be a manifest.
+
+    ``at`` is the name of a backup, or a time that selects the newest backup that had ended by
+    then. Without it the newest backup is returned.
+    """
+    if source.is_file() and source.suffix == ".json" and source.name != MARKER:
+        if at is not None and at != source.stem:
+            raise SettingsInvalid(
+                f"{source}: this is one backup; to choose by time name its folder"
+            )
+        return source
+    found = backups_in(source)
+    if not found:
+        raise SettingsInvalid(f"{source}: no backup has been finished here")
+    if at is None:
+        return found[-1]
+    if isinstance(at, str):
+        if (named := source / f"{at}.json") not in found:
+            raise SettingsInvalid(
+                f"{source}: there is no backup named {at}. kvorum backup list shows the names"
+            )
+        return named
+    ends = []
+    for path in found:
+        # What is damaged could not be restored, and what is missing has just been removed.
+        with suppress(BackupDamaged, FileNotFoundError):
+            ends.append((read_manifest(path).ended, path))
+    if not ends:
+        raise BackupDamaged(f"{source}: the manifests of all backups are damaged")
+    ended = [each for each in ends if each[0] <= at]
+    if not ended:
+        first = min(ends)[0].astimezone().isoformat(" ", "seconds")
+        raise SettingsInvalid(f"{source}: the first of {len(ends):,} backups ended {first}")
+    return max(ended)[1]
+
+
+def backups_in(folder: Path) -> list[Path]:
+    """Return the manifests in a folder, the oldest first."""
+    if not folder.is_dir():
+        raise SettingsInvalid(f"{folder}: {'not a' if folder.exists() else 'no such'} folder")
+    found = _manifests(folder)
+    if not found and not (folder / MARKER).exists():
+        raise SettingsInvalid(f"{folder}: this folder contains no kvorum backups")
+    return found
+
+
+def _manifests(folder: Path) -> list[Path]:
+    return own_files(folder, ".json")
+
+
+def readable_manifests(paths: Iterable[Path]) -> Iterator[tuple[Path, Manifest]]:
+    """Yield the manifests that can be read; skip damaged, forbidden and just removed ones."""
+    for path in paths:
+        try:
+            manifest = read_manifest(path)
+        except (BackupDamaged, PermissionError, FileNotFoundError):
+            continue
+        yield path, manifest
+
+
+def check_place(path: Path) -> None:
+    """Raise ``SettingsInvalid`` unless the path is new, an empty folder or a backup folder."""
+    if not path.exists():
+        return
+    if not path.is_dir():
+        raise SettingsInvalid(f"{path}: not a folder")
+    names = sorted(each.name for each in path.iterdir())
+    if MARKER in names or any(BACKUP_NAME.match(name) for name in names):
+        return
+    for name in names:
+        is_system = name.lower() in SYSTEM_NAMES or name.startswith(SYSTEM_PREFIXES)
+        if not is_system and name not in (CLAIM, LOCK):
+            raise SettingsInvalid(
+                f"{path}: has other files, such as {name}, and no backups; "
+                "name an empty or a new folder"
+            )
+
+
+class Target:
+    """The folder that a new backup goes into, locked against others."""
+
+    def __init__(self, path: Path, cluster: str, now: Clock = now_in_utc) -> None:
+        """Create or open the folder. Raises ``SettingsInvalid`` if it is something else."""
+        self.path = path
+        self.now = now
+        marker = path / MARKER
+        check_place(path)
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._marker: BinaryIO = open_private(marker, "a+b")
+        self._lock_file: LockFile | None = None
+        try:
+            locked = try_lock(self._marker)
+            if locked is Locked.BY_ANOTHER:
+                raise InUse(f"{path}: another backup is being written there")
+            if locked is Locked.UNSUPPORTED:
+                self._lock_file = LockFile(path / LOCK)
+            self._check_cluster(cluster)
+        except BaseException:
+            self.close()
+            raise
+
+    def _check_cluster(self, cluster: str) -> None:
+        """Refuse the folder of another cluster, and write the marker if it is missing."""
+        self._marker.seek(0)
+        if held := self._marker.read():
+            try:
+                owner = msgspec.json.decode(held, type=Marker).cluster
+            except msgspec.DecodeError as error:
+                raise SettingsInvalid(
+                    f"{self.path / MARKER}: {error}. Remove this file; the next backup rewrites it"
+                ) from None
+        else:
+            manifests = readable_manifests(reversed(_manifests(self.path)))
+            owner = next((manifest.cluster for _, manifest in manifests), cluster)
+        if owner != cluster:
+            raise SettingsInvalid(
+                f"{self.path}: has backups of another cluster, {owner}; name a new folder"
+            )
+        if not held:
+            self._marker.write(msgspec.json.encode(Marker(FORMAT, cluster)) + b"\n")
+            self._marker.flush()
+            sync_file(self._marker.fileno())
+
+    def last(self) -> Backup | None:
+        """Return the newest finished backup that can be read."""
+        for path in reversed(_manifests(self.path)):
+            try:
+                return Backup(path)
+            except (BackupDamaged, PermissionError):
+                continue  # The new backup then copies more than would be necessary.
+        return None
+
+    def begin(self) -> Path:
+        """Return the data file for a new backup, which may be that of an interrupted one."""
+        finished = max((path.stem for path in _manifests(self.path)), default="")
+        left = [
+            path
+            for path in own_files(self.path, ".data")
+            if path.stem > finished and os.access(path, os.R_OK | os.W_OK)
+        ]
+        data = self.path / f"{self.new_name()}.data"
+        return left[-1].rename(data) if left else data
+
+    def new_name(self) -> str:
+        """Return the name of what is made now: the time, and behind all names that are there."""
+        moment = self.now()
+        for path in self.path.iterdir():
+            with suppress(ValueError):
+                moment = max(
+                    moment, datetime.strptime(path.stem, NAME).replace(tzinfo=UTC) + MILLISECOND
+                )
+        return f"{moment:%Y%m%dT%H%M%S.%f}"[:-3] + "Z"
+
+    def finish(self, data: Path, manifest: Manifest, contents: list[Content]) -> Path:
+        """Write index and manifest of a backup whose records are on the disk."""
+        index = pack_index(contents)
+        manifest.index = xxh3_128_hexdigest(index)
+        path = data.with_suffix(".json")
+        self.write(data.with_suffix(".index"), index)
+        self.write(path, pack_manifest(manifest))
+        return path
+
+    def write(self, path: Path, data: bytes) -> None:
+        """Write a whole file, which is there only when it is on the disk."""
+        part = path.with_name(f"{path.name}.part")
+        part.unlink(missing_ok=True)  # An interrupted run may have left it, as another user.
+        with open_private(part, "xb") as stream:
+            stream.write(data)
+            stream.flush()
+            sync_file(stream.fileno())
+        part.replace(path)
+        self.sync(path.parent)
+
+    def sync(self, path: Path | None = None) -> None:
+        """Return when the names of all files in the folder, or in ``path``, are on the disk."""
+        sync_folder(path or self.path)
+
+    def close(self) -> None:
+        self._marker.close()
+        if self._lock_file is not None:
+            self._lock_file.close()
+
+
+class Checked(NamedTuple):
+    """The result of a check."""
+
+    records: int  # that can be restored
+    damaged: int  # of 65,536 parts, those with records that cannot
+    problems: list[str]  # the first ones
+
+
+def check_backup(backup: Backup, progress: Callable[[int], None] = lambda records: None) -> Checked:
+    """Read all records of a backup."""
+    records = damaged = 0
+    problems: list[str] = []
+    for content in sorted(backup.contents, key=lambda content: (content.file, content.offset)):
+        try:
+            count = 0
+            for row in backup.rows(content):
+                check_record(row.record)
+                count += 1
+        except (BackupDamaged, RecordInvalid, StructError, IndexError) as error:
+            damaged += 1
+            if len(problems) < PROBLEMS_MAX:
+                problems.append(str(error))
+        else:
+            records += count
+            progress(records)
+    return Checked(records, damaged, problems)

@@ -1,0 +1,283 @@
+"""Brings a backup back: into an empty cluster, or one table beside those that are there.
+
+Each record is written as it was, with all its dots (``Minter.adopt`` says why none of them can be
+used again). That is only right where nothing newer is known of the key: a value that was deleted
+since, and whose tombstone is forgotten, would be back. So records go only into tables that this
+restore has made, under a name of their own until all are there. The table ``default`` cannot be
+made anew; it is restored only if the cluster is empty.
+
+Writing a record twice changes nothing. So an interrupted restore simply begins again: it finds its
+tables by their names, which follow from the backup.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from hashlib import blake2b
+from time import sleep
+from typing import Any, Final, NamedTuple, cast
+
+from kvorum.backup.data_file import BackupDamaged, Row
+from kvorum.backup.manifest import BackupTable
+from kvorum.backup.repository import Backup
+from kvorum.backup.users import RestoredUsers, restore_users
+from kvorum.client.arguments import PutOptions
+from kvorum.client.inspection_results import answers_in
+from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.requests import Put
+from kvorum.client.sync_client import Client
+from kvorum.errors import PASSING, CommandFailed, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.model.cluster.regions import views_of
+from kvorum.model.cluster.topology import Member, Topology
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
+from kvorum.model.records.merge import alive, encode, seen_of
+from kvorum.model.tables import DEFAULT_TABLE, FIXED, TABLE_NAME, TableOptions
+from kvorum.retry import Patience
+from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
+from kvorum.wire.messages import TableAnswer, TableSet
+from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+
+BATCH_ROWS: Final = 2_000
+BATCH_BYTES: Final = 8 << 20
+PART_BYTES: Final = 1 << 20  # a record beyond this is written one sibling at a time
+PATIENCE_SECONDS: Final = 60.0  # without any progress
+PAUSE_SECONDS: Final = 0.2
+
+
+class Restored(NamedTuple):
+    """The result of a restore."""
+
+    tables: list[str]
+    records: int
+    damaged: list[str]  # parts of the backup that could not be read
+
+
+class Restore:
+    """One backup on its way into one cluster."""
+
+    def __init__(
+        self, client: Client, backup: Backup, progress: Callable[[int], None] = lambda records: None
+    ) -> None:
+        """``progress`` is called with the number of records that are written."""
+        self._client = client
+        self._backup = backup
+        self._progress = progress
+        self._written = 0
+        self.users = RestoredUsers([], [])  # Only a restore of the whole backup brings users back.
+        self._damaged: list[str] = []
+        # Where no node has a disk, no write would satisfy a table that wants one.
+        answers = answers_in(client.statuses()).values()
+        self._is_volatile = bool(answers) and all(each.volatile for each in answers)
+
+    def run(self) -> Restored:
+        """Restore every table into an empty cluster."""
+        client = self._client
+        marker = self._working_name("")
+        there = {table.name: table for table in client.tables()}
+        if marker not in there:
+            if len(there) > 1 or not self._is_empty():
+                raise SettingsInvalid(
+                    "the cluster is not empty. A whole backup goes into a new cluster; one table "
+                    "goes beside what is there, with --table NAME --as NEW_NAME"
+                )
+            client.create_table(marker)  # While it is there, this restore is unfinished.
+        targets: dict[str, str] = {}  # the names that tables have while they are filled, by id
+        names: dict[str, str] = {}  # the final ones, by the former
+        for table in self._backup.manifest.tables:
+            name = table["name"]
+            if name == DEFAULT_TABLE:
+                changes: dict[str, Any] = {**self._options(table)}
+                del changes["resolution"]  # It can never be changed.
+                client.set_table(DEFAULT_TABLE, **changes)
+                targets[table["id"]] = DEFAULT_TABLE
+                continue
+            # Two tables have one name if they were made on both sides of a cut.
+            if name in names.values():
+                name += f".{table['id']}"
+            if name in there:
+                if self._working_name(name) in there:
+                    raise SettingsInvalid(
+                        f"table {name!r} was made while the restore was interrupted: drop it first"
+                    )
+                continue  # The restore was interrupted when it was nearly done.
+            working = targets[table["id"]] = self._create(table, name)
+            names[working] = name
+        self._write(targets)
+        self._set_limits(targets)
+        for working, name in names.items():
+            self._rename(working, name)
+        try:
+            # Users come last, so that no application can log in before its data is there.
+            self.users = restore_users(client, self._backup)
+            client.drop_table(marker)
+        except NotAllowed as error:
+            raise CommandFailed(
+                f"all records are restored, but the backup revokes the credentials that this "
+                f"restore uses ({error}). Run the same command again with KVORUM_SECURE set to "
+                "cluster.pem"
+            ) from None
+        return self._restored(sorted(table.name for table in client.tables()))
+
+    def run_table(self, name: str, new_name: str = "") -> Restored:
+        """Restore one table, given by name or id, as a new one."""
+        tables = self._backup.manifest.tables
+        found = [table for table in tables if name in (table["name"], table["id"])]
+        if len(found) != 1:
+            names = ", ".join(f"{table['name']} ({table['id']})" for table in tables)
+            raise SettingsInvalid(f"--table {name}: the backup has these tables: {names}")
+        new_name = new_name or found[0]["name"]
+        if TABLE_NAME.fullmatch(new_name) is None:
+            raise SettingsInvalid(
+                f"--as {new_name!r}: a table's name has up to 128 letters of the English alphabet, "
+                "digits, and _ . -"
+            )
+        if any(table.name == new_name for table in self._client.tables()):
+            raise SettingsInvalid(
+                f"there is a table {new_name!r}; give the restored one another name with --as"
+            )
+        working = self._create(found[0], new_name)
+        self._write({found[0]["id"]: working})
+        self._set_limits({found[0]["id"]: working})
+        self._rename(working, new_name)
+        return self._restored([new_name])
+
+    def _restored(self, tables: list[str]) -> Restored:
+        return Restored(tables, self._written, self._damaged)
+
+    # Tables.
+
+    def _working_name(self, name: str) -> str:
+        """Return the name of a table while it is restored; the same each time."""
+        named = f"{self._backup.manifest.checksum} {name}".encode()
+        return f"{name[:90]}.restoring-{blake2b(named, digest_size=8).hexdigest()}".lstrip(".")
+
+    def _is_empty(self) -> bool:
+        """Return whether no node holds any record, not even of a delete."""
+        patience = Patience(PATIENCE_SECONDS)
+        left = [
+            (each, owned)
+            for view in views_of(self._client.topology)
+            for each in view.members
+            if (owned := _owned(view, each))
+        ]
+        while left:
+            member, owned = left[0]
+            answer = self._client._run(Ask(HashesQuery(0, owned), HashesAnswer, target=member.id))
+            if any(answer.hashes):
+                return False
+            if answer.partitions == owned:
+                left.pop(0)
+            elif patience.is_over():
+                raise CommandFailed(f"node {member.name} does not know yet whether it has records")
+            else:
+                sleep(PAUSE_SECONDS)
+        return True
+
+    def _create(self, table: BackupTable, name: str) -> str:
+        """Create a table with the settings of the backup; return the name that it has for now."""
+        working = self._working_name(name)
+        self._client.create_table(working, **self._options(table))
+        return working
+
+    def _options(self, table: BackupTable) -> TableOptions:
+        """Return the settings of a table as this cluster can have them."""
+        n = self._client.topology.n
+        options = {name: table[name] for name in table if name not in ("name", "id")}
+        options |= {"r": min(table["r"], n), "w": min(table["w"], n)}
+        if self._is_volatile:
+            options["durability"] = "none"
+        if options["resolution"] == "atomic":
+            options = {name: option for name, option in options.items() if name not in FIXED}
+        return cast(TableOptions, options)
+
+    def _set_limits(self, targets: dict[str, str]) -> None:
+        """Restore the rate limits of tables. Set earlier, they would slow the restore down."""
+        for table_id, name in targets.items():
+            if limits := self._backup.manifest.table_limits.get(table_id):
+                self._client.set_table(name, limits=limits)
+
+    def _rename(self, name: str, new_name: str) -> None:
+        answer = self._client._run(Ask(TableSet(0, name, new_name=new_name), TableAnswer))
+        if answer.tables[0].name != new_name:
+            raise CommandFailed(
+                f"all records are in table {name!r}, but the node that was asked is too old to "
+                "rename it: upgrade all nodes, and run the same command again"
+            )
+
+    # Records.
+
+    def _write(self, targets: dict[str, str]) -> None:
+        """Write all records of some tables. ``targets`` has the table to write to, by id."""
+        batch: list[tuple[str, Row]] = []
+        size = 0
+        for table, row in self._rows(targets):
+            batch.append((table, row))
+            size += len(row.record)
+            if len(batch) >= BATCH_ROWS or size >= BATCH_BYTES:
+                self._write_batch(batch)
+                batch, size = [], 0
+        self._write_batch(batch)
+
+    def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, Row]]:
+        """Yield the records to write, in the order in which they stand in the files."""
+        by_id = {bytes.fromhex(table_id): name for table_id, name in targets.items()}
+        contents = sorted(self._backup.contents, key=lambda each: (each.file, each.offset))
+        for content in contents:
+            try:
+                for row in self._backup.rows(content):
+                    table = by_id.get(row.engine_key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET])
+                    if table is not None:
+                        yield table, row
+            except BackupDamaged as error:
+                self._damaged.append(str(error))
+
+    def _write_batch(self, batch: list[tuple[str, Row]]) -> None:
+        """Write some records; those that fail again and again, as long as any succeed."""
+        patience = Patience(PATIENCE_SECONDS)
+        left = [(table, row, part) for table, row in batch for part in parts_of(row.record)]
+        while left:
+            results: list[Any] = self._client._run_many([_put(*each) for each in left], True)
+            failed = []
+            problem = None
+            for each, result in zip(left, results, strict=True):
+                if isinstance(result, PASSING):
+                    failed.append(each)
+                    problem = result
+                elif isinstance(result, KvorumError):
+                    key = each[1].partition_key
+                    raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
+            if failed and patience.is_over(len(failed)):
+                raise CommandFailed(
+                    f"{problem}. {self._written:,} records had been written; run the same command "
+                    "again when the cluster is well"
+                )
+            left = failed
+            if left:
+                sleep(PAUSE_SECONDS)
+        self._written += len(batch)
+        self._progress(self._written)
+
+
+def _owned(topology: Topology, member: Member) -> list[int]:
+    entries = enumerate(topology.partitions)
+    return [partition for partition, entry in entries if member.id in entry.owners]
+
+
+def _put(table: str, row: Row, record: bytes) -> Put[Any]:
+    sort_key = row.engine_key[SORT_KEY_OFFSET:]
+    flags = TOMBSTONE | WHOLE_RECORD
+    return Put(table, row.partition_key, sort_key, record, b"", flags, PutOptions(retry=True))
+
+
+def parts_of(record: bytes) -> Iterable[bytes]:
+    """Return a record as it can be written: a large one in parts, which merge into it again.
+
+    Each part has one of the values, and has seen all that the record has but the other values.
+    """
+    if len(record) <= PART_BYTES:
+        return [record]
+    seen, values = seen_of(record), alive(record)
+    if len(values) == 1:
+        return [record]
+    return [
+        encode(seen.without([other for other in values if other != dot]), {dot: value})
+        for dot, value in values.items()
+    ]

@@ -1,0 +1,107 @@
+"""Makes backups again and again, until somebody interrupts it."""
+
+import os.path
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import BinaryIO, Final, NoReturn
+
+from kvorum.backup.files import describe_error, open_private
+from kvorum.backup.locks import Locked, try_lock
+from kvorum.backup.repository import CLAIM, Clock, backups_in, check_place, readable_manifests
+from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
+
+LOOK_EVERY: Final = timedelta(seconds=30)  # at the clock, which may jump or sleep
+FIRST_PAUSE: Final = timedelta(seconds=10)  # after a failure, and twice as long after the next one
+LONGEST_PAUSE: Final = timedelta(minutes=10)
+
+
+class Service:
+    """Backups of one folder, one every so often."""
+
+    def __init__(
+        self, folder: Path, every: timedelta, now: Clock, pause: Callable[[float], None]
+    ) -> None:
+        """Claim the folder. Raises ``InUse`` if another service has it, and ``SettingsInvalid``.
+
+        ``pause`` is given seconds.
+        """
+        self._folder = folder
+        self._every = every
+        self._now = now
+        self._pause = pause
+        check_place(folder)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._claim = self._take_claim()
+
+    def _take_claim(self) -> BinaryIO:
+        """Lock the claim file. Without file locks, ``Target`` still keeps two services apart."""
+        claim = open_private(self._folder / CLAIM, "ab")
+        if try_lock(claim) is Locked.BY_ANOTHER:
+            claim.close()
+            raise InUse(f"{self._folder}: another service makes backups there")
+        return claim
+
+    def _check_folder(self) -> None:
+        """Refuse to write to an unmounted disk, but recreate a claim file that was deleted."""
+        if os.path.exists(self._folder / CLAIM):
+            return
+        try:
+            if not self._backups():
+                raise CommandFailed(f"{self._folder}: has gone; is its disk mounted?")
+            claim = self._take_claim()
+        except OSError as error:
+            raise CommandFailed(describe_error(error, self._folder)) from None
+        self._claim.close()
+        self._claim = claim
+
+    def _backups(self) -> list[Path]:
+        try:
+            return backups_in(self._folder)
+        except SettingsInvalid:
+            return []
+
+    def close(self) -> None:
+        self._claim.close()
+
+    def run(
+        self, attempt: Callable[[], object], tell: Callable[[KvorumError, datetime], None]
+    ) -> NoReturn:
+        """Call ``attempt`` whenever a backup is due: one, however many there should have been.
+
+        ``tell`` is given a failure that may pass, and when the next attempt is made. Others are
+        raised.
+        """
+        due = self._first()
+        wait = FIRST_PAUSE
+        while True:
+            self._wait_until(due)
+            began = self._now()
+            try:
+                self._check_folder()
+                attempt()
+            except KvorumError as error:
+                lasting = isinstance(error, SettingsInvalid | NotAllowed | BadRequest)
+                if lasting and not isinstance(error, InUse):
+                    raise
+                due = self._now() + min(wait, self._every)
+                wait = min(2 * wait, LONGEST_PAUSE)
+                tell(error, due)
+            else:
+                due = began + self._every
+                wait = FIRST_PAUSE
+
+    def _first(self) -> datetime:
+        """Return when the first backup is due. A backup dated in the future does not delay it."""
+        now = self._now()
+        with suppress(SettingsInvalid, OSError):  # The first attempt reports such a problem.
+            for _, manifest in readable_manifests(reversed(self._backups())):
+                return manifest.began + self._every if manifest.began <= now else now
+        return now
+
+    def _wait_until(self, due: datetime) -> None:
+        while (left := due - self._now()) > timedelta():
+            if left > self._every:  # The clock was set back.
+                due = self._now() + self._every
+            self._pause(min(left, LOOK_EVERY).total_seconds())

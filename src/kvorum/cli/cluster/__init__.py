@@ -1,0 +1,1 @@
+"""Commands that create, inspect and change a cluster."""

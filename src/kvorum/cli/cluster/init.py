@@ -1,0 +1,130 @@
+"""``kvorum init``: write the first topology of a cluster, and show how good its placement is."""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from kvorum.admin.json_views import text_document
+from kvorum.admin.rebalance_progress import judge_topology
+from kvorum.cli.framework.member_argument import member_from_text
+from kvorum.cli.framework.output import out
+from kvorum.cli.node.settings import write_new
+from kvorum.errors import SettingsInvalid
+from kvorum.model.cluster.host_checks import is_loopback, is_wildcard
+from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.topology import (
+    DEFAULT_N,
+    DEFAULT_PARTITIONS,
+    ENTROPY_BYTES,
+    Member,
+    Topology,
+    durability_from_text,
+    encode_topology,
+    make_topology,
+)
+from kvorum.model.placement.report import PlacementReport, uneven_zones
+from kvorum.model.quorum import DurabilityName
+
+USUAL_QUORUM: Final = 2
+
+
+def init(
+    file: Annotated[Path, "FILE", "The topology file to write."],
+    node: Annotated[
+        list[str],
+        "--node NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
+        "A member; give it once for each.",
+    ],
+    n: Annotated[int | None, "--n N", "Copies of every record; 3, or all members if fewer."] = None,
+    partitions: Annotated[
+        int, "--partitions N", "Equal parts of the ring, a power of two, fixed for ever."
+    ] = DEFAULT_PARTITIONS,
+    r: Annotated[int | None, "--r N", "r of the default table; 2, or n if less."] = None,
+    w: Annotated[int | None, "--w N", "w of the default table; 2, or n if less."] = None,
+    durability: Annotated[
+        DurabilityName, "--durability", "How many acks of the default table are on disk."
+    ] = "one",
+    force: Annotated[bool, "--force", "Overwrite FILE."] = False,
+) -> None:
+    """Write the topology of a new cluster.
+
+    Every node of the cluster is started with a copy of this file. A new file is a new cluster:
+    data directories of another one are refused.
+    """
+    members = tuple(member_from_text(text, index) for index, text in enumerate(node, 1))
+    _check_regions(node, members)
+    n = min(DEFAULT_N, len(members)) if n is None else n
+    for option, wanted in (("--r", r), ("--w", w)):
+        if wanted is not None and not 1 <= wanted <= n:
+            raise SettingsInvalid(
+                f"{option} {wanted}: must lie between 1 and n={n}, the copies this cluster keeps"
+            )
+    topology = make_topology(
+        members, n, partitions, os.urandom(ENTROPY_BYTES), USUAL_QUORUM if r is None else r,
+        USUAL_QUORUM if w is None else w, durability_from_text(durability),
+    )  # fmt: skip
+    if any(is_loopback(each.host) or is_wildcard(each.host) for each in topology.members):
+        from kvorum.server.net.listen import check_reachable  # Here, as it takes its time.
+
+        check_reachable(topology.members)
+    exists = f"{file} exists; a new topology makes a new cluster. Overwrite it with --force"
+    write_new(file, encode_topology(topology), exists, force=force)
+    show(file, topology, judge_topology(topology))
+
+
+def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
+    """Refuse regions for some members only, which would put the others into one named home."""
+    without = [
+        each.name for text, each in zip(node, members, strict=True) if ",region=" not in text
+    ]
+    if without and len(without) < len(members):
+        raise SettingsInvalid(f"node {without[0]}: has no region, and others have one")
+
+
+def show(file: Path, topology: Topology, report: PlacementReport) -> None:
+    members = [msgspec.structs.asdict(member) for member in topology.members]
+    out.json(
+        {
+            "file": text_document(str(file)),
+            "cluster": topology.cluster_id.hex(),
+            "n": topology.n,
+            "partitions": topology.ring_size,
+            "members": members,
+            "placement": report,
+        }
+    )
+    several = len(topology.regions) > 1
+    out.table(
+        [
+            "node", "address", *(["region"] if several else []), "zone", ">weight", ">partitions",
+            ">first owner of",
+        ],
+        [
+            [
+                share.name,
+                member.address,
+                *([region_name(member.region)] if several else []),
+                member.zone,
+                str(share.weight),
+                str(share.replicas),
+                str(share.firsts),
+            ]
+            for member, share in zip(
+                sorted(topology.members, key=lambda member: (member.region, member.id)),
+                report.shares,
+                strict=True,
+            )
+        ],
+    )  # fmt: skip
+    out.line(
+        f"{file}: cluster {topology.cluster_id.hex()}, n={topology.n}"
+        f"{' in each region' if several else ''}, {topology.ring_size} partitions; balance "
+        f"{report.efficiency:.2f}, after the loss of any one node {report.after_loss:.2f}"
+    )
+    if text := uneven_zones(topology.members):
+        out.note(text)
+    if report.zone_violations:
+        out.note(f"{report.zone_violations} partitions have owners in fewer zones than there are")

@@ -1,0 +1,456 @@
+"""Commands about the members of a cluster: who leaves, who is lost, what would move."""
+
+import json
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from kvorum.admin.fault_tolerance import margin_without
+from kvorum.admin.json_views import instant_text
+from kvorum.admin.rebalance_progress import (
+    about_text,
+    copies_to_move,
+    judge_topology,
+    moves_of,
+    moves_text,
+    per_copy,
+    planned_copies,
+    present_placement,
+    seconds_to_move,
+)
+from kvorum.cli.cluster.primary_region_progress import home_text
+from kvorum.cli.cluster.remove_region import Incomplete, give_up
+from kvorum.cli.framework.common_options import (
+    CHANGE_TIMEOUT_SECONDS,
+    DEFAULT_NODES,
+    Nodes,
+    Yes,
+    connect_to,
+)
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.member_argument import member_from_text
+from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent, size_text
+from kvorum.client.inspection_results import Statuses
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
+from kvorum.features.rebalancing.primary_region_change import is_changing
+from kvorum.features.rebalancing.transitions import choose_voters, next_member_id
+from kvorum.model.cluster.regions import arranged, home_of, region_from_text, region_name, views_of
+from kvorum.model.cluster.topology import VOLATILE, Member, Topology, encode_topology
+from kvorum.model.cluster.topology_history import is_step
+from kvorum.model.placement.rebalance import rebalance
+from kvorum.model.placement.report import (
+    PlacementReport,
+    joined_report,
+    judge_placement,
+    uneven_zones,
+)
+from kvorum.retry import insist
+
+LOOK_SECONDS: Final = 1.0
+LINE_SECONDS: Final = 10.0  # between two lines where there is no terminal
+SILENCE_SECONDS: Final = 60.0  # in which no node answers
+
+MemberName = Annotated[str, "NAME", "The node's name."]
+FewerCopies = Annotated[bool, "--fewer-copies", "Allow it although too few nodes or disks stay."]
+
+
+def leave(
+    name: Annotated[str | None, "NAME", "The node's name."] = None,
+    region: Annotated[str, "--region NAME", "Let all nodes of a region leave, with it."] = "",
+    undo: Annotated[bool, "--undo", "Let it stay, and take back what has not moved yet."] = False,
+    fewer_copies: FewerCopies = False,
+    no_wait: Annotated[bool, "--no-wait", "Do not watch until the node has gone."] = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Let a node, or a whole region, give its data to the others, and stop.
+
+    It goes on serving until every copy has its place. Ctrl-C stops watching, not the leave.
+    """
+    if bool(name) == bool(region):
+        raise SettingsInvalid("name a node, or a region with --region")
+    who, kind = (region, "region") if region else (name or "", "node")
+    with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+        if region:
+            _refuse_region(client.learn_topology(), region, undo)
+        else:
+            refuse_leave(client.learn_topology(), who, undo, fewer_copies)
+            if not undo:
+                _say_what_stays(client, who)
+        epoch = client.change_member(
+            who, "stay" if undo else "leave", fewer_copies=fewer_copies, of_region=bool(region)
+        )
+        if not undo and not no_wait:
+            out.note(
+                f"{who} leaves: {moves_ahead(client)}. Ctrl-C stops watching, not the leave; "
+                "--undo takes it back"
+            )
+            watch_moves(client, lambda now: not _are_in(now, who, kind))
+        out.json({kind: who, "epoch": epoch, "leaves": not undo})
+        if undo:
+            out.line(f"{who} stays")
+        elif no_wait:
+            out.line(f"{who} leaves: kvorum status shows how far it is")
+        else:
+            out.line(f"{who} has left; the others have all that it had")
+
+
+def _are_in(topology: Topology, who: str, kind: str) -> list[Member]:
+    """Return the members that a name stands for: a node, or all those of a region."""
+    if kind == "node":
+        return [member for member in topology.members if member.name == who]
+    return [member for member in topology.members if member.region == region_from_text(who)]
+
+
+def _refuse_region(topology: Topology, region: str, undo: bool) -> None:
+    """Raise if a region cannot leave or stay as is asked for."""
+    members = _are_in(topology, region, "region")
+    known = dict.fromkeys(region_name(member.region) for member in topology.members)
+    if not members:
+        raise BadRequest(f"there is no region {region}; there are {', '.join(known)}")
+    is_leaving = all(member.state for member in members)
+    if undo and not any(member.state for member in members):
+        raise BadRequest(f"{region} is not leaving")
+    if not undo and is_leaving:
+        raise BadRequest(
+            f"{region} is leaving already: kvorum status shows how far it is, and kvorum leave "
+            f"--region {region} --undo takes it back"
+        )
+    if not undo and len(topology.regions) == 1:
+        raise BadRequest(f"{region} is the last region")
+
+
+def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
+    """Raise if a node cannot leave or stay as is asked for, or if no disk would keep its data."""
+    states = {member.name: member.state for member in topology.members}
+    if name not in states:
+        raise BadRequest(f"there is no node {name!r}; there are {', '.join(states)}")
+    if undo and not states[name]:
+        raise BadRequest(f"{name} is not leaving")
+    if not undo and states[name] == "leaving":
+        raise BadRequest(
+            f"{name} is leaving already: kvorum status shows how far it is, and kvorum leave "
+            f"{name} --undo takes it back"
+        )
+    disks = {member.name: member.disk for member in topology.staying}
+    disk = disks.pop(name, "")
+    leaves_memory = disks and all(other.startswith(VOLATILE) for other in disks.values())
+    if leaves_memory and disk and disk[0] != VOLATILE and not undo and not fewer_copies:
+        raise BadRequest(
+            f"the nodes that stay keep their data in memory alone: {name}'s would be gone once "
+            "they stop. Let a node with a disk join first, or allow it with --fewer-copies"
+        )
+
+
+def moves_ahead(client: Client) -> str:
+    """Return how many copies move with the members as they are now, and for about how long."""
+    copies = planned_copies(client.learn_topology())
+    seconds = seconds_to_move(copies, client.statuses())
+    return f"{sum(copies.values()):,} copies move, {about_text(seconds)}"
+
+
+def _moving_text(topology: Topology, statuses: Statuses) -> str:
+    return moves_text(moves_of(topology, statuses))
+
+
+def watch_moves(
+    client: Client, is_over: Callable[[Topology], bool],
+    text_of: Callable[[Topology, Statuses], str] = _moving_text,
+) -> Topology:  # fmt: skip
+    """Say how far the moves are until they are over; return the topology of then."""
+    told_at = time.monotonic()
+    while True:
+        topology = insist(
+            client.learn_topology,
+            SILENCE_SECONDS,
+            lambda error: out.progress(f"no answer: {error}"),
+        )
+        if is_over(topology):
+            return topology
+        text = text_of(topology, client.statuses()) or "preparing"
+        out.progress(text)
+        if not sys.stderr.isatty() and time.monotonic() - told_at > LINE_SECONDS:
+            told_at = time.monotonic()
+            out.note(text)
+        time.sleep(LOOK_SECONDS)
+
+
+def remove(
+    name: Annotated[str, "NAME", "The node's name."] = "",
+    region: Annotated[str, "--region REGION", "Give up a whole region instead."] = "",
+    lost: Annotated[
+        bool, "--lost", "Its disk is gone for good, with all that it alone had."
+    ] = False,
+    fewer_copies: FewerCopies = False,
+    incomplete: Incomplete = False,
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Give up a node whose disk is gone, or a region, so that nobody waits for it.
+
+    What only it had is lost. What can still start should leave instead. Nodes of the region that
+    live after all stand still as soon as they hear of it, and keep their data.
+    """
+    if bool(name) == bool(region):
+        raise SettingsInvalid("name either a node or, with --region, a region")
+    if region:
+        if not lost:
+            raise SettingsInvalid(
+                f"a region that runs leaves with its data: kvorum leave --region {region}. If it "
+                f"is gone for good: kvorum remove --region {region} --lost"
+            )
+        with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+            give_up(client, [region], yes, incomplete)
+        return
+    if not lost:
+        raise SettingsInvalid(
+            f"a node that runs, or can still start, leaves with its data: kvorum leave {name}. If "
+            f"its disk is gone for good: kvorum remove {name} --lost"
+        )
+    with connect_to(nodes) as client:
+        _refuse_living(client, name)
+        _say_what_stays(client, name)
+        epoch = client.change_member(name, "lose", fewer_copies=fewer_copies)
+    out.json({"node": name, "epoch": epoch})
+    out.line(f"{name} is given up; the others make new copies of what it had")
+
+
+def _say_what_stays(client: Client, name: str) -> None:
+    """Say before a member goes that there will be too few nodes for all copies, if that is so."""
+    margin = margin_without(client.learn_topology(), client.tables(), name)
+    if margin.lacking:
+        out.note(Styled(f"Without {name}: {margin.text}", YELLOW))
+
+
+def _refuse_living(client: Client, name: str) -> None:
+    """Raise if the node answers: its data would be thrown away for nothing."""
+    try:
+        client.status(name)
+    except BadRequest:
+        raise
+    except KvorumError:
+        return
+    raise BadRequest(f"{name} is running, and its disk is there: let it leave with kvorum leave")
+
+
+def plan(
+    gone: Annotated[list[str] | None, "--leave NAME", "A node that would leave."] = None,
+    new: Annotated[
+        list[str] | None,
+        "--join NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
+        "A node that would join.",
+    ] = None,
+    zone: Annotated[str, "--zone ZONE", "With --join: the zone of nodes that name none."] = "",
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Show what would move if nodes joined or left. Changes nothing."""
+    with connect_to(nodes) as client:
+        topology = client.learn_topology()
+        statuses = client.statuses()
+    members = _members_after(topology, gone or [], new or [], zone)
+    moves: dict[int, int] = {}
+    reports: list[PlacementReport] = []
+    copies = 0
+    for view in views_of(_with_members(topology, members)):
+        planned = rebalance(view.members, view.n, present_placement(view))
+        moves |= copies_to_move(view, planned)
+        copies += sum(len(placed.owners) for placed in planned)
+        most = max(len(placed.owners) for placed in planned)
+        reports.append(judge_placement(view.members, planned, most))
+    seconds = seconds_to_move(moves, statuses)
+    size = per_copy(statuses, "used_bytes")
+    now, then = judge_topology(topology), joined_report(reports)
+    moved = sum(moves.values())
+    out.json(
+        {
+            "copies_to_move": moved,
+            "copies": copies,
+            "bytes_to_move": round(moved * size),
+            "seconds": round(seconds),
+            "now": now,
+            "then": then,
+        }
+    )
+    _show_shares(members, now, then, moves, size)
+    out.line(
+        f"{moved} of {copies} copies would move, "
+        f"{about_text(seconds)}; balance "
+        f"{now.efficiency:.2f} now, {then.efficiency:.2f} then, {then.after_loss:.2f} after the "
+        "loss of any one node"
+    )
+    if text := uneven_zones(members):
+        out.note(text)
+
+
+def _show_shares(
+    members: tuple[Member, ...], now: PlacementReport, then: PlacementReport,
+    moves: dict[int, int], size: float,
+) -> None:  # fmt: skip
+    held = {share.id: share.replicas for share in now.shares}
+    addresses = {member.id: member.address for member in members}
+    out.table(
+        ["node", "address", ">copies now", ">then", ">new here", ">size"],
+        [
+            [
+                share.name, addresses[share.id], str(held.get(share.id, 0)),
+                str(share.replicas), str(moves.get(share.id, 0)),
+                size_text(round(moves.get(share.id, 0) * size)),
+            ]
+            for share in then.shares
+        ],
+    )  # fmt: skip
+
+
+def _members_after(
+    topology: Topology, gone: list[str], new: list[str], zone: str
+) -> tuple[Member, ...]:
+    """Return who would be there once ``gone`` have left and ``new`` have joined."""
+    known = [member.name for member in topology.members]
+    for name in gone:
+        if name not in known:
+            raise BadRequest(f"there is no node {name!r}; there are {', '.join(known)}")
+    first = next_member_id(topology)
+    with_zone = [text if ",zone=" in text or not zone else f"{text},zone={zone}" for text in new]
+    joining = [member_from_text(text, first + place) for place, text in enumerate(with_zone)]
+    staying = [member for member in topology.staying if member.name not in gone]
+    if not staying and not joining:
+        raise BadRequest("nobody would be left")
+    return (*staying, *joining)
+
+
+def _with_members(topology: Topology, members: tuple[Member, ...]) -> Topology:
+    """Return a topology with these members, who have yet to get what they are to own."""
+    partitions = arranged(topology.partitions, topology.members, members)
+    return msgspec.structs.replace(topology, members=members, partitions=partitions)
+
+
+def topology(
+    action: Annotated[
+        str | None, "recover|home", "Go on although most voters are lost; or change the home."
+    ] = None,
+    region: Annotated[str | None, "REGION", "With home: the region that becomes it."] = None,
+    without: Annotated[
+        str, "--without NAME,...", "With recover: nodes that are lost for good."
+    ] = "",
+    without_region: Annotated[
+        str, "--without-region REGION,...", "With recover: regions that are lost for good."
+    ] = "",
+    incomplete: Incomplete = False,
+    yes: Yes = False,
+    file: Annotated[Path | None, "--write FILE", "Write the document to a file."] = None,
+    history: Annotated[bool, "--history", "Show the latest changes: when, by whom, why."] = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Show the members and voters, or recover from the loss of most voters.
+
+    A change of the members needs most of the voters. If they, or their disks, are lost for good,
+    'kvorum topology recover' lets the others go on without them. A change that only the lost ones
+    knew is lost with them. With --without-region it lets a region go on without others; also one
+    whose nodes stand still since others have given it up. Then there are two clusters.
+
+    Atomic tables live in one region: home. 'kvorum topology home us' has them move to us, while all
+    goes on. Ctrl-C stops watching, not the move; naming the present home takes it back.
+    """
+    _check_action(action, region)
+    if without and without_region:
+        raise SettingsInvalid("--without and --without-region: one after the other")
+    with connect_to(nodes) as client:
+        if region is not None:
+            _move_home(client, region)
+            return
+        if action == "recover" and without_region:
+            regions = [region for region in without_region.split(",") if region]
+            give_up(client, regions, yes, incomplete)
+            return
+        if action == "recover":
+            lost = [name for name in without.split(",") if name]
+            require_consent(
+                "Go on without the votes of nodes that are away"
+                + (f", and give up {', '.join(lost)}" if lost else "")
+                + "? What only they knew is lost.",
+                yes, "nothing was changed",
+            )  # fmt: skip
+            epoch = client.recover_topology(lost)
+            out.json({"epoch": epoch})
+            out.line(f"recovered: the topology has epoch {epoch} now")
+            return
+        document = client.learn_topology()
+    if file is not None:
+        with using(file):
+            file.write_bytes(encode_topology(document))
+    if history:
+        _show_history(document)
+    else:
+        _show(document)
+
+
+def _check_action(action: str | None, region: str | None) -> None:
+    if action not in (None, "recover", "home"):
+        raise BadRequest(f"{action!r}: all that can be done here is recover, and home REGION")
+    if (action == "home") != (region is not None):
+        raise BadRequest("say which region becomes home: kvorum topology home REGION")
+
+
+def _move_home(client: Client, region: str) -> None:
+    """Have another region become home, and wait until it is."""
+    epoch = client.change_member(region, "home")
+    watch_moves(client, lambda now: not is_changing(now), home_text)
+    now = client.learn_topology()
+    home = region_name(home_of(now.members, now.voters))
+    out.json({"home": home, "epoch": epoch})
+    if home != region:
+        raise BadRequest(f"that was taken back: {home} is home")
+    out.line(f"ok: {region} is home")
+
+
+def _show_history(document: Topology) -> None:
+    out.json([msgspec.structs.asdict(note) for note in document.history])
+    changes = [note for note in document.history if not is_step(note)]
+    out.table(
+        [">epoch", "when", "by", "why"],
+        [
+            [
+                f"{note.epoch}" + (f" to {note.last_epoch}" if note.last_epoch else ""),
+                instant_text(note.at), note.by, note.why,
+            ]
+            for note in changes
+        ],
+    )  # fmt: skip
+    if not changes:
+        out.note("the members are as the cluster was founded")
+
+
+def _show(document: Topology) -> None:
+    out.json(json.loads(encode_topology(document)))
+    voters = document.voters or choose_voters(document.members, ())
+    owned = {
+        member.id: sum(member.id in entry.owners for entry in document.partitions)
+        for member in document.members
+    }
+    several = len(document.regions) > 1
+    out.table(
+        [
+            "node", "!address", *(["region"] if several else []), "zone", ">weight", ">partitions",
+            "votes", "state",
+        ],
+        [
+            [
+                member.name, member.address,
+                *([region_name(member.region)] if several else []), member.zone,
+                str(member.weight), str(owned[member.id]),
+                "yes" if member.id in voters else "", member.state,
+            ]
+            for member in document.members
+        ],
+    )  # fmt: skip
+    moving = sum(bool(entry.others) for entry in document.partitions)
+    kept = sum(bool(entry.keepers) for entry in document.partitions)
+    out.line(
+        f"cluster {document.cluster_id.hex()}, epoch {document.epoch}, n={document.n}"
+        f"{' in each region' if several else ''}; {document.ring_size} partitions, {moving} "
+        f"on their way to other nodes, {kept} with copies left to hand over"
+    )

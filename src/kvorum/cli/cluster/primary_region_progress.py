@@ -1,0 +1,21 @@
+"""Says how far a change of home is, for ``kvorum topology home``."""
+
+from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.topology import Topology
+
+
+def home_text(topology: Topology, statuses: Statuses) -> str:
+    """Return how far the atomic tables are on their way to the next home."""
+    change = topology.home_change
+    if change is None or change.next is None:
+        return ""
+    answers = answers_in(statuses)
+    there = [each.name for each in topology.members if each.region == change.next]
+    name = region_name(change.next)
+    silent = [each for each in there if each not in answers]
+    if silent:
+        return f"atomic tables move to {name}: waiting for {', '.join(silent)}"
+    owned = sum(answers[each].partitions_owned for each in there)
+    left = sum(answers[each].logs_behind for each in there)
+    return f"atomic tables move to {name}: {100 * (owned - left) // max(owned, 1)} %"

@@ -1,0 +1,269 @@
+"""``kvorum aside list|export|restore|discard``: copies that a node has set aside.
+
+A node whose disk had been put back to before deletes were forgotten keeps what it held out of
+use. Most of it the others hold anyway. What they do not was deleted meanwhile, or was lost with
+the disks: that only a person can tell apart, so what is put back is put as a new write.
+"""
+
+import time
+from collections.abc import Iterable, Iterator
+from itertools import groupby, islice
+from operator import attrgetter
+from pathlib import Path
+from typing import Annotated, NamedTuple
+
+from kvorum.admin.json_views import instant_text, member_name, text_document
+from kvorum.cli.data.export import whole_file
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    HexKey,
+    Nodes,
+    RecordName,
+    SortKey,
+    TableName,
+    Yes,
+    connect_to,
+    table_named,
+    utf8,
+)
+from kvorum.cli.framework.error_handling import NotFound
+from kvorum.cli.framework.output import json_line, out, quoted, require_consent, shown
+from kvorum.client.inspection_results import AsideCopy, TableDescription
+from kvorum.client.results import Sibling
+from kvorum.client.sync_client import Client
+from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+from kvorum.http.openapi_schemas import bytes_document
+from kvorum.model.key_hashing import SPACE_HINTS, engine_key
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
+
+LISTED_MAX = 100  # by default; a table of more helps nobody
+
+Node = Annotated[str, "--node NAME", "Only what this node has set aside.", {"check": utf8}]
+
+
+class Kept(NamedTuple):
+    """One copy, and which node has set it aside."""
+
+    node: str
+    table: str  # its id where no table has it any more
+    owners: list[str]  # for whom it was kept; none: it was the node's own
+    copy: AsideCopy
+
+
+def list_aside(
+    node: Node = "",
+    limit: Annotated[int, "--limit N", "So many copies at the most.", {"min": 1}] = LISTED_MAX,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """List the copies that nodes have set aside: table, key, values, when they were written.
+
+    They come from disks that were rolled back to before deletes, and are never served.
+    """
+    with connect_to(nodes) as client:
+        kept = _KeptBy(client, node)
+        found = [one for _, one in zip(range(limit + 1), kept, strict=False)]
+    copies = [aside_document(one) for one in found[:limit]]
+    out.json({"copies": copies, "more": len(found) > limit, "unanswered": kept.unanswered})
+    if found:
+        out.table(
+            ["node", "table", "key", "sort key", ">values", "written at", "kept for"],
+            [_row(one) for one in found[:limit]],
+        )
+    else:
+        out.line("nothing is set aside")
+    if len(found) > limit:
+        out.note(f"there are more than {limit}: --limit shows more, export takes all of them")
+
+
+def export(
+    file: Annotated[Path, "FILE", "Must not be there yet."],
+    node: Node = "",
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Write all copies that were set aside to a file: one JSON document a line."""
+    if file.exists():
+        raise SettingsInvalid(f"{file}: it exists")
+    count = 0
+    with connect_to(nodes) as client, whole_file(str(file)) as write:
+        kept = _KeptBy(client, node)
+        for one in kept:
+            write(json_line(aside_document(one)))
+            count += 1
+    out.json({"file": text_document(str(file)), "copies": count, "unanswered": kept.unanswered})
+    out.line(f"{count} copies written to {file}; they are still set aside")
+
+
+def restore(
+    record: RecordName,
+    node: Node = "",
+    keep: Annotated[bool, "--keep", "Let the copy stay set aside as well."] = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Put the values of a key's copies that were set aside, as siblings of what it has now.
+
+    Each value that the key lacks is put. In a table in which the last write wins this is refused if
+    the key has a value. Then the copies are discarded. Exit code 3 if there are none.
+    """
+    keys = record.keys
+    with connect_to(nodes) as client:
+        description = table_named(client, record.table)
+        kept = _copies_of(client, node, description, *keys)
+        put = _put_back(client, description, kept)
+        gone = 0 if keep else _discard(client, kept)
+    out.json({"outcome": "ok", "key": text_document(record.key), "put": put, "discarded": gone})
+    out.line(f"ok: {put} values put, {gone} copies discarded")
+
+
+def discard(
+    key: Annotated[str, "KEY", "The key, as UTF-8."] = "",
+    table: TableName = DEFAULT_TABLE,
+    sort_key: SortKey = "",
+    hex_key: HexKey = False,
+    everything: Annotated[bool, "--all", "Whatever the key is."] = False,
+    node: Node = "",
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Forget the copies of a key that were set aside, or with --all every copy, for good.
+
+    Asks first, on standard error; where there is no terminal to ask at, --yes is needed.
+    """
+    if bool(key) == everything:
+        raise SettingsInvalid("give a key or --all: one of them")
+    what = (
+        "all copies that were set aside" if everything else f"what was set aside of {quoted(key)}"
+    )
+    require_consent(f"Forget {what}, for good?", yes, "nothing was discarded")
+    with connect_to(nodes) as client:
+        if everything:
+            gone = _discard(client, _KeptBy(client, node))
+        else:
+            wanted = RecordName(key, table, sort_key, hex_key).keys
+            gone = _discard(client, _copies_of(client, node, table_named(client, table), *wanted))
+    out.json({"outcome": "ok", "discarded": gone})
+    out.line(f"ok: {gone} copies discarded")
+
+
+def aside_document(one: Kept) -> dict[str, object]:
+    """Return a copy that was set aside as a JSON document."""
+    return {
+        "node": one.node,
+        "table": one.table,
+        "table_id": one.copy.table_id.hex(),
+        "key": bytes_document(one.copy.key),
+        "sort_key": bytes_document(one.copy.sort_key),
+        "siblings": [
+            {
+                "deleted": sibling.value is None,
+                "value": bytes_document(sibling.value or b""),
+                "written_at": instant_text(sibling.clock),
+                "expires_at": instant_text(sibling.expiry),
+                "content_type": sibling.content_type,
+            }
+            for sibling in one.copy.siblings
+        ],
+        "hint_for": one.owners,
+    }
+
+
+def _row(one: Kept) -> list[str]:
+    copy = one.copy
+    written = max((sibling.clock for sibling in copy.siblings), default=0)
+    values = str(len(copy.values)) if copy.values else "deleted"
+    return [
+        one.node, one.table, shown(copy.key), shown(copy.sort_key), values, instant_text(written),
+        ", ".join(one.owners),
+    ]  # fmt: skip
+
+
+class _KeptBy:
+    """The copies that one node has set aside, or all that answer, page by page."""
+
+    def __init__(self, client: Client, node: str) -> None:
+        self.client = client
+        self.names = [node] if node else [member.name for member in client.topology.members]
+        self.demanded = bool(node)
+        self.unanswered: dict[str, str] = {}  # by node, why it told nothing
+        self.tables = {table.table_id: table.name for table in client.tables()}
+
+    def __iter__(self) -> Iterator[Kept]:
+        for name in self.names:
+            start = b""
+            while page := self.page(name, start):
+                for copy in page:
+                    yield self.kept(name, copy)
+                start = page[-1].position + b"\0"
+
+    def page(self, name: str, start: bytes, limit: int = ASIDE_PAGE_MAX) -> list[AsideCopy]:
+        try:
+            return self.client.list_aside(name, start=start, limit=limit)
+        except KvorumError as error:
+            if self.demanded:
+                raise
+            self.unanswered[name] = str(error)
+            out.note(f"{name}: {error}")
+            return []
+
+    def kept(self, name: str, copy: AsideCopy) -> Kept:
+        topology = self.client.topology
+        owners = [member_name(topology, owner) for owner in copy.hint_for]
+        return Kept(name, self.tables.get(copy.table_id, copy.table_id.hex()), owners, copy)
+
+
+def _copies_of(
+    client: Client, node: str, table: TableDescription, key: bytes, sort_key: bytes
+) -> list[Kept]:
+    """Return the copies of one key that were set aside: a node's own, or its hints for owners."""
+    own = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
+    by_node = _KeptBy(client, node)
+    found = [
+        by_node.kept(name, copy)
+        for name in by_node.names
+        for position in (own, SPACE_HINTS + own[1:])
+        for copy in by_node.page(name, position, 1)
+        if copy.position == position
+    ]
+    if not found:
+        raise NotFound(f"no node has set aside a copy of {shown(key)!r}")
+    return found
+
+
+def _put_back(client: Client, table: TableDescription, kept: list[Kept]) -> int:
+    """Put what the key lacks of these copies; return how many values that were."""
+    rows = client.table(table.name)
+    copy = kept[0].copy
+    found = rows.get(copy.key, sort_key=copy.sort_key)
+    if table.resolution == "lww" and found.values:
+        raise CommandFailed(
+            f"{shown(copy.key)!r} has a value, and in {table.name} the last write wins: what is "
+            "put back would take its place. Put what you want by hand; export shows what there is"
+        )
+    there = {(one.value, one.content_type): None for one in found.siblings}
+    now = time.time_ns() // 1_000
+    missing: dict[tuple[bytes | None, str], Sibling] = {}
+    siblings = [sibling for each in kept for sibling in each.copy.siblings]
+    for sibling in sorted(siblings, key=lambda one: one.clock):
+        named = (sibling.value, sibling.content_type)
+        if sibling.value is not None and named not in there and _lasts(sibling, now):
+            missing[named] = sibling
+    for sibling in missing.values():
+        rows.put(
+            copy.key, sibling.value or b"", sort_key=copy.sort_key,
+            content_type=sibling.content_type,
+            ttl_seconds=(sibling.expiry - now) / 1_000_000 if sibling.expiry else None,
+        )  # fmt: skip
+    return len(missing)
+
+
+def _lasts(sibling: Sibling, now: int) -> bool:
+    return not sibling.expiry or sibling.expiry > now
+
+
+def _discard(client: Client, kept: Iterable[Kept]) -> int:
+    """Have each node forget its copies, some at a time; return how many there were."""
+    gone = 0
+    for node, copies in groupby(kept, attrgetter("node")):
+        while some := [one.copy for one in islice(copies, ASIDE_PAGE_MAX)]:
+            gone += client.discard_aside(node, some)
+    return gone

@@ -1,0 +1,284 @@
+"""``kvorum status``: what each node says of itself, and what that means for the partitions."""
+
+from collections.abc import Mapping
+from time import time
+from typing import Annotated, Final
+
+from msgspec import to_builtins
+
+from kvorum.admin.availability import atomic_outages
+from kvorum.admin.fault_tolerance import margin_of
+from kvorum.admin.json_views import duration_text, table_document
+from kvorum.admin.rebalance_progress import moves_of, moves_text
+from kvorum.admin.region_status import beyond_cuts, cut_text, kept_text, regions_of
+from kvorum.admin.repair_status import hints_owed
+from kvorum.admin.status import (
+    NodeState,
+    able_members,
+    commands_of,
+    coverage_of,
+    problems_of,
+    states_of,
+    status_document,
+)
+from kvorum.build_info import COMPILE_ADVICE, is_pure
+from kvorum.cli.data.tables import size_cells
+from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
+from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out, size_text
+from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
+from kvorum.counters import MEANINGS
+from kvorum.errors import KvorumError, NotAllowed
+from kvorum.model.cluster.regions import HOME, region_name
+from kvorum.model.cluster.topology import Topology
+from kvorum.wire.messages import UNEQUAL, StatusAnswer
+
+TABLES_SHOWN: Final = 5
+STYLES: Final[dict[NodeState, str]] = {
+    "no answer": RED, "takes no writes": RED, "has trouble": YELLOW, "catches up": YELLOW,
+    "joins": GREEN, "up": GREEN,
+}  # fmt: skip
+
+
+def status(
+    counters: Annotated[
+        bool, "--counters", "Show what each node has counted since its start."
+    ] = False,
+    members: Annotated[
+        bool, "--members", "Show what each node believes of each other one."
+    ] = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Show the nodes of the cluster, and how to start one that is down.
+
+    A node that does not answer is shown with the reason; the exit code is 0 if any answers.
+    """
+    with connect_to(nodes) as client:
+        statuses = client.statuses()
+        topology = client.topology
+        _check_rights(statuses)
+        tables = client.tables()
+    documents = [table_document(table, topology) for table in tables]
+    states = states_of(topology, statuses)
+    margin = margin_of(topology, tables, able_members(topology, states))
+    outages = atomic_outages(topology, statuses, tables)
+    more = {"tables": documents, "margin": to_builtins(margin), "outages": outages}
+    out.json(to_builtins(status_document(topology, statuses)) | more)
+    coverage = coverage_of(topology, statuses)
+    if margin.text:
+        out.note(Styled(margin.text, YELLOW))  # In a pipe the first line is that of the table.
+    _show_regions(topology, statuses)
+    beyond = beyond_cuts(topology, statuses)
+    problems = {name: problems_of(one, beyond.get(name, ())) for name, one in statuses.items()}
+    _show_nodes(topology, statuses, states, problems)
+    out.line(
+        f"cluster {topology.cluster_id.hex()}, topology epoch {topology.epoch}, n={topology.n}"
+        f"{' in each region' if len(topology.regions) > 1 else ''}; {topology.ring_size} "
+        f"partitions: {_coverage_text(topology, coverage)}"
+    )
+    for outage in outages:
+        out.line(Styled(outage, RED))
+    answers = answers_in(statuses).values()
+    if leads := [f"{each.name} {each.partitions_led}" for each in answers if each.partitions_led]:
+        out.line(f"partitions whose atomic tables a node leads: {', '.join(leads)}")
+    if kept := kept_text(statuses):
+        out.line(Styled(kept, YELLOW))
+    if moves := moves_text(moves_of(topology, statuses)):
+        out.line(moves)
+    out.line(_tables_text(tables))
+    _show_software(statuses)
+    if backup := _backup_text(statuses, time()):
+        out.line(backup)
+    _show_hints(statuses)
+    commands = commands_of(statuses)
+    for name, answer in statuses.items():
+        for problem in problems[name]:
+            out.line(f"{name}: {problem}")
+        if isinstance(answer, KvorumError) and name in commands:
+            out.line(f"{name}: to start it again where it ran: {commands[name]}")
+    if members:
+        _show_members(statuses)
+    if counters:
+        _show_counters(statuses)
+
+
+def _check_rights(statuses: Statuses) -> None:
+    """Raise ``NotAllowed`` if that, and no fault, is why no node says anything."""
+    refused = [answer for answer in statuses.values() if isinstance(answer, NotAllowed)]
+    if refused and not answers_in(statuses):
+        raise refused[0]
+
+
+def _coverage_text(topology: Topology, coverage: list[int]) -> str:
+    parts = []
+    most = max(len(entry.owners) for entry in topology.partitions)  # fewer than n in a young one
+    for owners in range(most, -1, -1):
+        if coverage[owners]:
+            whole = "all" if owners == most else str(owners)
+            parts.append(f"{coverage[owners]} with {whole} of {most} owners up")
+    return ", ".join(parts)
+
+
+def _tables_text(tables: list[TableDescription]) -> str:
+    """Return the size of each table, the largest first."""
+    known = [table for table in tables if table.records]
+    known.sort(key=lambda table: table.record_bytes or 0, reverse=True)
+    parts = [f"{one.name} ({', '.join(size_cells(one))})" for one in known[:TABLES_SHOWN]]
+    if len(known) > len(parts):
+        parts.append(f"{len(known) - len(parts)} more in kvorum table list")
+    if not parts and all(table.records is None for table in tables):
+        return "records and their size: the node that was asked does not know"
+    return f"records and their size: {', '.join(parts)}" if parts else "no table has a record"
+
+
+def _show_software(statuses: Statuses) -> None:
+    """Show the versions and engines, and name the nodes that are not compiled."""
+    out.line(_software_text(statuses))
+    if pure := [name for name, each in answers_in(statuses).items() if is_pure(each.software)]:
+        out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
+
+
+def _software_text(statuses: Statuses) -> str:
+    """Return the versions and engines that the nodes run, each by name if they differ."""
+    nodes: dict[str, list[str]] = {}
+    for name, answer in answers_in(statuses).items():
+        engine = answer.engine + (" (volatile)" if answer.volatile else "")
+        nodes.setdefault(f"{answer.software}, {engine}", []).append(name)
+    if len(nodes) == 1:
+        return f"software: {next(iter(nodes))}"
+    return "software: " + "; ".join(f"{one} on {', '.join(on)}" for one, on in nodes.items())
+
+
+def _backup_text(statuses: Statuses, now: float) -> str:
+    """Return how old the last backup is; empty if there was none."""
+    # A node that was unreachable may know only an earlier backup.
+    answers = answers_in(statuses).values()
+    ended, due = max((each.backup_ended, each.backup_due) for each in answers)
+    incomplete_ended, regions = max(
+        (each.backup_incomplete_ended, each.backup_missing_regions) for each in answers
+    )
+
+    def ago(seconds: int) -> str:
+        return f"{duration_text(max(int(now) - seconds, 0) * 1_000_000)} ago"
+
+    complete = ago(ended) + (", which is too long" if now > due else "") if ended else "never"
+    if incomplete_ended > ended:
+        lacks = f" (may lack writes from {', '.join(regions)})" if regions else ""
+        text = f"last backup: {ago(incomplete_ended)}, incomplete{lacks}"
+        return Styled(f"{text}; last complete backup: {complete}", YELLOW)
+    if not ended:
+        return ""
+    text = f"last backup: {complete}"
+    return Styled(text, YELLOW) if now > due else text
+
+
+def _show_regions(topology: Topology, statuses: Statuses) -> None:
+    """Show how each region stands; nothing if there is only one."""
+    regions = regions_of(topology, statuses)
+    if not regions:
+        return
+    if cut := cut_text(regions):
+        out.note(Styled(cut, YELLOW))
+    out.table(
+        ["region", ">nodes", "whole partitions", "behind"],
+        [
+            [
+                region.name + (" (home)" if region.is_home and region.name != HOME else ""),
+                str(region.nodes),
+                f"{region.partitions_whole} of {topology.ring_size}" if region.answering else "",
+                region.text,
+            ]
+            for region in regions
+        ],
+    )
+    out.line()
+
+
+def _show_nodes(
+    topology: Topology, statuses: Statuses, states: Mapping[str, NodeState],
+    problems: Mapping[str, list[str]],
+) -> None:  # fmt: skip
+    several = len(topology.regions) > 1
+    out.table(
+        [
+            "node", "!address", *(["region"] if several else []), "state", "up for", ">partitions",
+            ">in flight", ">write buffer", ">clock off",
+        ],
+        [
+            [
+                member.name, member.address, *([region_name(member.region)] if several else []),
+                *_cells(states[member.name], statuses[member.name], problems[member.name]),
+            ]
+            for member in topology.members
+        ],
+    )  # fmt: skip
+
+
+def _cells(state: NodeState, answer: StatusAnswer | KvorumError, problems: list[str]) -> list[str]:
+    shown = Styled(state, STYLES[state])
+    if isinstance(answer, KvorumError):
+        return [shown, *[""] * 5]
+    if state in ("has trouble", "up") and problems:
+        shown = Styled("up, see below", YELLOW)
+    return [
+        shown,
+        duration_text(answer.uptime),
+        str(answer.partitions_owned),
+        str(answer.in_flight),
+        size_text(answer.overlay_bytes),
+        f"{answer.clock_offset / 1000:.1f} ms",
+    ]
+
+
+def _show_hints(statuses: Statuses) -> None:
+    """Show which nodes keep hints for which; nothing if there are none."""
+    rows: list[list[str]] = [
+        [one.keeper, one.owner, str(one.hints), size_text(one.size), duration_text(one.waiting)]
+        for one in hints_owed(statuses)
+    ]
+    if rows:
+        out.table(["node", "keeps for", ">hints", ">size", ">oldest"], rows)
+
+
+def _show_members(statuses: Statuses) -> None:
+    out.table(
+        [
+            "node", "of", "believes", ">for", ">incarnation", "connected", ">answers in",
+            ">equal for",
+        ],
+        [
+            [
+                name,
+                peer.name,
+                peer.belief,
+                duration_text(peer.believed_for),
+                str(peer.incarnation),
+                "yes" if peer.connected else "no",
+                f"{peer.latency_mean / 1000:.1f} ms" if peer.connected else "",
+                _equality_text(peer.equal_for),
+            ]
+            for name, answer in answers_in(statuses).items()
+            for peer in answer.peers
+        ],
+    )  # fmt: skip
+
+
+def _equality_text(equal_for: int) -> str:
+    if equal_for == UNEQUAL:
+        return "not"
+    return duration_text(equal_for) if equal_for >= 0 else "unknown"
+
+
+def _show_counters(statuses: Statuses) -> None:
+    answers = answers_in(statuses)
+    names = dict.fromkeys(name for one in answers.values() for name in one.counters)
+    out.table(
+        ["counter", *[f">{name}" for name in answers], "meaning"],
+        [
+            [
+                counter,
+                *[str(one.counters.get(counter, "")) for one in answers.values()],
+                MEANINGS.get(counter, ""),
+            ]
+            for counter in names
+        ],
+    )

@@ -1,0 +1,147 @@
+"""``kvorum user``: who may do what in a cluster with TLS."""
+
+from typing import Annotated, NamedTuple
+
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    Limit,
+    Nodes,
+    Rate,
+    connect_to,
+    secure_file,
+)
+from kvorum.cli.framework.output import out
+from kvorum.client.net.credentials import login_url, read_login
+from kvorum.client.sync_client import Client
+from kvorum.client.users import LEVELS, User, UserAction, UserChanged
+from kvorum.errors import SettingsInvalid
+from kvorum.model.rate_limits import limits_text
+from kvorum.model.users import MONITOR
+
+UserName = Annotated[str, "NAME", "The user."]
+NO_TLS = "users need a cluster with TLS: see kvorum secure init, and set KVORUM_SECURE"
+
+
+class Rights(NamedTuple):
+    """The options that give rights."""
+
+    read: Annotated[
+        list[str] | None, "--read TABLE", "A table to read, or 'prefix*'; may be repeated."
+    ] = None
+    write: Annotated[list[str] | None, "--write TABLE", "The same, to read and write."] = None
+    admin: Annotated[
+        list[str] | None,
+        "--admin TABLE",
+        "The same, to create, change and drop as well; '*' includes users and nodes.",
+    ] = None
+    monitor: Annotated[bool, "--monitor", "Status, metrics and the admin page."] = False
+
+    def by_table(self) -> dict[str, str]:
+        """Return the strongest right that is given for each table, or prefix of their names."""
+        rights = dict.fromkeys(self.read or (), "read")
+        rights |= dict.fromkeys(self.write or (), "write")
+        rights |= dict.fromkeys(self.admin or (), "admin")
+        return rights | ({MONITOR: "read"} if self.monitor else {})
+
+
+def add(name: UserName, rights: Rights, limit: Limit = None, nodes: Nodes = DEFAULT_NODES) -> None:
+    """Add a user, and print its login.
+
+    The login has the user's key, and is shown only now. Programs take it in place of an address.
+    """
+    _change(nodes, name, "add", rights.by_table(), limit)
+
+
+def set_rights(
+    name: UserName,
+    rights: Rights,
+    limit: Limit = None,
+    none: Annotated[
+        list[str] | None, "--none TABLE", "What to take the right away for; or @monitor."
+    ] = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Change rights of a user; what is not given stays as it is."""
+    changed = rights.by_table() | dict.fromkeys(none or (), "none")
+    _change(nodes, name, "set", changed, limit)
+
+
+def key(
+    name: UserName,
+    new: Annotated[bool, "--new", "Add a key. The old one holds until it ends."] = False,
+    end: Annotated[int | None, "--end NUMBER", "End this key and older ones.", {"min": 1}] = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Change a user's key without a pause: add one, give it to all programs, end the old one."""
+    if new == (end is not None):
+        raise SettingsInvalid("give --new to add a key, or --end NUMBER to end one")
+    _change(nodes, name, "key" if new else "end", serial=end or 0)
+
+
+def remove(name: UserName, nodes: Nodes = DEFAULT_NODES) -> None:
+    """Remove a user with all keys and rights."""
+    _change(nodes, name, "remove")
+
+
+def list_users(nodes: Nodes = DEFAULT_NODES) -> None:
+    """List all users with their rights."""
+    with _connect(nodes) as client:
+        found = client.users()
+    out.json([user._asdict() for user in found])
+    rows = [[user.name, _said(user), ", ".join(map(str, user.keys))] for user in found]
+    out.table(["user", "may", "keys"], rows)
+
+
+def _connect(nodes: str) -> Client:
+    if not read_login(nodes, secure_file()).secure:
+        raise SettingsInvalid(NO_TLS)
+    return connect_to(nodes)
+
+
+def _said(user: User) -> str:
+    strongest_first = sorted(user.rights.items(), key=lambda item: -LEVELS[item[1]])
+    parts = [
+        "monitor" if tables == MONITOR else f"{right} {tables}" for tables, right in strongest_first
+    ]
+    text = ", ".join(parts) or "nothing"
+    return f"{text}; at most {limits_text(user.limits)} at each node" if user.limits else text
+
+
+def _change(
+    nodes: str, name: str, action: UserAction, rights: dict[str, str] | None = None,
+    limit: list[Rate] | None = None, serial: int = 0,
+) -> None:  # fmt: skip
+    with _connect(nodes) as client:
+        changed = client.change_user(
+            name, action, rights=rights, limits=dict(limit or ()), serial=serial
+        )
+        members = {member.id: member.name for member in client.topology.members}
+        # Clients prefer the region of their first address, so this command's region comes first.
+        near = {member.id for member in client._near.members}
+        in_order = sorted(client.topology.members, key=lambda member: member.id not in near)
+        addresses = ",".join(member.address for member in in_order)
+    login = ""
+    if changed.key and changed.user is not None:
+        user = f"{name}.{changed.user.keys[-1]}"
+        login = login_url(addresses, changed.ca, user, changed.key)
+    missing = [members.get(member, str(member)) for member in changed.unreached]
+    known = [name for member, name in members.items() if member not in changed.unreached]
+    rights_now = None if changed.user is None else changed.user.rights
+    out.json({"user": name, "rights": rights_now, "known": known, "login": login})
+    out.line(_outcome(name, changed, ", ".join(known)))
+    if missing:
+        out.note(f"{', '.join(missing)} has not heard yet, and goes by what it knew until it does")
+    if login:
+        out.line(login)
+
+
+def _outcome(name: str, changed: UserChanged, known: str) -> str:
+    if changed.user is None:
+        return f"{name}: removed at {known}"
+    text = f"{name}: may {_said(changed.user)}; known to {known}"
+    if not changed.key:
+        return text
+    keys = changed.user.keys
+    if len(keys) > 1:
+        text += f". Both keys work until: kvorum user key {name} --end {keys[0]}"
+    return f"{text}. Its login, for KVORUM_NODES:"

@@ -1,0 +1,418 @@
+"""``kvorum backup``, its kin, and ``kvorum restore``."""
+
+import signal
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from time import sleep
+from typing import Annotated, Final
+
+import msgspec
+
+import kvorum
+from kvorum.admin.json_views import duration_text
+from kvorum.backup.create import clock_lead, make_backup, tell_nodes
+from kvorum.backup.data_file import BackupDamaged
+from kvorum.backup.files import describe_error, is_full, own_files
+from kvorum.backup.manifest import Manifest, read_manifest
+from kvorum.backup.repository import (
+    PROBLEMS_MAX,
+    Backup,
+    Target,
+    backups_in,
+    check_backup,
+    find_backup,
+    now_in_utc,
+    readable_manifests,
+)
+from kvorum.backup.restore import Restore, Restored
+from kvorum.backup.retention import remove_older
+from kvorum.backup.scheduler import Service
+from kvorum.backup.users import RestoredUsers, restore_users
+from kvorum.cli.data.backup_nodes import FollowedCluster
+from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
+from kvorum.cli.framework.output import out, records_text, size_text
+from kvorum.cli.framework.time_arguments import BackupChoice, Duration, local_text
+from kvorum.client.sync_client import Client
+from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+
+CLOCK_TOLERANCE: Final = timedelta(minutes=10)
+
+Source = Annotated[
+    Path,
+    "SRC",
+    "The folder, for its newest backup; or the .json file of one.",
+    {"check": directory},
+]
+
+
+def backup(
+    folder: Annotated[
+        Path, "DEST", "A new folder, or one with earlier backups.", {"check": directory}
+    ],
+    incomplete: Annotated[
+        bool, "--incomplete", "Take what there is where most owners are gone."
+    ] = False,
+    every: Annotated[
+        Duration | None, "--every TIME", "Go on until you stop it, with a backup so often, as 1h."
+    ] = None,
+    keep: Annotated[
+        Duration | None, "--keep TIME", "Remove backups that are older than that, as 30d."
+    ] = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Copy all tables and users into a folder, while the cluster runs and clients write.
+
+    Records that earlier backups in the folder contain are not copied again. After an interruption,
+    the same command continues where it stopped.
+
+    The backup contains all writes that any region acknowledged before the command began. If it may
+    lack some, for example because a region is unreachable, it is marked incomplete. --keep never
+    removes the last complete backup. Each partition is copied as of one moment.
+
+    With --every, the command runs until Ctrl-C or SIGTERM. It reports failures and retries.
+    """
+    cluster = FollowedCluster(nodes)
+    ambiguity = _ambiguity(keep, every)
+    if every is None:
+        lead = _back_up(cluster, folder, incomplete, every, None if ambiguity else keep)
+        if ambiguity:
+            out.note(f"no backup was removed, because {ambiguity}")
+        elif keep is not None:
+            _remove(folder, keep, lead)
+        return
+    if keep is not None and keep < every:
+        advice = f". {ambiguity}" if ambiguity else ""
+        raise SettingsInvalid(f"--keep: must not be shorter than --every{advice}")
+    if keep is not None and (count := keep.ambiguous_count) and not every.ambiguous_count:
+        out.note(f"--keep {count}m is read as minutes; for months write {30 * count}d")
+
+    def attempt() -> None:
+        lead = _back_up(cluster, folder, incomplete, every, keep)
+        if keep is not None:
+            try:
+                _remove(folder, keep, lead)
+            except KvorumError as error:  # The backup itself has succeeded.
+                _tell(error)
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with _using(folder):
+        service = Service(folder, every.delta, now_in_utc, partial(_pause, cluster))
+    with closing(service), suppress(KeyboardInterrupt):
+        service.run(attempt, _tell)
+    out.note("stopped")
+
+
+def _ambiguity(keep: Duration | None, every: Duration | None) -> str:
+    """Return why ``--keep`` could mean minutes or months; empty if its meaning is clear.
+
+    In ``--every 1m --keep 30m`` both are minutes. With ``--every 1h``, ``--keep 12m`` is not.
+    """
+    if keep is None or not (count := keep.ambiguous_count):
+        return ""
+    if every is not None and keep >= every:
+        return ""
+    return (
+        f"--keep {count}m can mean minutes or months: "
+        f"write {count}min for minutes, or {30 * count}d for months"
+    )
+
+
+@contextmanager
+def _using(folder: Path, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
+    """Turn a file system error into ``failure``, with the name of the file that caused it."""
+    try:
+        yield
+    except OSError as error:
+        raise failure(describe_error(error, folder)) from None
+
+
+def _pause(cluster: FollowedCluster, seconds: float) -> None:
+    out.progress("waiting for the next backup")
+    sleep(seconds)
+    cluster.refresh()
+
+
+def _tell(error: KvorumError, due: datetime | None = None) -> None:
+    """Say what the service could not do, and when it tries that again."""
+    now = now_in_utc()
+    document = {"failed": str(error), "kind": type(error).__name__, "at": now.isoformat()}
+    out.json(document | ({"again_at": due.isoformat()} if due is not None else {}))
+    again = f"; tried again at {local_text(due)}" if due is not None else ""
+    out.line(f"{local_text(now)}: failed: {error}{again}")
+
+
+def _back_up(
+    cluster: FollowedCluster,
+    folder: Path,
+    incomplete: bool,
+    every: Duration | None,
+    keep: Duration | None,
+) -> timedelta:
+    """Make one backup; return how far the local clock is ahead of the cluster's.
+
+    If the disk is full, expired backups are removed so that the next attempt has room.
+    """
+    software = f"kvorum {kvorum.__version__}"
+    lead = timedelta()
+    try:
+        with cluster.connect() as client:
+            lead = clock_lead(client, now_in_utc)
+            path, made = make_backup(client, folder, software, incomplete, _show_copied, now_in_utc)
+            try:
+                tell_nodes(client, made, None if every is None else every.delta)
+            except KvorumError as error:
+                out.note(f"kvorum status does not know of this backup: {error}")
+    except KeyboardInterrupt:
+        out.note("interrupted; the same command goes on where it stopped")
+        raise
+    except OSError as error:
+        full = is_full(error)
+        if full and keep is not None:
+            with suppress(KvorumError):  # What is too old need not wait for the next backup.
+                _remove(folder, keep, lead)
+        way_out = "; make room, and the same command goes on where it stopped" if full else ""
+        raise CommandFailed(f"{describe_error(error, folder)}{way_out}") from None
+    out.json(_document(path, made))
+    copied = f"{size_text(made.copied_bytes)} of {size_text(made.bytes)} copied"
+    out.line(f"{_verdict(made)}: {records_text(made.records)} in {path}, {copied}")
+    _warn_if_incomplete(path, made)
+    if made.hints:
+        out.note(
+            f"{made.hints:,} writes waited for nodes that were away. What no other owner has of "
+            "them is missing, and comes with the next backup when all nodes are back"
+        )
+    if made.partitions_moving:
+        out.note(
+            f"{made.partitions_moving:,} partitions were written too fast: their records are "
+            "whole, but of different moments"
+        )
+    if abs(lead) > CLOCK_TOLERANCE:
+        direction = "ahead of" if lead > timedelta() else "behind"
+        out.note(
+            f"this machine's clock is {duration_text(abs(lead) // timedelta(microseconds=1))} "
+            f"{direction} the cluster's, so the backup may be dated wrongly. --keep uses the "
+            "earlier of the two clocks"
+        )
+    return lead
+
+
+def _verdict(manifest: Manifest) -> str:
+    return "ok" if manifest.is_complete else "incomplete"
+
+
+def _completeness(manifest: Manifest) -> dict[str, object]:
+    return {"complete": manifest.is_complete, "missing_regions": manifest.missing_regions}
+
+
+def _document(path: Path, manifest: Manifest) -> dict[str, object]:
+    """Return a manifest for ``--json``, without the users, because output often ends up in logs."""
+    fields: dict[str, object] = msgspec.to_builtins(msgspec.structs.replace(manifest, users=None))
+    del fields["users"]
+    has_users = {"includes_users": manifest.users is not None}
+    return {"backup": str(path)} | fields | _completeness(manifest) | has_users
+
+
+def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
+    """Say what an incomplete backup may lack, and name the last complete backup before it."""
+    if manifest.is_complete:
+        return
+    if regions := manifest.missing_regions:
+        where = f"in region{'s' if len(regions) > 1 else ''} {', '.join(regions)}, whose nodes"
+    else:
+        where = "by nodes that"
+    text = (
+        f"this backup is incomplete: {manifest.partitions_short:,} of {manifest.partitions:,} "
+        f"partitions may lack writes that were acknowledged {where} were unreachable or catching up"
+    )
+    with suppress(OSError, SettingsInvalid):  # The warning matters more than this advice.
+        earlier = [each for each in reversed(own_files(path.parent, ".json")) if each < path]
+        for other, found in readable_manifests(earlier):
+            if found.is_complete:
+                ended = local_text(found.ended)
+                text += f". The last complete backup is {other.name}, ended {ended}"
+                break
+    out.note(text)
+
+
+def _remove(folder: Path, keep: Duration, lead: timedelta) -> None:
+    """Remove expired backups. ``lead`` is how far the local clock is ahead of the cluster's."""
+    # A local clock that has jumped ahead would make every backup look expired.
+    retention = keep.delta + (lead if lead > CLOCK_TOLERANCE else timedelta())
+    try:
+        with _using(folder, CommandFailed):
+            cluster = read_manifest(find_backup(folder)).cluster
+            with closing(Target(folder, cluster, now_in_utc)) as target:
+                removed = remove_older(target, retention)
+    except BackupDamaged as error:
+        raise CommandFailed(f"no older backup was removed: {error}") from None
+    if removed:
+        out.note(f"{removed:,} older backup{'' if removed == 1 else 's'} removed")
+
+
+def _show_copied(percent: int, records: int) -> None:
+    out.progress(f"{percent} %, {records_text(records)} copied")
+
+
+def verify(source: Source) -> None:
+    """Read a backup, and check every record of it. Exit code 1 if any is damaged."""
+    with closing(_opened(source)) as found, _using(source, CommandFailed):
+        checked = check_backup(found, out.count)
+    out.json({"backup": str(found.path)} | checked._asdict() | _completeness(found.manifest))
+    if not checked.damaged:
+        out.line(f"{_verdict(found.manifest)}: {records_text(checked.records)} in {found.path}")
+    _warn_if_incomplete(found.path, found.manifest)
+    if checked.damaged:
+        raise CommandFailed(
+            f"{checked.damaged:,} parts of {found.path} are damaged, and "
+            f"{records_text(checked.records)} are well. Begin a new folder, as later backups in "
+            f"this one need the same files. {'; '.join(checked.problems)}"
+        )
+
+
+def list_backups(
+    folder: Annotated[Path, "SRC", "The folder of the backups.", {"check": directory}],
+) -> None:
+    """List the backups in a folder, the oldest first, with the times at which they ended.
+
+    ``kvorum restore --at`` takes these names and times.
+    """
+    documents: list[dict[str, object]] = []
+    rows = []
+    with _using(folder):
+        found = backups_in(folder)
+    for path in found:
+        try:
+            manifest = read_manifest(path)
+        except FileNotFoundError:
+            continue  # It has just been removed.
+        except BackupDamaged as error:
+            documents.append({"backup": str(path), "damaged": str(error)})
+            rows.append([path.name, "damaged", "", "", ""])
+            continue
+        except OSError as error:
+            problem = describe_error(error, folder)
+            out.note(problem)
+            documents.append({"backup": str(path), "unreadable": problem})
+            rows.append([path.name, "unreadable", "", "", ""])
+            continue
+        documents.append(_document(path, manifest))
+        ended = local_text(manifest.ended)
+        if manifest.missing_regions:
+            ended += f" (incomplete: region {', '.join(manifest.missing_regions)})"
+        elif not manifest.is_complete:
+            ended += " (incomplete)"
+        sizes = size_text(manifest.bytes), size_text(manifest.copied_bytes)
+        rows.append([path.name, ended, f"{manifest.records:,}", *sizes])
+    out.json(documents)
+    out.table(["!backup", "!ended", ">records", ">size", ">copied"], rows)
+
+
+def restore(
+    source: Source,
+    table: Annotated[str, "--table, -t NAME", "Only this table.", {"check": utf8}] = "",
+    new_name: Annotated[str, "--as NAME", "What to call it here.", {"check": utf8}] = "",
+    at: Annotated[
+        BackupChoice | None,
+        "--at TIME",
+        "The newest backup that had ended by this local time, or the backup with this name.",
+    ] = None,
+    nodes: Nodes = DEFAULT_NODES,
+    only_users: Annotated[
+        bool, "--only-users", "Restore only users, with their rights, limits and revoked keys."
+    ] = False,
+) -> None:
+    """Write the records of a backup, with siblings, deletes and expiry, as they were.
+
+    A whole backup, including its users, goes into an empty cluster of any size and with any engine.
+    One table goes beside the existing ones. A table gets its name when all its records are written.
+
+    After an interruption the same command begins again, and no value comes twice.
+    """
+    if new_name and not table:
+        raise SettingsInvalid("--as: name the table that is to be called so with --table")
+    if only_users:
+        if table:
+            raise SettingsInvalid("--only-users and --table cannot be combined")
+        _restore_only_users(source, at, nodes)
+        return
+    with (
+        closing(_opened(source, at)) as found,
+        connect_to(nodes) as client,
+        _using(source, CommandFailed),
+    ):
+        if at is not None:
+            out.note(f"{found.path} ended {local_text(found.manifest.ended)}")
+        _warn_if_incomplete(found.path, found.manifest)
+        work = Restore(client, found, out.count)
+        try:
+            done = _restore_table(work, client, found, table, new_name) if table else work.run()
+        except KeyboardInterrupt:
+            out.note("interrupted; the same command begins again, and no value comes twice")
+            raise
+    out.json(
+        {"backup": str(found.path)}
+        | done._asdict()
+        | _completeness(found.manifest)
+        | _users_document(work.users)
+    )
+    verdict = _verdict(found.manifest)
+    out.line(f"{verdict}: {records_text(done.records)} in {', '.join(done.tables)}")
+    _show_users(work.users)
+    if done.damaged:
+        raise CommandFailed(
+            f"{len(done.damaged):,} parts of the backup are damaged, and records are missing: "
+            + "; ".join(done.damaged[:PROBLEMS_MAX])
+        )
+
+
+def _restore_table(
+    work: Restore, client: Client, found: Backup, table: str, new_name: str
+) -> Restored:
+    """Restore one native table or one DynamoDB table."""
+    # Imported here, so that backups don't load the DynamoDB API and the server.
+    from kvorum.cli.data.dynamodb_restore import TableRestore, is_dynamodb_table
+
+    if is_dynamodb_table(found, table):
+        return TableRestore(client, found, out.count).run(table, new_name)
+    return work.run_table(table, new_name)
+
+
+def _restore_only_users(source: Path, at: BackupChoice | None, nodes: str) -> None:
+    with (
+        closing(_opened(source, at)) as found,
+        connect_to(nodes) as client,
+        _using(source, CommandFailed),
+    ):
+        if client.topology.cluster_id.hex() == found.manifest.cluster:
+            raise SettingsInvalid(
+                "--only-users: the backup was made from this cluster, whose users are newer than "
+                "the backup's. Change them with kvorum user"
+            )
+        _warn_if_incomplete(found.path, found.manifest)
+        users = restore_users(client, found)
+    out.json({"backup": str(found.path)} | _completeness(found.manifest) | _users_document(users))
+    if not users.names:
+        out.line("users restored: none")
+    _show_users(users)
+
+
+def _users_document(users: RestoredUsers) -> dict[str, object]:
+    return {"users": users.names, "warnings": users.warnings}
+
+
+def _show_users(users: RestoredUsers) -> None:
+    if users.names:
+        out.line(f"users restored: {', '.join(users.names)}")
+    for warning in users.warnings:
+        out.note(warning)
+
+
+def _opened(source: Path, at: BackupChoice | None = None) -> Backup:
+    try:
+        with _using(source):
+            return Backup(find_backup(source, None if at is None else at.at))
+    except BackupDamaged as error:
+        raise CommandFailed(str(error)) from None

@@ -1,0 +1,73 @@
+"""Finds the cluster for the backup service, also after the given nodes have been replaced."""
+
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+from kvorum.cli.framework.common_options import connect_to
+from kvorum.cli.framework.output import out
+from kvorum.client.net.credentials import is_login, login_url, read_login
+from kvorum.client.sync_client import Client
+from kvorum.errors import KvorumError, SettingsInvalid
+from kvorum.model.cluster.topology import Topology
+
+REFRESH_SECONDS: Final = 20.0
+
+
+class FollowedCluster:
+    """Connects to the given nodes or, if that fails, to the members that the cluster had last."""
+
+    def __init__(self, nodes: str) -> None:
+        self._given = nodes
+        self._topology: Topology | None = None
+        self._tried_at = monotonic()
+        self._has_warned = False
+
+    def connect(self) -> Client:
+        """Return a new client. If no node can be used, raise the error of the given nodes."""
+        self._tried_at = monotonic()
+        failure: KvorumError | None = None
+        for nodes in self._candidates():
+            try:
+                client = self._connect_to(nodes)
+            except KvorumError as error:
+                failure = failure or error
+                continue
+            if failure is not None and not self._has_warned:
+                self._has_warned = True
+                out.note(
+                    "the given nodes cannot be used, so the service connects to the cluster's "
+                    f"other members: {_addresses(client.topology)}. If the given nodes are gone "
+                    "for good, update --nodes or KVORUM_NODES before the service is restarted"
+                )
+            self._topology = client.topology
+            return client
+        assert failure is not None
+        raise failure
+
+    def refresh(self) -> None:
+        """Learn the current members, because all nodes can be replaced between two backups."""
+        if monotonic() - self._tried_at >= REFRESH_SECONDS:
+            with suppress(KvorumError):  # If the failure lasts, the next backup reports it.
+                self.connect().close()
+
+    def _candidates(self) -> list[str]:
+        if self._topology is None:
+            return [self._given]
+        members = _addresses(self._topology)
+        if is_login(self._given):
+            login = read_login(self._given)
+            members = login_url(members, login.ca, login.user, login.key)
+        return [self._given, members]
+
+    def _connect_to(self, nodes: str) -> Client:
+        client = connect_to(nodes)
+        if self._topology is not None and client.topology.cluster_id != self._topology.cluster_id:
+            addresses = _addresses(client.topology)
+            client.close()
+            raise SettingsInvalid(f"the nodes at {addresses} belong to another cluster now")
+        return client
+
+
+def _addresses(topology: Topology) -> str:
+    return ",".join(member.address for member in topology.members)

@@ -1,0 +1,127 @@
+"""DynamoDB tables in the commands that read and configure tables, under ``dynamodb.NAME``."""
+
+import os
+from collections.abc import Iterator
+from itertools import groupby
+from time import sleep
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.client.dynamodb import AskDynamo, Item, ItemTable, Page, body_of
+from kvorum.client.inspection_results import TableDescription, describe_tables
+from kvorum.client.ops.control_requests import ask_table
+from kvorum.client.sync_client import Client
+from kvorum.client.users import encode_limits
+from kvorum.errors import BadRequest, Throttled, UnknownTable
+from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TABLE_NAME
+from kvorum.retry import Patience
+from kvorum.wire.messages import TableAnswer
+
+THROTTLED_PAUSE_SECONDS: Final = 0.2
+THROTTLED_PATIENCE_SECONDS: Final = 60.0
+
+
+def new_call_id() -> str:
+    """Return the id of a call that writes."""
+    return os.urandom(16).hex()
+
+
+def run_operation(
+    client: Client, operation: str, request: dict[str, Any], writes: bool = False
+) -> bytes:
+    """Run a DynamoDB operation, and return the JSON of its response. Raises ``KvorumError``."""
+    ask = AskDynamo(operation, request, new_call_id() if writes else "")
+    return body_of(client._run(ask), request.get("TableName", ""))
+
+
+def find_table(client: Client, name: str, by_storage_name: bool = False) -> ItemTable | None:
+    """Return the DynamoDB table for a name that starts with ``dynamodb.``.
+
+    Returns None if a native table has exactly that name. With ``by_storage_name``, the name of the
+    storage table that has the items stands for the DynamoDB table too. Raises ``UnknownTable``.
+    """
+    try:
+        native = client._run(ask_table(name)).tables if TABLE_NAME.fullmatch(name) else []
+    except UnknownTable:
+        native = []
+    if not native:
+        return _describe(client, name.removeprefix(PREFIX))
+    parts = parse_storage_name(name)
+    if not by_storage_name or parts is None or native[0].resolution != Resolution.ATOMIC:
+        return None
+    table = _describe(client, parts.table)
+    if table.storage != name:
+        raise BadRequest(f"{name} is internal to the DynamoDB API: use {PREFIX}{table.name}")
+    return table
+
+
+def _describe(client: Client, name: str) -> ItemTable:
+    body = run_operation(client, "DescribeKeys", {"TableName": name})
+    return msgspec.json.decode(body, type=ItemTable)
+
+
+def get_item(client: Client, table: ItemTable, key: bytes, sort_key: bytes) -> Item | None:
+    """Return an item, or None if there is none with this key."""
+    request = {"TableName": table.name, "Key": table.key(key, sort_key)}
+    item: Item | None = msgspec.json.decode(run_operation(client, "GetItem", request)).get("Item")
+    return item
+
+
+def _items(client: Client, operation: str, request: dict[str, Any]) -> Iterator[Item]:
+    """Yield the items of all pages of a Scan or Query. Waits while a rate limit is exceeded."""
+    patience = Patience(THROTTLED_PATIENCE_SECONDS)
+    while True:
+        try:
+            page = msgspec.json.decode(run_operation(client, operation, request), type=Page)
+        except Throttled:
+            if patience.is_over(request.get("ExclusiveStartKey")):
+                raise
+            sleep(THROTTLED_PAUSE_SECONDS)
+            continue
+        yield from page.items
+        if page.last_evaluated_key is None:
+            return
+        request = request | {"ExclusiveStartKey": page.last_evaluated_key}
+
+
+def scan(
+    client: Client, table: ItemTable, prefix: bytes, keys_only: bool = False
+) -> Iterator[Item]:
+    """Yield the items whose partition keys start with ``prefix``."""
+    for item in _items(client, "Scan", table.scan_request(keys_only)):
+        if table.key_bytes(0, item).startswith(prefix):
+            yield item
+
+
+def partition_keys(client: Client, table: ItemTable, prefix: bytes) -> Iterator[bytes]:
+    """Yield each partition key once. A Scan returns the items of one key next to each other."""
+    keys = (table.key_bytes(0, item) for item in scan(client, table, prefix, keys_only=True))
+    return (key for key, _ in groupby(keys))
+
+
+def query(
+    client: Client,
+    table: ItemTable,
+    key: bytes,
+    bounds: tuple[bytes | None, bytes | None],
+    reverse: bool,
+) -> Iterator[Item]:
+    """Yield the items of one partition key, from the first bound up to but without the second."""
+    for item in _items(client, "Query", table.query_request(key, *bounds, reverse)):
+        if not table.has_sort_key(item, bounds[1]):
+            yield item
+
+
+def item_line(item: Item) -> bytes:
+    """Return an item as a line of an export, in the same format as DynamoDB's exports to S3."""
+    return msgspec.json.encode({"Item": item}) + b"\n"
+
+
+def configure(client: Client, table: ItemTable, limits: dict[str, int]) -> TableDescription:
+    """Set the given rate limits of a table, and return the settings of its storage table."""
+    request = {"TableName": table.name, "Limits": encode_limits(limits)}
+    body = run_operation(client, "ConfigureStorage", request, writes=bool(limits))
+    return describe_tables(msgspec.json.decode(body, type=TableAnswer))[0]

@@ -1,0 +1,243 @@
+"""``kvorum export``: the records of a table as JSON lines or CSV.
+
+JSON lines hold everything. So does CSV, whose last column says how a row is written where its cells
+are not simply the record's text: ``base64 value`` names those that are in base64, and ``quoted``
+tells that what a spreadsheet would take for a formula has a quote before it.
+"""
+
+import csv
+import gzip
+import io
+import os
+import re
+import sys
+from base64 import b64decode, b64encode
+from codecs import BOM_UTF8
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+
+from kvorum.admin.json_views import text_document
+from kvorum.cli.data import dynamodb_tables
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    Nodes,
+    Prefix,
+    TableName,
+    connect_to,
+    dynamodb_table,
+    tables_named,
+)
+from kvorum.cli.framework.output import out, records_text, typed_bytes
+from kvorum.cli.framework.stdio import long_output
+from kvorum.client.api.crdt_types import document_of
+from kvorum.client.listing import Record
+from kvorum.client.results import EPOCH, oldest_first
+from kvorum.client.sync_client import Client
+from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid, UnknownTable
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import DEFAULT_TABLE
+
+FormatName = Literal["jsonl", "csv"]
+CELLS: Final = ("key", "sort_key", "value")  # what may be any bytes
+COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
+QUOTED: Final = "quoted"
+BASE64: Final = "base64"
+_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
+_FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")  # also what looks as if it had such a quote
+_QUOTED: Final = re.compile(r"'+[=+\-@\t\r]")
+_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?")
+
+
+def export(
+    file: Annotated[str, "FILE", "Where to write; - is standard output."] = "-",
+    table: TableName = DEFAULT_TABLE,
+    prefix: Prefix = "",
+    format: Annotated[
+        FormatName | None, "--format", "JSON lines or CSV; else as the name of FILE ends."
+    ] = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Write the records of a table to a file, as JSON lines or CSV.
+
+    A line of JSON is an object with key, value and, where there are any, sort_key, content_type
+    and expires_at. Text is a string, other bytes are {"base64": "..."}. Of a key with several
+    values, siblings is a list of objects with value, content_type and expires_at.
+
+    CSV has a column for each of these, and a row for each sibling. The last column is empty where
+    the others have plain text; else it says what import undoes: bytes are in base64, and what a
+    spreadsheet would take for a formula has a quote before it. In a pipe nothing has such a quote.
+
+    A DynamoDB table (--table dynamodb.NAME) is written as DynamoDB JSON, one item per line, in the
+    format of DynamoDB's exports to S3.
+
+    The file is replaced when all is written, and packed if its name ends with .gz. It is not a
+    snapshot: what is written meanwhile may be missing.
+    """
+    is_csv = (format or _format_of(file)) == "csv"
+    to_file = file != "-"
+    # What reads from a pipe or a device is not a spreadsheet: it wants plain values, and no mark.
+    for_spreadsheet = to_file and not _is_special(Path(file))
+    count = 0
+    is_table = False
+    is_counted = to_file or not sys.stdout.isatty()
+    with connect_to(nodes) as client, whole_file(file) as write:
+        if (items := dynamodb_table(client, table)) is not None:
+            if is_csv:
+                raise SettingsInvalid(
+                    "CSV would lose the types of DynamoDB's attributes: use --format jsonl"
+                )
+            found = dynamodb_tables.scan(client, items, typed_bytes(prefix))
+            lines: Iterator[bytes] = map(dynamodb_tables.item_line, found)
+        else:
+            if is_csv:
+                write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
+            lines = (
+                csv_lines(record, for_spreadsheet) if is_csv else record_line(record)
+                for record in client.table(table).records(prefix=typed_bytes(prefix))
+            )
+        for line in lines:
+            write(line)
+            count += 1
+            if is_counted:
+                out.count(count)
+        is_table = to_file and table == DEFAULT_TABLE != file and _is_table(client, file)
+    if to_file:
+        out.json({"file": text_document(file), "records": count})
+        out.line(f"ok: {records_text(count)} in {file}")
+    if is_table:
+        out.note(f"{file} is now a file with the table {table}. To export the table {file}:")
+        out.note(f"kvorum export --table {file}")
+
+
+def _is_table(client: Client, name: str) -> bool:
+    with suppress(UnknownTable, NotAllowed):
+        return bool(tables_named(client, name))
+    return False
+
+
+def _format_of(file: str) -> FormatName:
+    is_csv = file.lower().removesuffix(".gz").endswith(".csv")
+    return "csv" if is_csv else "jsonl"
+
+
+def _is_special(path: Path) -> bool:
+    return path.exists() and not path.is_file()
+
+
+@contextmanager
+def whole_file(file: str) -> Iterator[Callable[[bytes], object]]:
+    """Yield what writes a file, which has its name only when all is written; ``-``: the output."""
+    if file == "-":
+        with long_output() as write:
+            yield write
+        return
+    path = Path(file).resolve()
+    # A device or pipe is written to; a file keeps what it has until there is something whole.
+    direct = _is_special(path)
+    target = path if direct else path.with_name(f"{path.name}.{os.getpid()}.part")
+    try:
+        is_packed = file.lower().endswith(".gz")
+        with gzip.open(target, "wb") if is_packed else target.open("wb") as stream:
+            yield stream.write
+        if not direct:
+            target.replace(path)
+    except OSError as error:
+        raise CommandFailed(f"{file}: {error.strerror}") from None
+    finally:
+        if not direct:
+            target.unlink(missing_ok=True)
+
+
+def record_line(record: Record[bytes]) -> bytes:
+    """Return a record as one line of JSON."""
+    document: dict[str, Any] = {"key": _json_text(record.key)}
+    if record.sort_key:
+        document["sort_key"] = _json_text(record.sort_key)
+    found = record.found
+    if found.resolution >= Resolution.SET:
+        document[found.resolution.name.lower()] = document_of(found)
+        if found.expires_at is not None:
+            document["expires_at"] = found.expires_at
+        return msgspec.json.encode(document) + b"\n"
+    values = []
+    for sibling in oldest_first(found):
+        if sibling.value is not None:
+            value: dict[str, Any] = {"value": _json_text(sibling.value)}
+            if sibling.content_type:
+                value["content_type"] = sibling.content_type
+            if sibling.expiry:
+                value["expires_at"] = _moment(sibling.expiry)
+            values.append(value)
+    document |= values[0] if len(values) == 1 else {"siblings": values}
+    return msgspec.json.encode(document) + b"\n"
+
+
+def _moment(expiry: int) -> datetime:
+    return EPOCH + timedelta(microseconds=expiry)
+
+
+def _json_text(data: bytes) -> str | dict[str, bytes]:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return {"base64": data}  # msgspec writes bytes as base64
+
+
+def csv_lines(record: Record[bytes], quote: bool) -> bytes:
+    """Return a record as lines of CSV, one for each sibling; ``quote``: for a spreadsheet."""
+    if record.found.resolution >= Resolution.SET:
+        raise CommandFailed("CSV has no form for sets and maps: write JSON lines, --format jsonl")
+    alive = [each for each in oldest_first(record.found) if each.value is not None]
+    lines = []
+    for number, each in enumerate(alive, 1):
+        encoding: list[str] = []
+        cells = []
+        for name, data in zip(CELLS, (record.key, record.sort_key, each.value or b""), strict=True):
+            try:
+                cells.append(data.decode())
+            except UnicodeDecodeError:
+                cells.append(b64encode(data).decode())
+                encoding += [name] if encoding else [BASE64, name]
+        if quote and any(map(_is_formula, cells)):
+            cells = [f"'{cell}" if _is_formula(cell) else cell for cell in cells]
+            encoding.append(QUOTED)
+        expiry = _moment(each.expiry).isoformat() if each.expiry else ""
+        sibling = str(number) if len(alive) > 1 else ""
+        lines.append(csv_line((*cells, each.content_type, expiry, sibling, " ".join(encoding))))
+    return b"".join(lines)
+
+
+def _is_formula(cell: str) -> bool:
+    return _FORMULA.match(cell) is not None and _NUMBER.fullmatch(cell) is None
+
+
+def csv_line(cells: Iterable[str]) -> bytes:
+    """Return cells as a line of CSV."""
+    line = io.StringIO()
+    csv.writer(line).writerow(cells)
+    return line.getvalue().encode()
+
+
+def without_quote(cell: str) -> str:
+    """Return a cell without the quote that keeps a spreadsheet from taking it for a formula."""
+    return cell[1:] if cell[:1] == "'" and _QUOTED.match(cell) else cell
+
+
+def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
+    """Return what stands in a cell of a row; ``encoding`` is the row's last cell."""
+    words = encoding.split()
+    if words and not _WORDS.issuperset(words):
+        raise ValueError(f"encoding is {encoding!r}, and none that kvorum export writes")
+    if QUOTED in words:
+        cell = without_quote(cell)
+    if name not in words:
+        return cell.encode()
+    try:
+        return b64decode(cell, validate=True)
+    except ValueError:
+        raise ValueError(f"{name} is not base64, as the column encoding says") from None

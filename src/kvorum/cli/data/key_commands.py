@@ -1,0 +1,439 @@
+"""``kvorum get``, ``put``, ``delete`` and ``add``: reading and writing single keys by hand.
+
+A put reads first and writes with what it has seen, as any careful program does, so that it makes
+no sibling of a value that was there. Over several siblings it puts the one new value: that is how
+they are merged by hand.
+"""
+
+import json
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+
+from kvorum.admin.json_views import context_from_text, found_document, stored_document
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_SECONDS,
+    Durability,
+    Nodes,
+    R,
+    RecordName,
+    Sloppy,
+    Timeout,
+    Via,
+    W,
+    connect_to,
+    dynamodb_table,
+    table_named,
+    utf8,
+)
+from kvorum.cli.framework.error_handling import NotFound, using
+from kvorum.cli.framework.output import acks_text, out, typed_bytes
+from kvorum.cli.framework.parser import BadParameter, Verbatim
+from kvorum.client.results import Found, Sibling, Stored, oldest_first
+from kvorum.client.sync_client import Client
+from kvorum.errors import KvorumError, QuorumNotMet, SettingsInvalid, SiblingsError, UnknownTable
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.quorum import Resolution
+
+if TYPE_CHECKING:
+    from kvorum.client.dynamodb import ItemTable
+
+OptionalValue = Annotated[
+    str | None,
+    "VALUE",
+    "The value; - reads standard input. One that begins with a dash goes behind --.",
+]
+Context = Annotated[
+    str | None, "--context CONTEXT", "Write over what this context, from get --json, has seen."
+]
+Blind = Annotated[bool, "--blind", "Read nothing first; what is there stays as a sibling."]
+ContentType = Annotated[str, "--content-type TYPE", "What the value is.", {"check": utf8}]
+Retry = Annotated[bool, "--retry", "If the outcome is in doubt, write at other nodes too."]
+
+
+class WriteOptions(NamedTuple):
+    """The options of every write, as clients take them."""
+
+    w: W = None
+    durability: Durability = None
+    sloppy: Sloppy = None
+    retry: Retry = False
+
+
+AS_USUAL: Final = WriteOptions()
+
+
+def get(
+    record: RecordName,
+    r: R = None,
+    sloppy: Sloppy = None,
+    one: Annotated[bool, "--one", "Fail with exit code 5 if there are siblings."] = False,
+    raw: Annotated[bool, "--raw", "Print the value's bytes and nothing else."] = False,
+    wait: Annotated[
+        float | None, "--wait SECONDS", "If there is no value, wait for one so long."
+    ] = None,
+    context: Annotated[
+        str | None,
+        "--context CONTEXT",
+        "With --wait: until this context, from get --json, is outdated.",
+    ] = None,
+    after: Annotated[
+        str | None,
+        "--after CONTEXT",
+        "Find at least what this context, from put or get --json, has seen.",
+    ] = None,
+    via: Via = False,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Print the value of a key, or all of its siblings, a line each.
+
+    An item of a DynamoDB table (--table dynamodb.NAME) is printed as DynamoDB JSON.
+
+    Exit code 3 if the key has no value.
+    """
+    key, sort_key = record.keys
+    if context is not None and wait is None:
+        raise SettingsInvalid("--context goes with --wait SECONDS")
+    seen = context_from_text(context) if context is not None else b""
+    with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        if (items := dynamodb_table(client, record.table)) is not None:
+            if any(option is not None for option in (r, sloppy, wait, after)):
+                raise SettingsInvalid(
+                    "--r, --sloppy, --wait and --after are not for DynamoDB tables, whose reads "
+                    "always return the latest write"
+                )
+            _show_item(client, items, record, raw)
+            return
+        rows = client.table(record.table)
+        found = rows.get(key, sort_key=sort_key, r=r, sloppy=sloppy, after=after)
+        if wait is not None and (found.context == seen if seen else not found):
+            known = found if seen else None
+            found = rows.wait(key, known, wait, sort_key=sort_key, r=r, sloppy=sloppy)
+        topology = client.topology
+    has_elements = found.resolution >= Resolution.SET
+    if len(found.values) > 1 and (one or raw) and not has_elements:
+        raise SiblingsError(found.values, found.context)
+    out.json(found_document(record.key, found, topology))
+    if not found.values:
+        _comment_reach(found)
+        raise has_no_value(record, found)
+    if raw and not has_elements:
+        out.raw(found.values[0])
+    else:
+        _show(found)
+
+
+def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool) -> None:
+    """Print an item of a DynamoDB table. With --json, the output is that of GetItem."""
+    from kvorum.cli.data.dynamodb_tables import get_item  # Here, so that other gets start faster.
+
+    item = get_item(client, table, *record.keys)
+    out.json({} if item is None else {"Item": item})
+    if item is None:
+        raise NotFound(f"{record} has no item")
+    text = json.dumps(item, ensure_ascii=False, separators=(",", ":")).encode()
+    if raw:
+        out.raw(text)
+    else:
+        out.value(text)
+
+
+def _show(found: Found) -> None:
+    """Print the elements of a key as JSON, or its siblings, a line each."""
+    if found.resolution >= Resolution.SET:
+        out.line(elements_text(found))
+    else:
+        for sibling in oldest_first(found):
+            if sibling.value is not None:
+                out.value(sibling.value)
+    _comment(found)
+
+
+def elements_text(found: Found) -> str:
+    """Return the elements of a set or map as JSON."""
+    from kvorum.client.api.crdt_types import document_of  # Here, as few tables have any.
+
+    return json.dumps(document_of(found), ensure_ascii=False)
+
+
+def has_no_value(record: RecordName, found: Found) -> NotFound:
+    was = "was deleted or has expired" if found.deleted else "has no value"
+    return NotFound(f"{record} {was}{_as_far_as_known(found)}")
+
+
+def _as_far_as_known(found: Found) -> str:
+    """Return a note where nothing was found: owners that are away may have a value all the same."""
+    if not found.fallback_read:
+        return ""
+    return " at the nodes that answered, and too few of its owners could be asked"
+
+
+def _comment(found: Found) -> None:
+    if found.expires_at is not None:
+        several = len(found.values) > 1 and found.resolution < Resolution.SET
+        first = "the first one " if several else ""
+        out.note(f"{first}expires at {found.expires_at:%Y-%m-%d %H:%M:%S} UTC")
+    if len(found.values) > 1 and found.resolution < Resolution.SET:
+        out.note(
+            f"{len(found.values)} siblings: written concurrently, and all are kept. "
+            "To merge them: kvorum put KEY MERGED_VALUE"
+        )
+    _comment_reach(found)
+
+
+def _comment_reach(found: Found) -> None:
+    """Say what may be missing from what was read."""
+    if found.fallback_read:
+        out.note("too few of the key's owners answered; a fallback was read in an owner's stead")
+    if found.may_miss_acknowledged:
+        out.note("a replica that is still catching up was counted: a write may be missing here")
+
+
+def put(
+    record: RecordName,
+    value: OptionalValue = None,
+    file: Annotated[str | None, "--file, -f FILE", "Take the value from FILE."] = None,
+    context: Context = None,
+    blind: Blind = False,
+    if_absent: Annotated[
+        bool, "--if-absent", "Refuse if the key has a value; for atomic tables."
+    ] = False,
+    ttl_seconds: Annotated[float | None, "--ttl SECONDS", "When the value expires."] = None,
+    content_type: ContentType = "",
+    r: R = None,
+    write: WriteOptions = AS_USUAL,
+    via: Via = False,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Write a value: over what a get sees now, or over what --context has seen.
+
+    Says which nodes hold it, and how durably.
+    """
+    data = _value_of(value, file)
+    key, sort_key = record.keys
+    check_one_of(context, blind, if_absent)
+    with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        rows = client.table(record.table)
+        replaced: tuple[Sibling, ...] = ()
+        seen = context_from_text(context) if context is not None else None
+        if not blind and context is None and not if_absent:
+            with reading_first(client, record.table, "--blind writes without it"):
+                found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+            seen = found.context
+            replaced = tuple(one for one in found.siblings if one.value is not None)
+        stored = rows.put(
+            key,
+            data,
+            context=seen,
+            sort_key=sort_key,
+            ttl_seconds=ttl_seconds,
+            content_type=content_type,
+            if_absent=if_absent,
+            **write._asdict(),
+        )
+        show_stored(record.key, stored, client.topology)
+    if len(replaced) > 1:
+        out.note(f"in place of {len(replaced)} siblings")
+
+
+def touch(
+    record: RecordName,
+    ttl_seconds: Annotated[
+        float | None, "--ttl SECONDS", "From now on; else as the table says."
+    ] = None,
+    context: Annotated[
+        str | None,
+        "--context CONTEXT",
+        "In an atomic table: only if the key is as this context, from get --json, has seen it.",
+    ] = None,
+    write: WriteOptions = AS_USUAL,
+    via: Via = False,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Let the value of a key expire later, or sooner.
+
+    Exit code 3 if the key has no value.
+    """
+    key, sort_key = record.keys
+    with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        seen = None if context is None else context_from_text(context)
+        stored = client.table(record.table).touch(
+            key, ttl_seconds, context=seen, sort_key=sort_key, **write._asdict()
+        )
+        if stored is None:
+            raise NotFound(f"{record} has no value")
+        show_stored(record.key, stored, client.topology)
+
+
+def delete(
+    record: RecordName,
+    elements: Annotated[list[str] | None, "ELEMENT...", "Only these, of a set or map."] = None,
+    context: Context = None,
+    blind: Blind = False,
+    r: R = None,
+    write: WriteOptions = AS_USUAL,
+    via: Via = False,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Delete what a get sees now, or what --context has seen.
+
+    Exit code 3 if there is nothing to delete.
+    """
+    key, sort_key = record.keys
+    check_one_of(context, blind)
+    with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        if elements:
+            removed = change(client, record, (), elements)
+            show_stored(record.key, removed, client.topology)
+            return
+        rows = client.table(record.table)
+        if context is not None:
+            seen = context_from_text(context)
+        elif blind:
+            seen = b""
+        else:
+            with reading_first(client, record.table, "--context CONTEXT deletes without it"):
+                found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+            _comment_reach(found)
+            if not found.values:
+                raise NotFound(f"{record} has no value to delete{_as_far_as_known(found)}")
+            seen = found.context
+        stored = rows.delete(key, seen, sort_key=sort_key, **write._asdict())
+        show_stored(record.key, stored, client.topology)
+
+
+Elements = Annotated[
+    list[str],
+    "ELEMENT...",
+    "Elements of a set, NAME=VALUE for a map, or a number for a counter or an atomic "
+    "table; each is read as JSON where it is JSON.",
+]
+
+
+def add(
+    record: RecordName,
+    elements: Elements,
+    at_least: Annotated[str | None, "--at-least NUMBER", "Refuse if the sum is less."] = None,
+    at_most: Annotated[str | None, "--at-most NUMBER", "Refuse if the sum is more."] = None,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Add to a set, a map, a counter or a number.
+
+    What others change at the same time is kept. To remove elements: kvorum delete KEY ELEMENT...
+    Numbers are in atomic tables, and the sum is printed.
+    """
+    key, sort_key = record.keys
+    with connect_to(nodes, timeout_seconds=timeout) as client:
+        if _resolution(client, record.table) == "atomic":
+            if len(elements) != 1:
+                raise BadParameter("an atomic table adds one number at a time")
+            total = client.table(record.table).add(
+                key, elements[0], at_least=at_least, at_most=at_most, sort_key=sort_key
+            )
+            assert total.value is not None
+            document = stored_document(record.key, total, client.topology)
+            document.sum = total.value.decode()
+            out.json(document)
+            out.value(total.value)
+            return
+        if at_least is not None or at_most is not None:
+            raise BadParameter("--at-least and --at-most are for numbers in atomic tables")
+        stored = change(client, record, elements, ())
+        show_stored(record.key, stored, client.topology)
+
+
+def change(
+    client: Client, record: RecordName, add: Iterable[str], remove: Iterable[str]
+) -> Stored[Any]:
+    """Change a set, map or counter, as the table has them, by elements as they were typed."""
+    stored: Stored[Any] | None
+    table, at = record.table, record.keys
+    kind = _resolution(client, table)
+    if kind == "map":
+        stored = client.maps(table)[at].change(dict(map(_field, add)), remove)
+    elif kind == "counter":
+        amounts = [read_value(text) for text in add]
+        if len(amounts) != 1:
+            raise BadParameter("a counter takes one number; kvorum delete KEY sets it to 0")
+        stored = client.counters(table)[at].add(amounts[0])
+    else:  # The node refuses it if the table has no sets.
+        stored = client.sets(table)[at].change(map(read_value, add), map(read_value, remove))
+    assert stored is not None
+    return stored
+
+
+def _resolution(client: Client, table: str) -> str:
+    try:
+        return table_named(client, table).resolution
+    except UnknownTable as error:
+        raise NotFound(str(error)) from None  # These commands say so by their exit code.
+
+
+def _field(text: str) -> tuple[str, Any]:
+    name, equals, value = text.partition("=")
+    if not equals:
+        raise BadParameter(f"{text!r}: a field of a map is written as NAME=VALUE")
+    return name, read_value(value)
+
+
+def read_value(text: str) -> Any:
+    """Return what a text says as JSON; if it is not JSON, the text itself."""
+    try:
+        return json.loads(text, parse_constant=_refuse)
+    except ValueError:
+        return text
+
+
+def _refuse(constant: str) -> None:
+    """Refuse NaN and the like, which JSON does not have."""
+    raise ValueError(constant)
+
+
+@contextmanager
+def reading_first(client: Client, table: str, otherwise: str) -> Iterator[None]:
+    """Say that it was the read before a write that failed, and which options avoid that read.
+
+    No option helps with an atomic table, whose reads and writes need the same majority.
+    """
+    try:
+        yield
+    except QuorumNotMet as error:
+        text = f"the read before the write: {error}"
+        with suppress(KvorumError):  # If the kind of table is unknown, give no advice.
+            if table_named(client, table).resolution != "atomic":
+                text += f"; --r 1 needs only one replica to answer, {otherwise}"
+        raise QuorumNotMet(text) from None
+
+
+def _value_of(value: str | None, file: str | None) -> bytes:
+    if (value is None) == (file is None):
+        raise SettingsInvalid("give the value as an argument, as - or with --file: one of them")
+    if file is not None:
+        with using(file), open(file, "rb") as stream:
+            return stream.read()
+    assert value is not None
+    if value != "-" or isinstance(value, Verbatim):
+        return typed_bytes(value)
+    if sys.stdin is None:
+        raise SettingsInvalid("the value cannot be read: standard input is closed")
+    return sys.stdin.buffer.read()
+
+
+def check_one_of(context: str | None, blind: bool, if_absent: bool = False) -> None:
+    """Raise ``SettingsInvalid`` if more than one option says what a write may replace."""
+    if if_absent and (blind or context is not None):
+        raise SettingsInvalid("--if-absent excludes --context and --blind")
+    if context is not None and blind:
+        raise SettingsInvalid("--context and --blind exclude each other")
+
+
+def show_stored(key: str, stored: Stored, topology: Topology) -> None:
+    out.json(stored_document(key, stored, topology))
+    out.line(f"ok: {acks_text(topology, stored.acks)}")

@@ -1,0 +1,152 @@
+"""``kvorum keys``, ``range`` and ``watch``: lists, a line each, while they are made."""
+
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import islice
+from typing import Annotated
+
+import msgspec
+
+from kvorum.cli.data import dynamodb_tables
+from kvorum.cli.data.export import record_line
+from kvorum.cli.data.key_commands import elements_text
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    KeyArgument,
+    Nodes,
+    Prefix,
+    R,
+    TableName,
+    connect_to,
+    dynamodb_table,
+)
+from kvorum.cli.framework.output import json_line, out, shown, typed_bytes
+from kvorum.cli.framework.stdio import long_output
+from kvorum.client.dynamodb import Item, ItemTable
+from kvorum.client.listing import Record
+from kvorum.client.results import oldest_first
+from kvorum.http.openapi_schemas import bytes_document
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import DEFAULT_TABLE
+
+
+def keys(
+    table: TableName = DEFAULT_TABLE, prefix: Prefix = "", nodes: Nodes = DEFAULT_NODES
+) -> None:
+    """List the keys of a table, a line each.
+
+    They come in no useful order, and each once, whatever sort keys it has. Bytes that are not
+    printable text are escaped; --json has them as they are.
+    """
+    with connect_to(nodes) as client, long_output() as write:
+        if (items := dynamodb_table(client, table)) is not None:
+            found = dynamodb_tables.partition_keys(client, items, typed_bytes(prefix))
+        else:
+            found = client.table(table).keys(prefix=typed_bytes(prefix))
+        for key in found:
+            text = shown(key, len(key)).encode() + b"\n"
+            write(json_line({"key": bytes_document(key)}) if out.as_json else text)
+
+
+First = Annotated[str | None, "--from SORT_KEY", "The first sort key; else all from the beginning."]
+End = Annotated[str | None, "--to SORT_KEY", "The end, which is excluded; else all."]
+
+
+def read_range(
+    key: KeyArgument,
+    start: First = None,
+    end: End = None,
+    reverse: Annotated[bool, "--reverse", "Begin at the end."] = False,
+    limit: Annotated[int | None, "--limit N", "At most so many records.", {"min": 1}] = None,
+    table: TableName = DEFAULT_TABLE,
+    r: R = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Print the records of a key in the order of their sort keys.
+
+    A line has the sort key, a tab and the value, that of a set or map as JSON; siblings have a
+    line each. Bytes that are not
+    printable text are escaped; --json has them as export writes them.
+    """
+    with connect_to(nodes) as client, long_output() as write:
+        first = None if start is None else typed_bytes(start)
+        last = None if end is None else typed_bytes(end)
+        if (items := dynamodb_table(client, table)) is not None:
+            found = dynamodb_tables.query(client, items, typed_bytes(key), (first, last), reverse)
+            for item in islice(found, limit):
+                write(dynamodb_tables.item_line(item) if out.as_json else _item_line(items, item))
+            return
+        records = client.table(table).range(
+            typed_bytes(key), start=first, end=last, reverse=reverse, limit=limit, r=r
+        )
+        for record in records:
+            write(record_line(record) if out.as_json else _lines(record))
+
+
+def _item_line(table: ItemTable, item: Item) -> bytes:
+    sort_key = table.key_bytes(1, item)
+    return b"%b\t%b\n" % (shown(sort_key, len(sort_key)).encode(), msgspec.json.encode(item))
+
+
+def _lines(record: Record[bytes]) -> bytes:
+    sort_key = shown(record.sort_key, len(record.sort_key))
+    if record.found.resolution >= Resolution.SET:
+        return f"{sort_key}\t{elements_text(record.found)}\n".encode()
+    values = [each.value for each in oldest_first(record.found) if each.value is not None]
+    return "".join(f"{sort_key}\t{shown(value, len(value))}\n" for value in values).encode()
+
+
+@contextmanager
+def _unwinding_on_sigterm() -> Iterator[None]:
+    """Let SIGTERM run the cleanup of ``with`` blocks before it ends the process as usual."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    previous = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+    try:
+        yield
+    except SystemExit:
+        signal.signal(signal.SIGTERM, previous)
+        signal.raise_signal(signal.SIGTERM)
+        raise
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def watch(
+    table: TableName = DEFAULT_TABLE,
+    name: Annotated[str, "--name TEXT", "Resume from the position saved under this name."] = "",
+    anew: Annotated[bool, "--anew", "Start with the oldest stored change."] = False,
+    timeout: Annotated[
+        float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."
+    ] = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Print the changes of an atomic table as they happen, one per line, until Ctrl-C.
+
+    The changes of one key are in order. During an outage the command waits and retries. With
+    --name it saves its position, also on Ctrl-C and SIGTERM. Changes are kept for a day: if the
+    saved position is older, or is from another cluster, start again with --anew.
+    """
+    with (
+        _unwinding_on_sigterm(),
+        connect_to(nodes) as client,
+        long_output() as write,
+        client.table(table).changes(name, anew=anew, timeout_seconds=timeout) as changes,
+    ):
+        for change in changes:
+            document = {
+                "key": bytes_document(change.key),
+                "sort_key": bytes_document(change.sort_key),
+                "value": None if change.value is None else bytes_document(change.value),
+                "index": change.index,
+                "expired": change.expired,
+                "deleted": change.deleted,
+            }
+            key = shown(change.key) + (f" {shown(change.sort_key)}" if change.sort_key else "")
+            gone = "(expired)" if change.expired else "(deleted)"
+            text = f"{key}: {gone if change.value is None else shown(change.value)}"
+            write(json_line(document) if out.as_json else text.encode() + b"\n")

@@ -1,0 +1,172 @@
+"""``kvorum table create|list|show|set|drop``: tables and what is set for them."""
+
+from typing import Annotated
+
+from kvorum.admin.json_views import member_name, table_document
+from kvorum.cli.data import dynamodb_tables
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    Limit,
+    Nodes,
+    Yes,
+    connect_to,
+    dynamodb_table,
+    tables_named,
+    utf8,
+)
+from kvorum.cli.framework.output import out, require_consent, size_text
+from kvorum.client.arguments import table_id_bytes
+from kvorum.client.inspection_results import TableDescription
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, SettingsInvalid
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.rate_limits import limits_text
+from kvorum.model.tables import TableChanges, TableOptions
+
+Name = Annotated[str, "NAME", "The table.", {"check": utf8}]
+
+
+def create(
+    name: Name, options: TableOptions, limit: Limit = None, nodes: Nodes = DEFAULT_NODES
+) -> None:
+    """Create a table; what is not given is as in the table default.
+
+    Repeating it is fine, unless the table has another setting than one that is given.
+    """
+    with connect_to(nodes) as client:
+        made = client.create_table(name, limits=dict(limit or ()), **options)
+        _show(client, made)
+
+
+def size_cells(table: TableDescription) -> list[str]:
+    """Return the number of records of a table and their size, empty where they are not known."""
+    if table.records is None or table.record_bytes is None:
+        return ["", ""]
+    about = "about " if table.about else ""
+    return [f"{about}{table.records:,}", size_text(table.record_bytes)]
+
+
+def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
+    """List all tables, with the number of their records, and the size of one copy."""
+    with connect_to(nodes) as client:
+        found = client.tables()
+        topology = client.topology
+    out.json([table_document(table, topology) for table in found])
+    out.table(
+        [
+            "table",
+            ">r",
+            ">w",
+            "resolution",
+            "durability",
+            "sloppy",
+            ">ttl s",
+            "",
+            "limits",
+            ">records",
+            ">size",
+        ],
+        [
+            [
+                table.name,
+                str(table.r),
+                str(table.w),
+                table.resolution,
+                table.durability,
+                "yes" if table.sloppy else "no",
+                str(table.ttl_seconds or ""),
+                f"conflict: id {table.table_id.hex()}" if table.conflict else "",
+                limits_text(table.limits),
+                *size_cells(table),
+            ]
+            for table in found
+        ],
+    )
+
+
+def show(name: Name, nodes: Nodes = DEFAULT_NODES) -> None:
+    """Show one table with all its settings."""
+    with connect_to(nodes) as client:
+        if (items := dynamodb_table(client, name)) is not None:
+            _show(client, dynamodb_tables.configure(client, items, {}))
+        else:
+            _show(client, *tables_named(client, name))
+
+
+def set_table(
+    name: Name, options: TableChanges, limit: Limit = None, nodes: Nodes = DEFAULT_NODES
+) -> None:
+    """Change settings of a table; what is not given stays as it is.
+
+    The resolution of a table is fixed when it is created. Of a DynamoDB table (dynamodb.NAME), only
+    --limit can be changed.
+    """
+    with connect_to(nodes) as client:
+        if (items := dynamodb_table(client, name)) is None:
+            changed = client.set_table(name, limits=dict(limit or ()), **options)
+        elif any(value is not None for value in options.values()):
+            raise SettingsInvalid(
+                f"{name} is a DynamoDB table, so only --limit can be set here. Change its other "
+                "settings with UpdateTable or UpdateTimeToLive"
+            )
+        else:
+            changed = dynamodb_tables.configure(client, items, dict(limit or ()))
+        _show(client, changed)
+
+
+def drop(
+    name: Name,
+    table_id: Annotated[str | None, "--id HEX", "Which one, if two carry the name."] = None,
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Drop a table with all its records, for good.
+
+    Asks first, on standard error; where there is no terminal to ask at, --yes is needed.
+    """
+    try:
+        wanted = None if table_id is None else table_id_bytes(table_id)
+    except BadRequest:
+        text = f"--id {table_id!r}: must be 16 hexadecimal digits, as kvorum table show has them"
+        raise SettingsInvalid(text) from None
+    question = f"Drop the table {name} and all its records, for good?"
+    require_consent(question, yes, "nothing was dropped")
+    with connect_to(nodes) as client:
+        if wanted is None and (items := dynamodb_table(client, name)) is not None:
+            request = {"TableName": items.name}
+            dynamodb_tables.run_operation(client, "DeleteTable", request, writes=True)
+        else:
+            client.drop_table(name, table_id=wanted)
+    out.json({"outcome": "ok", "dropped": name})
+    out.line(f"dropped {name}")
+
+
+def _show(client: Client, *tables: TableDescription) -> None:
+    """Show a table; or all of one name, which can be two after a split of the network."""
+    topology = client.topology
+    documents = [table_document(table, topology) for table in tables]
+    out.json(documents[0] if len(documents) == 1 else documents)
+    for table in tables:
+        _show_one(table, topology)
+
+
+def _show_one(table: TableDescription, topology: Topology) -> None:
+    unreached = ", ".join(member_name(topology, member) for member in table.unreached)
+    out.table(
+        ["setting", "of " + table.name],
+        [
+            ["r, w", f"{table.r}, {table.w} of n={topology.n}"],
+            ["resolution", table.resolution],
+            ["durability", table.durability],
+            ["sloppy", "yes" if table.sloppy else "no"],
+            ["ttl", f"{table.ttl_seconds} s" if table.ttl_seconds else "none"],
+            ["siblings", f"at most {table.max_siblings}"],
+            ["record", f"at most {size_text(table.max_record_bytes)}"],
+            ["limits", f"{limits_text(table.limits)} at each node" if table.limits else "none"],
+            ["id", table.table_id.hex()],
+        ],
+    )
+    if table.conflict:
+        out.note("another table carries this name: drop one of them with --id")
+    if unreached:
+        out.note(f"not heard of it yet: {unreached}")

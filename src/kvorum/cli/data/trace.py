@@ -1,0 +1,163 @@
+"""``kvorum trace get|put``: one request, step by step, as its coordinator saw it."""
+
+from typing import Annotated
+
+from msgspec import to_builtins
+
+from kvorum.admin.json_views import context_from_text, found_document, member_name, stored_document
+from kvorum.cli.data.key_commands import Blind, Context, check_one_of, has_no_value, reading_first
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_SECONDS,
+    Nodes,
+    R,
+    RecordName,
+    Timeout,
+    Via,
+    W,
+    connect_to,
+)
+from kvorum.cli.framework.output import YELLOW, Styled, out, typed_bytes
+from kvorum.cli.framework.stdio import OutputLost
+from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
+from kvorum.errors import KvorumError, OutcomeUnknown, error_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
+from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent
+
+BAR_CELLS = 24
+TROUBLE = ("refused", "later", "slow", "silent", "lost", "late", "hedged", "asked again")
+
+
+def trace_get(
+    record: RecordName,
+    r: R = None,
+    via: Via = False,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Read a key, and show who was asked and answered when.
+
+    Exit code 3 if the key has no value.
+    """
+    key, sort_key = record.keys
+    with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        answer = client.trace(record.table, key, sort_key=sort_key, needed=r)
+        _show(record, answer, client.topology)
+
+
+def trace_put(
+    record: RecordName,
+    value: Annotated[str, "VALUE", "The value."],
+    context: Context = None,
+    blind: Blind = False,
+    r: R = None,
+    w: W = None,
+    via: Via = False,
+    timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Write a value, and show the steps until all owners have it.
+
+    The get before it, if there is one, is not traced.
+    """
+    check_one_of(context, blind)
+    key, sort_key = record.keys
+    with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+        seen = context_from_text(context) if context is not None else None
+        if context is None and not blind:
+            with reading_first(client, record.table, "--blind writes without it"):
+                seen = client.table(record.table).get(key, sort_key=sort_key, r=r).context
+        answer = client.trace(
+            record.table, key, typed_bytes(value), context=seen, sort_key=sort_key, needed=w
+        )
+        _show(record, answer, client.topology)
+
+
+def _show(record: RecordName, answer: TraceAnswer, topology: Topology) -> None:
+    """Show a request, and raise what it came to if it failed: also if nobody can be shown it."""
+    failure = _failure_of(record, answer.answer)
+    try:
+        _tell(record.key, answer, topology)
+    except OutputLost:
+        if failure is None:
+            raise
+    if failure is not None:
+        raise failure
+
+
+def _tell(key: str, answer: TraceAnswer, topology: Topology) -> None:
+    payload = answer.answer
+    out.json({
+        "coordinator": member_name(topology, answer.coordinator),
+        "outcome": _outcome_document(key, payload, topology),
+        "events": [
+            {
+                "at_us": event.at,
+                "node": member_name(topology, event.member),
+                "what": event.what,
+                "detail": event.detail,
+            }
+            for event in answer.events
+        ],
+    })  # fmt: skip
+    last = max((event.at for event in answer.events), default=0)
+    out.table(
+        [">ms", "", "node", "what", ""],
+        [
+            [
+                f"{event.at / 1000:.1f}",
+                _bar(event.at, last),
+                member_name(topology, event.member),
+                Styled(event.what, YELLOW) if event.what in TROUBLE else event.what,
+                event.detail,
+            ]
+            for event in answer.events
+        ],
+    )
+    out.line(summary(answer.events, topology))
+
+
+def _failure_of(record: RecordName, payload: bytes) -> KvorumError | None:
+    if payload[0] == UNKNOWN:
+        return OutcomeUnknown(decode_failure(payload)[1])
+    if payload[0] not in (PUT_OK, GET_OK):
+        return error_of(*decode_failure(payload))
+    if payload[0] == GET_OK and not (found := decode_found(payload)).values:
+        return has_no_value(record, found)
+    return None
+
+
+def _bar(at: int, last: int) -> str:
+    """Return a bar that shows where in the whole a step lies."""
+    cell = BAR_CELLS * at // (last + 1)
+    return "." * cell + "*" + "." * (BAR_CELLS - 1 - cell)
+
+
+def summary(events: list[TraceEvent], topology: Topology) -> str:
+    """Return a sentence that says when the request was answered, and who came after that."""
+    answered = next((event.at for event in events if event.what == "answered"), None)
+    if answered is None:
+        return "no answer came"
+    after = dict.fromkeys(
+        member_name(topology, event.member)
+        for event in events
+        if event.at > answered and event.what in ("ok", "record", "late", "refused", "lost")
+    )
+    hedged = sum(event.what == "hedged" for event in events)
+    parts = [f"answered after {answered / 1000:.1f} ms"]
+    if hedged:
+        parts.append(f"{hedged} more asked because another was slow")
+    if after:
+        parts.append(f"{', '.join(after)} came later than the answer")
+    return "; ".join(parts)
+
+
+def _outcome_document(key: str, payload: bytes, topology: Topology) -> object:
+    if payload[0] == PUT_OK:
+        return stored_document(key, decode_stored(payload, b""), topology)
+    if payload[0] == GET_OK:
+        found = to_builtins(found_document(key, decode_found(payload), topology))
+        return {"outcome": "ok", **found}
+    outcome = "unknown" if payload[0] == UNKNOWN else "refused"
+    return {"outcome": outcome, "message": decode_failure(payload)[1]}

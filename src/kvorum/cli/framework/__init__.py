@@ -1,0 +1,1 @@
+"""Argument parsing, help, output and error handling, shared by all commands."""

@@ -1,0 +1,207 @@
+"""Options that several commands share, and the client of the nodes that they name."""
+
+import os
+import re
+import warnings
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, Self
+
+from kvorum.cli.framework.error_handling import note_cluster_reached
+from kvorum.cli.framework.output import out, quoted, typed_bytes
+from kvorum.client.net.addresses import COPIED
+from kvorum.client.net.addresses import DEFAULT_NODES as DEFAULT_NODES
+from kvorum.client.net.credentials import SECURE_VARIABLE, is_login, read_login
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, NoNodeReachable, SettingsInvalid
+from kvorum.model.quorum import DurabilityName
+from kvorum.model.rate_limits import RATE_MAX
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.text_encoding import bare
+
+if TYPE_CHECKING:
+    from kvorum.client.dynamodb import ItemTable
+    from kvorum.client.inspection_results import TableDescription
+
+NODES_VARIABLE: Final = "KVORUM_NODES"
+ZONE_VARIABLE: Final = "KVORUM_ZONE"
+REGION_VARIABLE: Final = "KVORUM_REGION"
+DEFAULT_TIMEOUT_SECONDS: Final = 10.0
+CHANGE_TIMEOUT_SECONDS: Final = 30.0  # a node says after 8 s that too few voters have answered it
+
+
+def utf8(text: str) -> None:
+    """Refuse what is not UTF-8; only keys, values and the names of files may be."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ValueError("it is not UTF-8") from None
+
+
+def directory(text: str) -> None:
+    """Refuse an empty path, which would stand for the current directory."""
+    if not text:
+        raise ValueError("must name a directory")
+
+
+Nodes = Annotated[
+    str,
+    "--nodes, -N HOST:PORT,...",
+    "Nodes of the cluster to talk to; one is enough.",
+    {"variable": NODES_VARIABLE, "check": utf8},
+]
+Yes = Annotated[bool, "--yes", "Do not ask."]
+KeyArgument = Annotated[str, "KEY", "The key, as UTF-8."]
+TableName = Annotated[str, "--table, -t NAME", "The table.", {"check": utf8}]
+SortKey = Annotated[str, "--sort-key KEY", "The sort key below the key, if any."]
+HexKey = Annotated[bool, "--hex-key", "KEY and --sort-key are hexadecimal."]
+Prefix = Annotated[str, "--prefix TEXT", "Only keys that begin with this text."]
+Via = Annotated[bool, "--via", "Let the nodes of --nodes coordinate, owners of the key or not."]
+Timeout = Annotated[float, "--timeout SECONDS", "How long an answer may take.", {"min": 0.1}]
+R = Annotated[int | None, "--r N", "Answers that a get needs; else the table's.", {"min": 1}]
+W = Annotated[int | None, "--w N", "Acks that a put needs; else the table's.", {"min": 1}]
+Sloppy = Annotated[
+    bool | None, "--sloppy/--strict", "Whether fallbacks may count; else the table's."
+]
+
+
+class RecordName(NamedTuple):
+    """The options that name one record."""
+
+    key: KeyArgument
+    table: TableName = DEFAULT_TABLE
+    sort_key: SortKey = ""
+    hex_key: HexKey = False
+
+    @property
+    def keys(self) -> tuple[bytes, bytes]:
+        """The key and the sort key. Raises ``SettingsInvalid`` if they are not hexadecimal."""
+        if not self.hex_key:
+            return typed_bytes(self.key), typed_bytes(self.sort_key)
+        try:
+            return bytes.fromhex(self.key), bytes.fromhex(self.sort_key)
+        except ValueError:
+            raise SettingsInvalid("--hex-key: the key is not hexadecimal") from None
+
+    def __str__(self) -> str:
+        """Return what a sentence calls the record."""
+        below = f" with sort key {quoted(self.sort_key)}" if self.sort_key else ""
+        return quoted(self.key) + below
+
+
+RATE: Final = re.compile(r"([0-9]{1,18})(?:([kMG]?)B)?(?:/s)?", re.IGNORECASE)
+UNITS: Final = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9}
+
+
+class Rate(tuple[str, int]):
+    """A limit as ``500/s`` or ``2MB/s``: of what, and how much a second."""
+
+    def __new__(cls, text: str) -> Self:
+        found = RATE.fullmatch(text)
+        limit = int(found[1]) * UNITS[(found[2] or "").lower()] if found is not None else -1
+        if found is None or limit > RATE_MAX:
+            raise ValueError("must be as 500/s, for requests, or as 2MB/s, for bytes")
+        return super().__new__(cls, ("requests" if found[2] is None else "bytes", limit))
+
+
+Limit = Annotated[
+    list[Rate] | None,
+    "--limit RATE",
+    "Most requests or bytes a second at each node, as 500/s or 2MB/s; 0/s, 0B/s: any.",
+]
+
+
+def engine_name(text: str) -> None:
+    """Refuse what is the name of no storage engine."""
+    from kvorum.server.disk.engine_registry import (
+        check_name,  # Not needed where the option is not given.
+    )
+
+    check_name(text)
+
+
+EngineName = Annotated[
+    str | None,
+    "--engine NAME",
+    "lmdb, rocksdb, sqlite, bdb, mysql, or memory, which forgets all when it stops. "
+    "By default the one that has the data, or lmdb.",
+    {"check": engine_name},
+]
+Durability = Annotated[
+    DurabilityName | None, "--durability", "How many of the acks must be on disk; else the table's."
+]
+
+
+def connect_to(
+    nodes: str, *, only_given: bool = False, timeout_seconds: float = DEFAULT_TIMEOUT_SECONDS,
+    secure: str | None = None, region: str | None = None,
+) -> Client:  # fmt: skip
+    """Return a client of the nodes that ``--nodes`` or ``KVORUM_NODES`` names.
+
+    ``secure`` is the file with the cluster's CA; by default that of ``KVORUM_SECURE``.
+    ``region`` is the preferred region; by default that of ``KVORUM_REGION``.
+    """
+    secure = secure_file() if secure is None else secure
+    note_cluster_reached(False)
+    region = region_of_client() if region is None else region
+    try:
+        login = read_login(nodes, secure)
+    except BadRequest as error:
+        raise SettingsInvalid(f"--nodes or {NODES_VARIABLE}: {error}") from None
+    try:
+        with warnings.catch_warnings(record=True, action="always") as doubts:
+            client = Client(
+                nodes, only_given=only_given, timeout_seconds=timeout_seconds, secure=secure,
+                zone=zone_of_client(), region=region,
+            )  # fmt: skip
+        note_cluster_reached(True)
+        for doubt in doubts:
+            is_region = str(doubt.message).startswith("the client's region")
+            out.note(f"{REGION_VARIABLE if is_region else ZONE_VARIABLE}: {doubt.message}")
+        return client
+    except NoNodeReachable as error:
+        if not is_login(nodes) or login.ca or COPIED in str(error):
+            raise
+        raise NoNodeReachable(f"{error}; a login ends with ?ca=...: {COPIED}") from None
+
+
+def tables_named(client: Client, name: str) -> "list[TableDescription]":
+    """Return a table as the nodes describe it to everybody who may read it.
+
+    There are two of one name after a split of the network. Raises ``UnknownTable``.
+    """
+    from kvorum.client.inspection_results import (
+        describe_tables,  # Here, as gets and puts need none of it.
+    )
+    from kvorum.client.ops.control_requests import ask_table
+
+    return describe_tables(client._run(ask_table(name)))
+
+
+def table_named(client: Client, name: str) -> "TableDescription":
+    """Return the table of this name, the first one if there are two. Raises ``UnknownTable``."""
+    return tables_named(client, name)[0]
+
+
+def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> "ItemTable | None":
+    """Return the DynamoDB table that a name such as ``dynamodb.carts`` means, or else None."""
+    if not name.startswith("dynamodb."):
+        return None
+    from kvorum.cli.data.dynamodb_tables import (
+        find_table,  # Here, so that other commands start faster.
+    )
+
+    return find_table(client, name, by_storage_name)
+
+
+def region_of_client() -> str:
+    """Return the region that ``KVORUM_REGION`` names; empty if there is none."""
+    return bare(os.environ.get(REGION_VARIABLE, ""))
+
+
+def zone_of_client() -> str:
+    """Return the zone that ``KVORUM_ZONE`` names; empty if there is none."""
+    return bare(os.environ.get(ZONE_VARIABLE, ""))
+
+
+def secure_file() -> str:
+    """Return the file that ``KVORUM_SECURE`` names; empty if there is none."""
+    return bare(os.environ.get(SECURE_VARIABLE, ""))

@@ -1,0 +1,126 @@
+"""Turns errors into messages and exit codes; ``commands.EXIT_CODES`` lists them."""
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from typing import Final
+
+from kvorum.cli.framework.parser import UsageError
+from kvorum.cli.framework.stdio import OutputLost, takes_styles
+from kvorum.errors import (
+    CommandFailed,
+    InUse,
+    KvorumError,
+    NoNodeReachable,
+    NotNow,
+    OutcomeUnknown,
+    SettingsInvalid,
+    SiblingsError,
+)
+
+OK: Final = 0
+REFUSED: Final = KvorumError.exit_code
+USAGE: Final = SettingsInvalid.exit_code
+IN_USE: Final = InUse.exit_code
+INTERRUPTED: Final = 130
+
+
+class NotFound(KvorumError):
+    """The key has no value."""
+
+    exit_code = 3
+
+
+class NodeFailed(KvorumError):
+    """A node of a local cluster that did not come up; the text ends with what it said."""
+
+    def __init__(self, message: str, exit_code: int = REFUSED) -> None:
+        """``exit_code`` is the node's, and counts if it says what was wrong with the command."""
+        super().__init__(message)
+        self.exit_code = exit_code if exit_code in (USAGE, IN_USE) else REFUSED
+
+
+@contextlib.contextmanager
+def using(file: object, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
+    """Raise ``failure`` with the system's reason if a file cannot be used inside the block."""
+    try:
+        yield
+    except OSError as error:
+        raise failure(f"{file}: {error.strerror}") from None
+
+
+_WORDS: Final = {
+    1: "refused",
+    2: "settings",
+    3: "not found",
+    4: "outcome unknown",
+    5: "siblings",
+    6: "in use",
+    7: "output lost",
+}
+
+
+_NO_CLUSTER_ADVICE: Final = (
+    "kvorum up starts a cluster on this machine; one that runs elsewhere is named with --nodes or "
+    "KVORUM_NODES"
+)
+_REACHED_ADVICE: Final = (
+    "The cluster answered earlier in this command, so nodes or regions that the request needs may "
+    "be unreachable; kvorum status shows which"
+)
+
+
+class _Progress:
+    """The progress of the running command, which decides the advice in an error message."""
+
+    has_reached_cluster = False
+
+
+def note_cluster_reached(reached: bool) -> None:
+    """Record whether the command has been able to connect to a cluster."""
+    _Progress.has_reached_cluster = reached
+
+
+def report(error: KvorumError, as_json: bool) -> int:
+    """Print an error to standard error, if somebody is to hear of it; return its exit code."""
+    code = error.exit_code
+    if isinstance(error, OutputLost) and error.is_unwanted:
+        return code
+    text = str(error)
+    if isinstance(error, SiblingsError):
+        text = (
+            f"the key has {len(error.values)} values, written concurrently; kvorum get shows all "
+            "of them, kvorum put KEY MERGED_VALUE takes their place"
+        )
+    if isinstance(error, OutcomeUnknown):
+        text += "; it may have been done or not, so look before you repeat it"
+    if isinstance(error, NoNodeReachable):
+        text += f". {_REACHED_ADVICE if _Progress.has_reached_cluster else _NO_CLUSTER_ADVICE}"
+    word = _WORDS[code]
+    if isinstance(error, CommandFailed | NodeFailed | NotNow):
+        word = "failed"
+    elif isinstance(error, UsageError):
+        word = "usage"
+    # Where standard error cannot be written either, the exit code is all that is left to say.
+    with contextlib.suppress(OSError):
+        _say(error, word, text, code, as_json)
+    return code
+
+
+def _say(error: KvorumError, word: str, text: str, code: int, as_json: bool) -> None:
+    if as_json:
+        import json  # Here, as most commands need none of it.
+
+        document: dict[str, object] = {
+            "error": word,
+            "kind": type(error).__name__,
+            "message": text,
+            "exit_code": code,
+        }
+        if isinstance(error, OutcomeUnknown) and error.put_id is not None:
+            document["put_id"] = error.put_id.hex()
+        sys.stderr.write(json.dumps(document) + "\n")
+        return
+    text = "\n".join([text, *getattr(error, "__notes__", ())])
+    name = "\x1b[1;31mkvorum:\x1b[0m" if takes_styles(sys.stderr) else "kvorum:"
+    sys.stderr.write(f"{name} {word}: {text}\n")

@@ -1,0 +1,123 @@
+"""Draws the help: of ``kvorum``, of a group of commands, and of one command."""
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from textwrap import wrap
+from typing import Final
+
+from kvorum.cli.framework.parser import HELP, REQUIRED, Parameter, parameters_of
+from kvorum.cli.framework.registry import COMMANDS, EXIT_CODES, NAMES, SUMMARY, Command, Group
+from kvorum.cli.framework.stdio import columns_of, takes_styles, write_line
+
+VERSION: Final = "--version"
+COLUMNS_MOST: Final = 100  # Longer lines are hard to read.
+NAMES_MOST: Final = 26  # cells of the first column; what is longer has a line of its own
+BOLD: Final = "\x1b[1m{}\x1b[0m"
+
+Rows = Mapping[str, str]  # what is typed, and what it means
+
+
+def show_overview() -> None:
+    """Print what kvorum is for, its exit codes, its options and its commands."""
+    panels = {
+        title: {name: found.summary for name, found in commands.items()}
+        for title, commands in COMMANDS.items()
+    }
+    options = {VERSION: "Print the version and exit.", **_described([HELP])}
+    _show(usage_line(""), [SUMMARY, EXIT_CODES], {**panels, "Options": options})
+
+
+def show_help(name: str) -> None:
+    """Print the help of a command or group."""
+    found = NAMES[name]
+    if isinstance(found, Group):
+        below = {
+            each: paragraphs_of(Command(place).load())[0] for each, place in found.places.items()
+        }
+        _show(usage_line(name), [found.summary], {"Commands": below})
+        return
+    function = found.load()
+    parameters = [one for one in parameters_of(function) if not one.hidden]
+    arguments = [one for one in parameters if not one.options]
+    options = [one for one in parameters if one.options]
+    _show(
+        usage_line(name),
+        paragraphs_of(function),
+        {"Arguments": _described(arguments), "Options": _described([*options, HELP])},
+    )
+
+
+def usage_line(name: str) -> str:
+    """Return what is typed for a command, as ``kvorum get [OPTIONS] KEY``."""
+    found = NAMES.get(name)
+    if not isinstance(found, Command):
+        return " ".join(["kvorum", *name.split(), "COMMAND", "..."])
+    arguments = [one for one in parameters_of(found.load()) if not one.options]
+    return " ".join(["kvorum", name, "[OPTIONS]", *map(argument_text, arguments)])
+
+
+def argument_text(one: Parameter) -> str:
+    """Return an argument as it stands behind its command, in brackets if it may be missing."""
+    return one.placeholder if one.default is REQUIRED else f"[{one.placeholder}]"
+
+
+def paragraphs_of(function: Callable[..., object]) -> list[str]:
+    """Return the text of a command's help, a line for each paragraph."""
+    return [" ".join(part.split()) for part in (function.__doc__ or "").split("\n\n")]
+
+
+def meaning_of(one: Parameter, quote: str = "") -> str:
+    """Return what an argument or option is for, and what holds where it is not given.
+
+    ``quote`` stands around what can be typed.
+    """
+    parts = [one.help]
+    if one.variable:
+        parts.append(f"Also from {quote}{one.variable}{quote}.")
+    if one.default is REQUIRED and one.options:
+        parts.append("Required.")
+    if one.default_text:
+        parts.append(f"Default: {quote}{one.default_text}{quote}.")
+    return " ".join(parts)
+
+
+def _described(parameters: list[Parameter]) -> dict[str, str]:
+    return {
+        f"{', '.join(one.options)} {one.placeholder}".strip(): meaning_of(one) for one in parameters
+    }
+
+
+def _show(usage: str, paragraphs: list[str], sections: Mapping[str, Rows]) -> None:
+    styled = takes_styles(sys.stdout)
+    columns = min(columns_of(sys.stdout), COLUMNS_MOST)
+    lines = [
+        BOLD.format(line) if styled and line.rstrip(":") in sections else line
+        for line in _lines(usage, paragraphs, sections, columns)
+    ]
+    write_line(sys.stdout, "\n".join(lines))
+
+
+def _lines(
+    usage: str, paragraphs: list[str], sections: Mapping[str, Rows], columns: int
+) -> Iterator[str]:
+    yield f"Usage: {usage}"
+    for paragraph in paragraphs:
+        yield ""
+        yield from _folded(paragraph, columns)
+    width = max(len(name) for rows in sections.values() for name in rows if len(name) <= NAMES_MOST)
+    for title, rows in sections.items():
+        if rows:
+            yield ""
+            yield f"{title}:"
+        for name, text in rows.items():
+            first, *others = _folded(text, max(columns - width - 4, NAMES_MOST))
+            if len(name) <= width:
+                yield f"  {name:{width}}  {first}"
+            else:
+                yield f"  {name}"
+                others = [first, *others]
+            yield from (" " * (width + 4) + line for line in others)
+
+
+def _folded(text: str, columns: int) -> list[str]:
+    return wrap(text, columns, break_on_hyphens=False)

@@ -1,0 +1,54 @@
+"""Reads a member as people write it on a command line."""
+
+import re
+
+from kvorum.model.cluster.regions import region_from_text
+from kvorum.model.cluster.topology import Member, TopologyInvalid, check_member
+
+
+def member_from_text(text: str, member_id: int) -> Member:
+    """Read ``name=HOST:PORT[,region=R][,zone=Z][,weight=N]``, an IPv6 host in brackets."""
+    first, *options = text.split(",")
+    name, equals, address = first.partition("=")
+    if not equals:
+        raise TopologyInvalid(f"node {text!r}: must be NAME=HOST:PORT[,zone=Z][,weight=N]")
+    host, port = _host_and_port(name, address)
+    region = zone = ""
+    weight = 1
+    given: dict[str, None] = {}
+    for option in options:
+        key, _, setting = option.partition("=")
+        if key in given:
+            raise TopologyInvalid(f"node {name}: {key} is given twice")
+        given[key] = None
+        if key == "zone" and setting:
+            zone = setting
+        elif key == "region" and setting:
+            region = region_from_text(setting)
+        elif key == "weight":
+            weight = _whole_number(f"node {name}: weight", setting)
+        else:
+            raise TopologyInvalid(f"node {name}: {option!r} must be zone=Z or weight=N")
+    member = Member(member_id, name, host, port, zone, weight, region=region)
+    check_member(member)
+    return member
+
+
+def _host_and_port(name: str, address: str) -> tuple[str, int]:
+    if address.startswith("["):
+        host, bracket, port = address[1:].partition("]:")
+        if not bracket:
+            raise TopologyInvalid(f"node {name}: {address!r} must be [IPv6 ADDRESS]:PORT")
+    else:
+        host, colon, port = address.rpartition(":")
+        if not colon:
+            raise TopologyInvalid(f"node {name}: {address!r} must be HOST:PORT")
+        if ":" in host:
+            raise TopologyInvalid(f"node {name}: put the IPv6 address of {address!r} in brackets")
+    return host, _whole_number(f"node {name}: port", port)
+
+
+def _whole_number(what: str, text: str) -> int:
+    if re.fullmatch("[0-9]{1,6}", text) is None:
+        raise TopologyInvalid(f"{what} {text!r} must be a whole number")
+    return int(text)

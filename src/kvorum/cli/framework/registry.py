@@ -1,0 +1,274 @@
+"""Where each command stands. A command is imported when it is run, or when its help is shown."""
+
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from typing import Final, NamedTuple
+
+from kvorum.operating_system import require_posix
+
+SUMMARY: Final = "An always-writable, replicated key-value store."
+EXIT_CODES: Final = (
+    "Exit codes: 0 ok, 1 refused, 2 usage or settings, 3 not found, 4 outcome unknown, "
+    "5 siblings where one value was wanted, 6 port or directory in use, 7 output lost, "
+    "70 a node found its own state to be wrong, 130 interrupted."
+)
+
+
+class Command(NamedTuple):
+    """A command: a function whose signature declares what may be typed (``parameters``).
+
+    It may return an exit code.
+    """
+
+    place: str  # module:function
+    summary: str = ""  # the first paragraph of its own help; only where that of its group stands
+    needs_posix: bool = False  # It runs nodes, opens their data or forks, so not on Windows.
+
+    def load(self) -> Callable[..., int | None]:
+        """Import and return the function. Raises ``SettingsInvalid`` if it cannot run here."""
+        module, _, name = self.place.partition(":")
+        if self.needs_posix:
+            require_posix(f"kvorum {name.replace('_', '-')}")
+        function: Callable[..., int | None] = getattr(import_module(module), name)
+        return function
+
+
+class Group(NamedTuple):
+    """Commands that share their first word."""
+
+    places: dict[str, str]  # module:function, by the second word
+    title: str
+
+    @property
+    def summary(self) -> str:
+        return f"{self.title}: {', '.join(self.places)}."
+
+
+# To add a command, write its function and name it here. What may be typed stands in its signature
+# (``parameters``), and it says what it has to say through ``output.out``.
+COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
+    "Clusters": {
+        "up": Command(
+            "kvorum.cli.local.up:up",
+            "Run a cluster on this machine until Ctrl-C, which stops all nodes cleanly.",
+            needs_posix=True,
+        ),
+        "demo": Command(
+            "kvorum.cli.local.demo:demo",
+            "Show a cluster of three processes that takes writes while one of them is killed.",
+            needs_posix=True,
+        ),
+        "dynamodb": Command(
+            "kvorum.cli.local.dynamodb:dynamodb",
+            "Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.",
+            needs_posix=True,
+        ),
+        "init": Command("kvorum.cli.cluster.init:init", "Write the topology of a new cluster."),
+        "serve": Command(
+            "kvorum.cli.node.serve:serve",
+            "Run one node until SIGTERM or Ctrl-C stops it cleanly.",
+            needs_posix=True,
+        ),
+        "compile": Command(
+            "kvorum.cli.node.compile:compile",
+            "Compile this installation, so that nodes and clients need about half the CPU time.",
+            needs_posix=True,
+        ),
+        "leave": Command(
+            "kvorum.cli.cluster.members:leave",
+            "Let a node, or a whole region, give its data to the others, and stop.",
+        ),
+        "remove": Command(
+            "kvorum.cli.cluster.members:remove",
+            "Give up a node whose disk is gone, or a region, so that nobody waits for it.",
+        ),
+        "set-node": Command(
+            "kvorum.cli.cluster.set_node:set_node", "Change the zone or the weight of a node."
+        ),
+        "plan": Command(
+            "kvorum.cli.cluster.members:plan",
+            "Show what would move if nodes joined or left. Changes nothing.",
+        ),
+        "topology": Command(
+            "kvorum.cli.cluster.members:topology",
+            "Show the members and voters, or recover from the loss of most voters.",
+        ),
+        "bench-engine": Command(
+            "kvorum.cli.tools.bench_engine:bench_engine",
+            "Measure storage engines on this machine's disk.",
+            needs_posix=True,
+        ),
+        "migrate-engine": Command(
+            "kvorum.cli.node.offline_commands:migrate_engine",
+            "Move the data of a stopped node into another storage engine.",
+            needs_posix=True,
+        ),
+        "inspect": Command(
+            "kvorum.cli.node.offline_commands:inspect",
+            "Show what the data directory of a stopped node has, without changing it.",
+            needs_posix=True,
+        ),
+        "settings": Command(
+            "kvorum.cli.node.settings:settings",
+            "List the settings of a node with their values here, defaults and meanings.",
+        ),
+        "simulate": Command(
+            "kvorum.cli.tools.simulate:simulate",
+            "Run simulated clusters with faults, and check that every promise is kept.",
+            needs_posix=True,
+        ),
+        "evaluate": Command(
+            "kvorum.cli.tools.evaluate:evaluate",
+            "Repeat the experiments of the Dynamo paper, and draw a page of them beside its "
+            "figures.",
+            needs_posix=True,
+        ),
+        "secure": Group(
+            {
+                "init": "kvorum.cli.cluster.certificates:init",
+                "node": "kvorum.cli.cluster.certificates:node",
+                "ca": "kvorum.cli.cluster.certificates:ca",
+                "key": "kvorum.cli.cluster.certificates:key",
+                "rotate": "kvorum.cli.cluster.certificates:rotate",
+            },
+            "TLS",
+        ),
+        "user": Group(
+            {
+                "add": "kvorum.cli.cluster.users:add",
+                "list": "kvorum.cli.cluster.users:list_users",
+                "set": "kvorum.cli.cluster.users:set_rights",
+                "key": "kvorum.cli.cluster.users:key",
+                "remove": "kvorum.cli.cluster.users:remove",
+            },
+            "Users and rights",
+        ),
+    },
+    "Talking to a cluster": {
+        "get": Command(
+            "kvorum.cli.data.key_commands:get",
+            "Print the value of a key, or all of its siblings, a line each.",
+        ),
+        "put": Command(
+            "kvorum.cli.data.key_commands:put",
+            "Write a value: over what a get sees now, or over what --context has seen.",
+        ),
+        "touch": Command(
+            "kvorum.cli.data.key_commands:touch", "Let the value of a key expire later, or sooner."
+        ),
+        "delete": Command(
+            "kvorum.cli.data.key_commands:delete",
+            "Delete what a get sees now, or what --context has seen.",
+        ),
+        "add": Command(
+            "kvorum.cli.data.key_commands:add", "Add to a set, a map, a counter or a number."
+        ),
+        "keys": Command(
+            "kvorum.cli.data.list_commands:keys", "List the keys of a table, a line each."
+        ),
+        "range": Command(
+            "kvorum.cli.data.list_commands:read_range",
+            "Print the records of a key in the order of their sort keys.",
+        ),
+        "watch": Command(
+            "kvorum.cli.data.list_commands:watch",
+            "Print the changes of an atomic table as they happen, one per line, until Ctrl-C.",
+        ),
+        "export": Command(
+            "kvorum.cli.data.export:export",
+            "Write the records of a table to a file, as JSON lines or CSV.",
+        ),
+        "import": Command(
+            "kvorum.cli.importer.command:import_records",
+            "Write the records of a file over what their keys have.",
+        ),
+        "backup": Command(
+            "kvorum.cli.data.backup:backup",
+            "Copy all tables and users into a folder, while the cluster runs and clients write.",
+        ),
+        "backup verify": Command(
+            "kvorum.cli.data.backup:verify",
+            "Read a backup, and check every record of it. Exit code 1 if any is damaged.",
+        ),
+        "backup list": Command(
+            "kvorum.cli.data.backup:list_backups",
+            "List the backups in a folder, the oldest first, with the times at which they ended.",
+        ),
+        "restore": Command(
+            "kvorum.cli.data.backup:restore",
+            "Write the records of a backup, with siblings, deletes and expiry, as they were.",
+        ),
+        "status": Command(
+            "kvorum.cli.cluster.status:status",
+            "Show the nodes of the cluster, and how to start one that is down.",
+        ),
+        "explain": Command(
+            "kvorum.cli.data.explain:explain", "Show who owns a key, and what each owner holds."
+        ),
+        "bench": Command(
+            "kvorum.cli.tools.bench:bench",
+            "Measure throughput and latency under a load of gets and puts.",
+        ),
+        "table": Group(
+            {
+                "create": "kvorum.cli.data.tables:create",
+                "list": "kvorum.cli.data.tables:list_tables",
+                "show": "kvorum.cli.data.tables:show",
+                "set": "kvorum.cli.data.tables:set_table",
+                "drop": "kvorum.cli.data.tables:drop",
+            },
+            "Tables",
+        ),
+        "aside": Group(
+            {
+                "list": "kvorum.cli.cluster.stale_copies:list_aside",
+                "export": "kvorum.cli.cluster.stale_copies:export",
+                "restore": "kvorum.cli.cluster.stale_copies:restore",
+                "discard": "kvorum.cli.cluster.stale_copies:discard",
+            },
+            "Copies that were set aside",
+        ),
+        "trace": Group(
+            {"get": "kvorum.cli.data.trace:trace_get", "put": "kvorum.cli.data.trace:trace_put"},
+            "Follow one request",
+        ),
+    },
+}
+# What may stand behind kvorum: the commands and groups above, and those within the groups.
+NAMES: Final = {name: one for panel in COMMANDS.values() for name, one in panel.items()}
+for _name, _group in [(name, one) for name, one in NAMES.items() if isinstance(one, Group)]:
+    NAMES.update({f"{_name} {each}": Command(place) for each, place in _group.places.items()})
+
+
+def find_command(words: Sequence[str]) -> tuple[str, Command | Group | None]:
+    """Return the name that a command line begins with, and what that stands for; None: nothing."""
+    for count in (2, 1):
+        name = " ".join(words[:count])
+        if len(words) >= count and name in NAMES:
+            return name, NAMES[name]
+    return "", None
+
+
+# What people type who know other stores, and the commands that do it here.
+ELSEWHERE: Final = {
+    "set": "put", "mset": "import", "put-item": "put", "hset": "add", "hget": "get",
+    "exists": "get", "hgetall": "get", "mget": "get", "get-item": "get", "cat": "get",
+    "update": "put, add", "update-item": "put, add", "del": "delete", "rm": "delete",
+    "unlink": "delete", "delete-item": "delete", "ls": "keys, table list",
+    "list": "keys, table list", "scan": "keys, export", "select": "keys, export", "query": "range",
+    "incr": "add", "incrby": "add", "decr": "add", "sadd": "add", "expire": "touch",
+    "ttl": "explain", "subscribe": "watch", "start": "up, serve, status",
+    "restart": "serve, status", "run": "up", "server": "serve", "node": "serve, status",
+    "join": "serve --join", "stop": "serve, leave", "kill": "serve, leave", "scale": "up --scale",
+    "decommission": "leave", "ring": "topology", "dump": "export, backup", "snapshot": "backup",
+    "load": "import", "info": "status", "nodes": "status", "members": "status", "member": "status",
+    "ps": "status", "ping": "status", "health": "status", "dbsize": "status", "config": "settings",
+    "create": "table create", "create-table": "table create", "drop": "table drop",
+    "delete-table": "table drop", "truncate": "table drop", "flushall": "table drop",
+    "flushdb": "table drop", "tables": "table list", "list-tables": "table list",
+    "describe": "table show, explain", "describe-table": "table show", "login": "user add",
+    "users": "user list", "table delete": "table drop", "table remove": "table drop",
+    "table rm": "table drop", "table add": "table create", "table describe": "table show",
+    "table info": "table show", "user create": "user add", "user delete": "user remove",
+    "user rm": "user remove", "user show": "user list",
+}  # fmt: skip

@@ -1,0 +1,1 @@
+"""``kvorum import``: reads files and other stores, and writes their rows to a table."""

@@ -1,0 +1,319 @@
+"""``kvorum import``: writes the records of a file, many at a time.
+
+Each record takes the place of what its key has, so that a file may be imported again. An import
+that was interrupted goes on where it stopped (``resume_point.py``).
+"""
+
+import gc
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import islice
+from typing import Annotated, BinaryIO, Final
+
+from kvorum.admin.json_views import text_document
+from kvorum.cli.data.export import FormatName
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    Nodes,
+    TableName,
+    connect_to,
+    dynamodb_table,
+)
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.output import out, records_text
+from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.dynamodb_items import ItemLoading, ItemReader, check_columns
+from kvorum.cli.importer.files import data_files
+from kvorum.cli.importer.readers import BadRow, lines_of
+from kvorum.cli.importer.resume_point import CountedFile, Mark
+from kvorum.cli.importer.row_mapping import Columns, Row, choose_columns, read_rows
+from kvorum.cli.importer.writer import PROBLEMS_SHOWN, ClusterFailed, Done, Loading
+from kvorum.client.dynamodb import ItemTable
+from kvorum.client.ops.control_requests import ask_table
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
+from kvorum.model.dynamodb_names import PREFIX, is_storage_name, native_write_refusal
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import DEFAULT_TABLE, TableSettings
+
+GARBAGE_THRESHOLD: Final = 100_000  # Rows and puts are many, and not in cycles.
+ANSWER_SECONDS: Final = 60.0  # after which a row without an answer is sent anew
+Rows = Iterator[Row | BadRow]
+Show = Callable[[int], object]
+Say = Callable[[str], object]
+
+
+KeyColumn = Annotated[
+    str | None,
+    "--key COLUMN",
+    "The column or field with the keys. The others become a JSON document.",
+]
+ValueColumn = Annotated[
+    str | None, "--value COLUMN", "The one with the values. The others are left out."
+]
+SortKeyColumn = Annotated[str | None, "--sort-key COLUMN", "The one with the sort keys."]
+ExpiryColumn = Annotated[
+    str | None,
+    "--expires-at COLUMN",
+    "The one with the expiry: 2030-01-31T12:00:00Z, or Unix time.",
+]
+Numbers = Annotated[
+    str, "--numbers COLUMN,...", "Those that are numbers in the documents; else cells are text."
+]
+Format = Annotated[FormatName | None, "--format", "JSON documents or CSV; else as FILE begins."]
+Encoding = Annotated[str, "--encoding NAME", "Of the text, if it is neither UTF-8 nor UTF-16."]
+
+
+def import_records(
+    file: Annotated[str, "FILE", "The file or folder to read; - is standard input."],
+    more_files: Annotated[list[str] | None, "MORE...", "More files or folders."] = None,
+    table: TableName = DEFAULT_TABLE,
+    key: KeyColumn = None,
+    value: ValueColumn = None,
+    sort_key: SortKeyColumn = None,
+    expires_at: ExpiryColumn = None,
+    numbers: Numbers = "",
+    format: Format = None,
+    encoding: Encoding = "",
+    from_start: Annotated[bool, "--from-start", "Begin anew after an interruption."] = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Write the records of a file over what their keys have.
+
+    It takes what export writes, and JSON documents or CSV of other programs, also packed by gzip.
+    Without --key the columns or fields are called key, value and perhaps sort_key, content_type
+    and expires_at.
+
+    A DynamoDB table (--table dynamodb.NAME) needs no --key. It takes DynamoDB JSON, such as the
+    folder of an export to S3, and also plain JSON or CSV.
+
+    A file may be imported again; of a key that comes twice the later row stays. Rows that cannot
+    be written are named with the cause, all others are written, and the exit code is 1.
+
+    A cluster that takes nothing for now is waited for, up to ten minutes. After an interruption the
+    same command goes on where it stopped, or begins anew if the file has changed.
+    """
+    gc.set_threshold(GARBAGE_THRESHOLD)
+    files = data_files([file, *(more_files or ())])
+    # Bad options are refused before connecting, unless their meaning depends on the table.
+    if not table.startswith(PREFIX):
+        choose_columns(key, sort_key, value, expires_at, numbers)
+    with connect_to(nodes, timeout_seconds=ANSWER_SECONDS) as client:
+        target: _Target
+        if (items := dynamodb_table(client, table, by_storage_name=True)) is not None:
+            partition_key = items.keys[0][0] if key is None else key
+            columns = choose_columns(partition_key, sort_key, None, expires_at, numbers)
+            check_columns(items, columns, has_value=value is not None)
+            target = _ItemTarget(client, items, columns)
+        else:
+            columns = choose_columns(key, sort_key, value, expires_at, numbers)
+            target = _RecordTarget(client, table, columns)
+        choices = repr((format, encoding, columns)).encode()
+        identity = b"\0".join((client.topology.cluster_id, target.table_id, choices))
+        imports: list[_FileImport] = []
+        for each in files:
+            written = sum(earlier.done.written for earlier in imports)
+            imports.append(_FileImport(each, identity))
+            imports[-1].run(target, format, encoding, from_start, written)
+    # Marks stay until now, so that the same command skips the files that were finished.
+    for finished in imports:
+        finished.mark.remove()
+    _report(imports)
+
+
+class _RecordTarget:
+    """A native table as the destination of an import."""
+
+    def __init__(self, client: Client, name: str, columns: Columns) -> None:
+        self._client = client
+        self._name = name
+        self._columns = columns
+        settings = _table_named(client, name)
+        if settings.resolution == Resolution.ATOMIC and is_storage_name(name):
+            raise BadRequest(native_write_refusal(name))
+        self._has_counters = settings.resolution == Resolution.COUNTER
+        self.table_id = settings.id
+
+    def rows(self, lines: Iterator[str], kind: FormatName | None, doubts: Doubts) -> Rows:
+        return read_rows(lines, kind, self._columns, doubts)
+
+    def loading(self, done: Done, show: Show, say: Say) -> Loading:
+        return Loading(self._client, self._name, self._has_counters, done, show, say)
+
+
+class _ItemTarget:
+    """A DynamoDB table as the destination of an import."""
+
+    def __init__(self, client: Client, table: ItemTable, columns: Columns) -> None:
+        self._client = client
+        self._table = table
+        self._numbers = columns.numbers
+        self.table_id = table.storage.encode()
+
+    def rows(self, lines: Iterator[str], kind: FormatName | None, doubts: Doubts) -> Rows:
+        return ItemReader(self._table, self._numbers, doubts).rows(lines, kind)
+
+    def loading(self, done: Done, show: Show, say: Say) -> Loading:
+        return ItemLoading(self._client, {"TableName": self._table.name}, done, show, say)
+
+
+_Target = _RecordTarget | _ItemTarget
+
+
+class _FileImport:
+    """The import of one file, and its outcome."""
+
+    def __init__(self, file: str, identity: bytes) -> None:
+        """``identity`` tells imports of the same file apart: the cluster, table and options."""
+        self._file = file
+        self.name = "standard input" if file == "-" else file
+        self.mark = Mark(file if file != "-" else "", identity)
+        self.done = Done()
+        self.doubts = Doubts()
+
+    def run(
+        self,
+        target: _Target,
+        kind: FormatName | None,
+        encoding: str,
+        from_start: bool,
+        written_before: int,
+    ) -> None:
+        """Write the rows that an interrupted import of the file has not written yet."""
+        name, mark = self.name, self.mark
+        with _opened(self._file) as stream:
+            if not from_start:
+                self.done = _done_before(name, mark, stream)
+            counted = CountedFile(stream)
+            loading = target.loading(
+                self.done,
+                lambda count: out.count(written_before + count, counted.share),
+                lambda text: out.note(f"{name}: {text}"),
+            )
+            with _saying_how_to_go_on(name, mark):
+                rows = target.rows(lines_of(counted, encoding), kind, self.doubts)
+                rows = islice(rows, self.done.rows, None)
+                while loading.write(rows):
+                    mark.note(self.done, counted)
+        mark.write()
+
+
+def _done_before(name: str, mark: Mark, stream: BinaryIO) -> Done:
+    """Return what an interrupted import of the file has done, and say so."""
+    found, changed = mark.find(stream)
+    if found is not None:
+        out.note(f"going on behind line {found.line:,}, where the last import stopped")
+    elif changed:
+        out.note(f"{name} has changed since its last import stopped: all of it is written")
+    return found or Done()
+
+
+@contextmanager
+def _saying_how_to_go_on(name: str, mark: Mark) -> Iterator[None]:
+    """Name the file in failures, and what the same command does after an interruption."""
+    try:
+        yield
+    except ClusterFailed as error:
+        raise CommandFailed(f"{name}, {error}. {_way_out(mark)}") from None
+    except CommandFailed as error:
+        raise CommandFailed(f"{name}: {error}") from None
+    except KeyboardInterrupt:
+        out.note(f"interrupted. {_way_out(mark)}")
+        raise
+
+
+def _note_doubts(name: str, doubts: Doubts, has_refused_rows: bool) -> None:
+    """Print the warnings about one file."""
+    found = doubts.all()
+    for doubt in found:
+        others = f", and {doubt.rows - 1:,} more rows have the like" if doubt.rows > 1 else ""
+        out.note(f"{name}, line {doubt.line}: {doubt.text}{others}")
+    if found:
+        written = (
+            "Such rows are written unchanged, except for the rows that are refused below"
+            if has_refused_rows
+            else "All of it is written as it stands"
+        )
+        out.note(
+            f"{written}. If the file is not as it should be, correct it and import it again; a key "
+            "that should not be there goes by kvorum delete"
+        )
+    for field, rows in doubts.left_out.items():
+        what = f"{field!r} is" if field else "the column without a name is"
+        out.note(f"{name}: {what} left out, in {rows:,} row{'' if rows == 1 else 's'}")
+    if doubts.numbers:
+        names = ",".join(doubts.numbers)
+        out.note(
+            f"{name}: the documents have {names} as text, and with --numbers {names} as numbers"
+        )
+
+
+def _report(imports: list[_FileImport]) -> None:
+    """Print the outcome of all files. Raises ``CommandFailed`` if any row was refused."""
+    total = Done()
+    left_out: Counter[str] = Counter()
+    problems: list[dict[str, object]] = []
+    doubts: list[dict[str, object]] = []
+    refusals: list[str] = []
+    for each in imports:
+        done = each.done
+        _note_doubts(each.name, each.doubts, done.failed > 0)
+        total.rows += done.rows
+        total.written += done.written
+        total.expired += done.expired
+        total.failed += done.failed
+        left_out += each.doubts.left_out
+        where = {"file": text_document(each.name)} if len(imports) > 1 else {}
+        problems += [{**where, "line": line, "cause": cause} for line, cause in done.problems]
+        doubts += [
+            {**where, "line": doubt.line, "cause": doubt.text, "rows": doubt.rows}
+            for doubt in each.doubts.all()
+        ]
+        refusals += [f"{each.name}, line {line}: {cause}" for line, cause in done.problems]
+    for refusal in refusals[1:PROBLEMS_SHOWN]:
+        out.note(refusal)
+    out.json(
+        {
+            "outcome": "failed" if total.failed else "ok",
+            "written": total.written,
+            "replaced": total.replaced,
+            "expired": total.expired,
+            "failed": total.failed,
+            "problems": problems,
+            "left_out": left_out,
+            "doubts": doubts,
+        }
+    )
+    parts = [f"{'' if total.failed else 'ok: '}{records_text(total.written)} written"]
+    if total.replaced:
+        which = "row had the same key" if total.replaced == 1 else "rows had the same keys"
+        parts.append(f"{total.replaced:,} earlier {which}")
+    if total.expired:
+        parts.append(f"{total.expired:,} had expired")
+    out.line("; ".join(parts))
+    if total.failed:
+        count = f" (and {total.failed - 1:,} more)" if total.failed > 1 else ""
+        raise CommandFailed(f"{refusals[0]}{count}")
+
+
+def _opened(file: str) -> BinaryIO:
+    if file == "-":
+        if sys.stdin is None:
+            raise SettingsInvalid("there is nothing to import: standard input is closed")
+        return sys.stdin.buffer
+    with using(file):
+        return open(file, "rb")
+
+
+def _table_named(client: Client, name: str) -> TableSettings:
+    found = client._run(ask_table(name)).tables  # two, after a split of the network
+    return min(found, key=lambda table: (table.dropped, table.id))
+
+
+def _way_out(mark: Mark) -> str:
+    mark.write()
+    if mark.kept:
+        return "The same command goes on where it stopped"
+    return "The same command begins anew, and no value comes twice"

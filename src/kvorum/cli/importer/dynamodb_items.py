@@ -1,0 +1,220 @@
+"""Imports into a DynamoDB table: turns rows into items, and writes them in batches."""
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
+from typing import Any, Final
+
+import msgspec
+from msgspec import DecodeError, Raw
+from msgspec.json import Decoder, encode
+
+from kvorum.cli.data.dynamodb_tables import new_call_id
+from kvorum.cli.data.export import FormatName
+from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.foreign_formats import Fields, is_typed
+from kvorum.cli.importer.readers import NOT_UTF8, BadRow, listed, read_documents, read_table
+from kvorum.cli.importer.row_mapping import NO_NUMBERS, Columns, Row, RowValue, detect_format
+from kvorum.cli.importer.writer import Done, Loading, RefusedRow
+from kvorum.client.dynamodb import AskDynamo, ItemTable, body_of, error_of
+from kvorum.client.sync_client import Client
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
+from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+from kvorum.model.dynamodb_names import PREFIX
+
+BATCH_ITEMS: Final = 100
+BATCH_BYTES: Final = 48 << 10  # Every node takes requests of this size, whatever its settings.
+ROWS_AT_ONCE: Final = 400  # in batches that are under way together
+BATCHES_IN_FLIGHT: Final = 4
+_ION: Final = re.compile(r"\s*(?:\$ion_1_0|\{\s*Item\s*:)")
+_object: Final = Decoder(dict[str, Raw]).decode
+_list: Final = Decoder(list[Raw]).decode
+_key_value: Final = Decoder(dict[str, str]).decode
+
+
+def check_columns(table: ItemTable, columns: Columns, has_value: bool) -> None:
+    """Refuse the options of an import that contradict the definition of the table."""
+    name = PREFIX + table.name
+    if has_value:
+        raise SettingsInvalid(f"--value: {name} is a DynamoDB table, so each row is a whole item")
+    if columns.expires_at in columns.chosen:
+        raise SettingsInvalid(
+            f"--expires-at: the items of {name} expire by the attribute that UpdateTimeToLive names"
+        )
+    keys = [key for key, _ in table.keys]
+    for position, given in enumerate((columns.key, columns.sort_key)):
+        if given in columns.chosen and keys[position : position + 1] != [given]:
+            raise SettingsInvalid(
+                f"{('--key', '--sort-key')[position]} {given}: the key attributes of {name} are "
+                f"{listed(keys)}; leave the option out"
+            )
+
+
+class ItemReader:
+    """Reads DynamoDB JSON, plain JSON or CSV as the items of one table."""
+
+    def __init__(self, table: ItemTable, numbers: tuple[str, ...], doubts: Doubts) -> None:
+        self._key_types = dict(table.keys)
+        attributes = tuple(KeyAttribute(*key) for key in table.keys)
+        self._schema = KeySchema(attributes[:1], attributes[1:])
+        self._numbers = numbers
+        self._doubts = doubts
+
+    def rows(self, lines: Iterator[str], kind: FormatName | None) -> Iterator[Row | BadRow]:
+        """Yield a row for each item. The row's only value is the item in DynamoDB JSON."""
+        first = list(islice(lines, 1))
+        if first and _ION.match(first[0]):
+            raise CommandFailed("the file is Amazon Ion: export the table as DYNAMODB_JSON")
+        found, lines = detect_format(chain(first, lines), kind)
+        if found is None:
+            return
+        records = self._csv(lines) if found == "csv" else read_documents(lines, self._items_in)
+        for record in records:
+            yield record if isinstance(record, BadRow) else self._row(*record)
+
+    def _csv(self, lines: Iterator[str]) -> Iterator[tuple[int, Fields] | BadRow]:
+        needed = [*dict.fromkeys([*self._key_types, *self._numbers])]
+        for record in read_table(lines, (), needed).rows:
+            if isinstance(record, BadRow):
+                yield record
+                continue
+            line, cells = record
+            if cells.pop("", None):  # the row numbers that pandas and R write
+                self._doubts.left_out[""] += 1
+            # Like DynamoDB's own import of CSV, leave out empty cells: no index key may be empty.
+            yield line, Fields({name: cell for name, cell in cells.items() if cell})
+
+    def _items_in(self, document: Fields) -> Iterable[Fields]:
+        """Return the items in a JSON document, which may be a wrapper that AWS tools write."""
+        fields: dict[str, Any] = document
+        first = next(iter(fields.values()), Raw(b"null"))
+        if fields.keys() >= self._key_types.keys() and not _wraps_item(fields):
+            return [document]
+        if fields.keys() == {"Item"}:  # a line of an export
+            return [{**_object(first)}]
+        if "Items" in fields:  # the output of scan or query
+            return [{**_object(item)} for item in _list(fields["Items"])]
+        if "Responses" in fields and len(tables := _object(fields["Responses"])) == 1:
+            return [{**_object(item)} for item in _list(*tables.values())]
+        if {"Keys", "Metadata"} <= fields.keys():
+            raise ValueError("it is a change of an incremental export; import a full export")
+        if len(fields) == 1 and b'Request"' in bytes(first)[:100]:  # input of batch-write-item
+            requests = [_object(request) for request in _list(first)]
+            if any(request.keys() != {"PutRequest"} for request in requests):
+                raise ValueError("it has other requests than PutRequest")
+            return [{**_object(_object(each["PutRequest"]).get("Item", b""))} for each in requests]
+        return [document]
+
+    def _row(self, line: int, fields: Fields) -> Row | BadRow:
+        if missing := [name for name in self._key_types if name not in fields]:
+            return BadRow(line, f"it has no key attribute {listed(missing)}, but {listed(fields)}")
+        try:
+            item: dict[str, Any] = fields
+            # A key is never a map, so its form tells DynamoDB JSON from plain JSON.
+            if not all(_has_type(fields[name]) for name in self._key_types):
+                item = {name: self._attribute(name, field) for name, field in fields.items()}
+            key = {name: _key_value(encode(item[name])) for name in self._key_types}
+            return Row(line, *self._schema.key_in(key), [RowValue(encode(item), "", 0)])
+        except Failure as failure:
+            return BadRow(line, failure.message)
+        except UnicodeEncodeError:
+            return BadRow(line, NOT_UTF8)
+        except (DecodeError, ValueError, RecursionError) as error:
+            return BadRow(line, str(error))
+
+    def _attribute(self, name: str, field: str | bytes | Raw) -> dict[str, Any]:
+        """Return the attribute value for a cell of CSV, or for a field of plain JSON."""
+        value = {"S": field} if isinstance(field, str) else _typed(bytes(field))
+        wanted = self._key_types.get(name, "N" if name in self._numbers else "")
+        text = value.get("S", value.get("N"))
+        if not wanted or text is None:
+            return value
+        if name not in self._key_types and text.strip() in NO_NUMBERS:
+            return {"NULL": True}
+        return {wanted: text.strip() if wanted == "N" else text}
+
+
+def _has_type(field: object) -> bool:
+    return isinstance(field, Raw) and is_typed(field)
+
+
+def _wraps_item(fields: Fields) -> bool:
+    """Return whether a document is ``{"Item": ...}``, even if the key is also called ``Item``."""
+    item = fields.get("Item")
+    is_object = isinstance(item, Raw) and bytes(item)[:1] == b"{"
+    return len(fields) == 1 and is_object and not _has_type(item)
+
+
+def _typed(json: bytes) -> dict[str, Any]:
+    """Return the attribute value for plain JSON. Numbers keep all of their digits."""
+    match json[:1]:
+        case b'"':
+            return {"S": msgspec.json.decode(json)}
+        case b"{":
+            return {"M": {name: _typed(bytes(each)) for name, each in _object(json).items()}}
+        case b"[":
+            return {"L": [_typed(bytes(each)) for each in _list(json)]}
+        case b"t" | b"f":
+            return {"BOOL": json == b"true"}
+        case b"n":
+            return {"NULL": True}
+    return {"N": json.decode()}
+
+
+class ItemLoading(Loading):
+    """Writes rows as items, with the same waiting, retries and counts as any other import."""
+
+    def __init__(
+        self,
+        client: Client,
+        request: dict[str, Any],
+        done: Done,
+        show: Callable[[int], object],
+        say: Callable[[str], object],
+    ) -> None:
+        """``request`` has the parameters of ``LoadItems`` other than the items."""
+        super().__init__(client, PREFIX + request["TableName"], False, done, show, say)
+        self._request = request
+
+    def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
+        refused: dict[tuple[bytes, bytes], RefusedRow] = {}
+        while latest := {(row.key, row.sort_key): row for row in islice(rows, ROWS_AT_ONCE)}:
+            for key in latest.keys() & refused.keys():
+                del refused[key]  # A retry of the earlier row must not overwrite the later one.
+            batches = list(_batches(latest.values()))
+            asks = [self._ask(batch) for batch in batches]
+            answers = self._client._run_many(asks, True, BATCHES_IN_FLIGHT)
+            for batch, answer in zip(batches, answers, strict=True):
+                for row, error in self._judge(batch, self._outcomes(answer, len(batch))):
+                    refused[row.key, row.sort_key] = row, error
+        return list(refused.values())
+
+    def _ask(self, batch: list[Row]) -> AskDynamo:
+        items = [Raw(row.values[0].data) for row in batch]
+        return AskDynamo("LoadItems", self._request | {"Items": items}, new_call_id())
+
+    def _outcomes(self, answer: Any, count: int) -> list[KvorumError | None]:
+        """Return None or an error for each item of a batch."""
+        if isinstance(answer, KvorumError):
+            return [answer] * count
+        name = self._request["TableName"]
+        try:
+            documents = msgspec.json.decode(body_of(answer, name))
+        except KvorumError as error:
+            return [error] * count
+        return [None if each is None else error_of(each, name) for each in documents]
+
+
+def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    batch: list[Row] = []
+    size = 0
+    for row in rows:
+        length = len(row.values[0].data)
+        if batch and (len(batch) == BATCH_ITEMS or size + length > BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(row)
+        size += length
+    if batch:
+        yield batch

@@ -1,0 +1,310 @@
+"""Writes the rows of a file into a table: many at a time, in steps, each key once in a group.
+
+A step ends when all its puts are answered. What a cluster in trouble refuses is sent again.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from time import monotonic, sleep, time_ns
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from kvorum.cli.importer.readers import BadRow
+from kvorum.cli.importer.row_mapping import Row, RowValue
+from kvorum.client.api.crdt_types import counter_change
+from kvorum.client.arguments import PutOptions, content_type_bytes
+from kvorum.client.ops.requests import Request, make_change, make_get, make_put
+from kvorum.client.sync_client import Client
+from kvorum.errors import (
+    PASSING,
+    BadRequest,
+    CommandFailed,
+    KvorumError,
+    Throttled,
+    TooLarge,
+    TooManySiblings,
+    UnknownTable,
+)
+from kvorum.wire.client_frames import MOMENT, READ_FIRST
+
+PATIENCE_SECONDS: Final = 600.0
+FIRST_PATIENCE_SECONDS: Final = 60.0  # until the first record is taken
+SAID_AFTER_SECONDS: Final = 10.0  # A node that starts again needs some seconds.
+FIRST_PAUSE_SECONDS: Final = 0.1
+LONGEST_PAUSE_SECONDS: Final = 5.0
+GROUP_ROWS: Final = 250  # in which each key is written once
+STEP_SECONDS: Final = 3.0  # between two marks; the last puts of a step are waited for
+STEP_BYTES: Final = 32 << 20
+WINDOW: Final = 2048  # puts in flight; they share the syncs of the nodes' disks
+# Microseconds that a node may take for a put, behind so many others, before another one is sent the
+# same: that would only add to its work.
+ANSWER_PATIENCE: Final = 8_000_000
+PROBLEMS_SHOWN: Final = 10
+KEYS_KEPT: Final = 2_000_000  # to tell records from rows; about 150 MB
+# What a node says that does not take the moment of an expiry.
+OLDER_NODE: Final = "a time to live of"
+RefusedRow = tuple[Row, KvorumError]
+
+
+class Done(msgspec.Struct):
+    """The progress of an import."""
+
+    line: int = 0  # every row up to this line is counted here
+    written: int = 0  # records
+    expired: int = 0
+    failed: int = 0
+    problems: list[tuple[int, str]] = []  # line and cause of the first rows that failed
+    rows: int = 0  # all of them
+
+    @property
+    def replaced(self) -> int:
+        """The number of rows that a later one with the same key has replaced."""
+        return max(0, self.rows - self.written - self.expired - self.failed)
+
+
+class ClusterFailed(CommandFailed):
+    """The cluster takes no more rows."""
+
+
+class Waiting:
+    """The time in which a cluster takes nothing, and in which an import waits for it and says so.
+
+    Nodes may be starting again, or have too much to do. Progress is to be expected as long as
+    somebody may be seeing to that; after ``PATIENCE_SECONDS`` without any the import ends. A
+    cluster that has taken nothing yet may never do so, as where the table wants more disks than
+    there are.
+    """
+
+    def __init__(self, say: Callable[[str], object]) -> None:
+        self._say = say
+        self._since = 0.0  # 0: nothing is waited for
+        self._said = False
+        self._pause = FIRST_PAUSE_SECONDS
+
+    def end(self) -> None:
+        """Note that the cluster has taken rows."""
+        if self._said:
+            self._say("the cluster takes records again")
+        self._since, self._said, self._pause = 0.0, False, FIRST_PAUSE_SECONDS
+
+    def pause(self, line: int, error: KvorumError, has_taken: bool) -> None:
+        """Let some time pass before the row of ``line`` is sent again.
+
+        Raises ``ClusterFailed`` if there has been no progress for too long; ``has_taken``: the
+        cluster has taken records before.
+        """
+        now = monotonic()
+        self._since = self._since or now
+        patience = PATIENCE_SECONDS if has_taken else FIRST_PATIENCE_SECONDS
+        if now - self._since > patience:
+            raise ClusterFailed(f"line {line}: no record was taken for {patience:g} s: {error}")
+        if now - self._since >= SAID_AFTER_SECONDS and not self._said:
+            self._said = True
+            self._say(f"waiting for the cluster: {error}")
+        sleep(max(self._pause, error.wait_ms / 1000 if isinstance(error, Throttled) else 0.0))
+        self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
+
+
+class Loading:
+    """Writes rows, and counts what becomes of them."""
+
+    def __init__(
+        self, client: Client, table: str, has_counters: bool, done: Done,
+        show: Callable[[int], object], say: Callable[[str], object],
+    ) -> None:  # fmt: skip
+        self._client = client
+        self._table = table
+        self._has_counters = has_counters
+        self._show = show  # about how many rows are written
+        self._waiting = Waiting(say)
+        self._written: set[int] = set()  # hashes of the first keys
+        self._line = done.line  # of the last row that was read
+        self._unreadable: CommandFailed | None = None  # what has ended the reading
+        self._last_put: Request[Any] | None = None
+        self._moments = True  # the nodes take the moment of an expiry, and not only a time to live
+        self.done = done
+
+    def write(self, rows: Iterator[Row | BadRow]) -> bool:
+        """Write the next rows; return False if there were none.
+
+        Raises `CommandFailed` if the file cannot be read any further, after the rows before that.
+        """
+        begin = self.done.rows
+        refused = self._write_once(self._next_rows(rows))
+        count = 1
+        while refused:
+            # A cluster in trouble gets one row, and more each time that it takes all of them.
+            first, error = refused[0]
+            if count == 1:
+                self._waiting.pause(first.line, error, self.done.written > 0)
+            still = self._write_once(row for row, _ in refused[:count])
+            if len(still) < min(count, len(refused)):
+                self._waiting.end()
+            refused = refused[count:] + still
+            count = 1 if still else 4 * count
+        self._waiting.end()
+        if self._unreadable is not None:
+            raise self._unreadable
+        self.done.line = self._line
+        return self.done.rows > begin
+
+    def _next_rows(self, rows: Iterator[Row | BadRow]) -> Iterator[Row]:
+        """Read what is written in one step; of equal keys that are close only the last row.
+
+        The step ends early if the cluster refuses rows of it.
+        """
+        count = size = 0
+        sent: list[Request[Any]] = []  # the last put of each group
+        ends_at = monotonic() + STEP_SECONDS
+        while True:
+            group: dict[tuple[bytes, bytes], Row] = {}
+            at = self.done.rows
+            try:
+                for row in islice(rows, GROUP_ROWS):
+                    self._line = row.line
+                    self.done.rows += 1
+                    if isinstance(row, BadRow):
+                        self._note(row.line, row.cause)
+                        continue
+                    group[row.key, row.sort_key] = row
+                    for value in row.values:
+                        size += len(value.data)
+                    if size >= STEP_BYTES:
+                        break
+            except CommandFailed as error:
+                self._unreadable = error
+            yield from group.values()
+            count += len(group)
+            self._show(self.done.written + max(0, count - WINDOW))
+            sent = [put for put in sent if not put.done or put.error is not None]
+            if self._last_put is not None:
+                sent.append(self._last_put)
+            is_over = self.done.rows == at or self._unreadable is not None
+            is_over = is_over or any(isinstance(put.error, PASSING) for put in sent)
+            if is_over or size >= STEP_BYTES or monotonic() >= ends_at:
+                return
+
+    def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
+        """Write rows; return those to retry, with their errors. ``ItemLoading`` overrides it."""
+        single: list[Row] = []
+        siblings: dict[tuple[bytes, bytes], Row] = {}
+        answers = self._client._run_many(self._puts(rows, single, siblings), True, WINDOW)
+        refused = self._judge(single, answers)
+        if siblings:
+            refused += self._write_siblings(list(siblings.values()))
+        if not refused:
+            return []
+        # A later row of the same key may have been written.
+        last = {(row.key, row.sort_key): row for row in (*single, *siblings.values())}
+        return [each for each in refused if each[0] is last[each[0].key, each[0].sort_key]]
+
+    def _puts(
+        self, rows: Iterator[Row], single: list[Row], siblings: dict[tuple[bytes, bytes], Row]
+    ) -> Iterator[Request[Any] | KvorumError]:
+        """Make the puts of rows with one value, as they are sent; set those with several aside."""
+        for row in rows:
+            values, now = row.values, 0
+            if len(values) > 1 or values[0].expiry:
+                now = time_ns() // 1000
+                values = [one for one in values if not one.expiry or one.expiry > now]
+            if siblings:
+                siblings.pop((row.key, row.sort_key), None)  # This row replaces it.
+            if len(values) == 1 and not self._has_counters:
+                single.append(row)
+                yield self._put(row, values[0], None, now)
+            elif values:
+                siblings[row.key, row.sort_key] = replace(row, values=values)
+            else:
+                self.done.expired += 1
+
+    def _write_siblings(self, rows: list[Row]) -> list[RefusedRow]:
+        """Write all values of each row over what a read finds, so that none replaces another."""
+        found = self._client._run_many([self._get(row) for row in rows], True)
+        now = time_ns() // 1000
+        puts = [
+            [seen]
+            if isinstance(seen, KvorumError)
+            else [self._add_up(row, seen.data)]
+            if self._has_counters
+            else [self._put(row, value, seen.context, now) for value in row.values]
+            for row, seen in zip(rows, found, strict=True)
+        ]
+        answers = iter(self._client._run_many(chain.from_iterable(puts), True))
+        outcomes = [list(islice(answers, len(each))) for each in puts]
+        errors = [[one for one in each if isinstance(one, KvorumError)] for each in outcomes]
+        return self._judge(rows, [each[0] if each else None for each in errors])
+
+    def _add_up(self, row: Row, seen: tuple[bytes, ...]) -> Request[Any] | KvorumError:
+        """Return the change that lets a counter have the number of a row."""
+        try:
+            (wanted,) = [int(value.data) for value in row.values if not value.expiry]
+            change = counter_change(wanted - sum(map(int, seen)))
+        except (ValueError, BadRequest):
+            return BadRequest("a counter has one whole number, which does not expire")
+        return make_change(self._table, row.key, row.sort_key, change, PutOptions())
+
+    def _get(self, row: Row) -> Request[Any] | KvorumError:
+        try:
+            return make_get(self._table, row.key, row.sort_key, None, None)
+        except KvorumError as error:
+            return error
+
+    def _put(
+        self, row: Row, value: RowValue, context: bytes | None, now: int
+    ) -> Request[Any] | KvorumError:
+        ttl = 0
+        if value.expiry:
+            ttl = MOMENT + value.expiry if self._moments else max(1, value.expiry - now)
+        try:
+            if row.is_change:
+                options = PutOptions(ttl=ttl)  # Twice, it could undo what others do meanwhile.
+                put = make_change(self._table, row.key, row.sort_key, value.data, options)
+            else:
+                kind = content_type_bytes(value.content_type)
+                put = make_put(
+                    self._table, row.key, value.data, context, row.sort_key,
+                    PutOptions(retry=True, ttl=ttl, content_type=kind),
+                    READ_FIRST if context is None else 0,
+                )  # fmt: skip
+                put.brief = True
+        except KvorumError as error:
+            return error
+        put.patience = ANSWER_PATIENCE
+        self._last_put = put
+        return put
+
+    def _judge(self, rows: list[Row], answers: list[Any]) -> list[RefusedRow]:
+        """Count the answers; return what may be tried again, and raise what ends all writing."""
+        refused: list[RefusedRow] = []
+        with_moments = self._moments
+        for row, answer in zip(rows, answers, strict=True):
+            if not isinstance(answer, KvorumError):
+                self._count(row)
+            elif isinstance(answer, PASSING):
+                refused.append((row, answer))
+            elif with_moments and OLDER_NODE in str(answer):
+                self._moments = False
+                refused.append((row, answer))
+            elif isinstance(answer, BadRequest | TooLarge | TooManySiblings):
+                self._note(row.line, str(answer))
+            elif isinstance(answer, UnknownTable):
+                raise answer
+            else:
+                raise ClusterFailed(f"line {row.line}: {answer}")
+        return refused
+
+    def _count(self, row: Row) -> None:
+        """Count a record that is written, unless an earlier row had its key."""
+        place = hash((row.key, row.sort_key))
+        if place in self._written:
+            return
+        self.done.written += 1
+        if len(self._written) < KEYS_KEPT:
+            self._written.add(place)
+
+    def _note(self, line: int, cause: str) -> None:
+        self.done.failed += 1
+        if len(self.done.problems) < PROBLEMS_SHOWN:
+            self.done.problems.append((line, cause))

@@ -1,0 +1,1 @@
+"""Commands that run a whole cluster on this machine, for development and demonstrations."""

@@ -1,0 +1,177 @@
+"""``kvorum dynamodb``: one node that serves the DynamoDB API, for development and tests."""
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from threading import Thread
+from typing import Annotated, Final
+
+from kvorum.admin.server import AdminPort
+from kvorum.cli.framework.common_options import directory
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
+from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
+from kvorum.cli.node.child_processes import TOPOLOGY_FILE
+from kvorum.cli.node.port_checks import Listener, check_apart
+from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_whole
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.credentials import SECURE_VARIABLE
+from kvorum.dynamodb.native_port import NativePort
+from kvorum.dynamodb.service import DynamoApi
+from kvorum.errors import SettingsInvalid
+from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.model.cluster.topology import (
+    ENTROPY_BYTES,
+    Member,
+    Topology,
+    encode_topology,
+    make_topology,
+)
+from kvorum.model.quorum import Durability
+from kvorum.server.disk.datadir import has_data
+from kvorum.server.disk.engine_registry import VOLATILE
+from kvorum.server.process import NodeOptions, RunningNode, Service, run_node
+from kvorum.server.signals import Signals
+
+NODE: Final = "a"
+PARTITIONS: Final = 4  # A Scan reads every partition, so a single node is fastest with few.
+POLL_SECONDS: Final = 0.02
+
+ApiAddress = Annotated[str, "--listen HOST[:PORT]", "Where to serve the DynamoDB API."]
+SeedFolder = Annotated[
+    Path | None,
+    "--load DIR",
+    "Create a table for each NAME.table.json in DIR, and import NAME.items.* into it.",
+    {"check": directory},
+]
+DataFolder = Annotated[
+    Path | None,
+    "--data DIR",
+    "Keep the tables in this directory. Without it they are in memory only.",
+    {"check": directory},
+]
+InsecureNetwork = Annotated[
+    bool,
+    "--allow-insecure-network",
+    "Listen beyond this machine, although anybody there can then read and write everything.",
+]
+NativePortNumber = Annotated[
+    int,
+    "--port PORT",
+    "The native port on 127.0.0.1, for kvorum's other commands.",
+    {"min": 1, "max": 65535},
+]
+AdminAddress = Annotated[
+    str, "--admin HOST[:PORT]", "Where to serve health checks, metrics and the admin page."
+]
+
+
+def dynamodb(
+    listen: ApiAddress = "127.0.0.1:8000",
+    load: SeedFolder = None,
+    data: DataFolder = None,
+    allow_insecure_network: InsecureNetwork = False,
+    port: NativePortNumber = FIRST_PORT,
+    admin: AdminAddress = "127.0.0.1:7490",
+    config: SettingsFile = None,
+) -> int:
+    """Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.
+
+    It has no replicas, no TLS and no users: any access key and region are accepted. For a cluster,
+    use kvorum up --dynamodb or kvorum serve --dynamodb.
+
+    With --load, requests wait until all tables are loaded. Tables that --data has already are left
+    as they are.
+    """
+    addresses = {
+        "--port": Address(HOST, port),
+        "--listen": read_address("--dynamodb", listen),
+        "--admin": read_address("--admin", admin),
+    }
+    check_apart([Listener(option, address) for option, address in addresses.items()])
+    for option, address in addresses.items():
+        if not is_loopback(address.host) and not allow_insecure_network:
+            raise SettingsInvalid(
+                f"{option} {address} is reachable from other machines or containers, and anybody "
+                "there could read and write everything. Add --allow-insecure-network to accept that"
+            )
+    seeds = [] if load is None else read_seeds(load)
+    os.environ.pop(SECURE_VARIABLE, None)  # It is for another cluster; this node has no TLS.
+    loader = _Loader(lambda: load_seeds(seeds, str(addresses["--port"])))
+    # Ports open in this order, so the health check also waits for the tables.
+    services = [
+        Service(addresses["--listen"], lambda node, address: _LoadedApi(node, address, loader)),
+        Service(addresses["--admin"], AdminPort),
+    ]
+    exit_code = 0
+    with Signals() as signals:
+        settings = read_config(config)
+        topology = _topology(data, port, settings.engine)
+        options = NodeOptions(
+            name=NODE,
+            data=None if data is None else data / NODE,
+            engine=VOLATILE if data is None else "",
+            config=settings,
+            services=services,
+            allow_insecure_network=allow_insecure_network,
+            founding=data is None or not has_data(data / NODE),
+            extensions=[NativePort.add_to],
+        )
+        exit_code = run_node(options, topology, signals)
+    if loader.error is not None:
+        raise loader.error
+    return exit_code
+
+
+def _topology(data: Path | None, port: int, engine: str) -> Topology:
+    """Return the topology of the node. A data directory has the same layout as for kvorum up."""
+    if data is None:
+        members = (Member(1, NODE, HOST, port),)
+        entropy = os.urandom(ENTROPY_BYTES)
+        return make_topology(members, 1, PARTITIONS, entropy, default_durability=Durability.NONE)
+    topology = local_topology(data, 1, engine, port, PARTITIONS)
+    file = data / TOPOLOGY_FILE
+    if not file.exists():
+        with using(file):
+            write_whole(file, encode_topology(topology))
+    return topology
+
+
+class _Loader(Thread):
+    """Loads the tables through the native port, while the node's event loop keeps running."""
+
+    def __init__(self, load: Callable[[], None]) -> None:
+        super().__init__(name="load", daemon=True)
+        self._load = load
+        self.error: Exception | None = None  # The command raises it after the node has stopped.
+        self.is_abandoned = False
+
+    def run(self) -> None:
+        try:
+            self._load()
+        except Exception as error:
+            if not self.is_abandoned:  # Otherwise the error only says that the node is stopping.
+                self.error = error
+
+
+class _LoadedApi(DynamoApi):
+    """The DynamoDB port, whose connections wait in the backlog until the tables are loaded."""
+
+    def __init__(self, node: RunningNode, address: Address, loader: _Loader) -> None:
+        super().__init__(node.turns, node.config, is_loopback(address.host))
+        self._loader = loader
+
+    async def open(
+        self, node: RunningNode, address: Address, listening: Sequence[socket.socket]
+    ) -> None:
+        stop_wanted = node.turns.env.stop_wanted
+        self._loader.start()
+        while self._loader.is_alive() and not stop_wanted.is_set():
+            await asyncio.sleep(POLL_SECONDS)
+        self._loader.is_abandoned = True
+        if self._loader.error is not None:
+            stop_wanted.set()
+        if not stop_wanted.is_set():
+            await super().open(node, address, listening)

@@ -1,0 +1,131 @@
+"""Creates DynamoDB tables from the files in a folder, and imports their items.
+
+``NAME.table.json`` is the input of CreateTable, or the output of DescribeTable. It may also have a
+``TimeToLiveSpecification``. ``NAME.items`` with any suffix is a file or folder to import.
+"""
+
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.cli.framework.common_options import connect_to
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.output import out
+from kvorum.cli.importer.command import import_records
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, SettingsInvalid, UnknownTable
+from kvorum.model.dynamodb_names import PREFIX
+
+DEFINITION_SUFFIX: Final = ".table.json"
+# A table has this tag until all of its items are loaded, so that an interrupted load is repeated.
+LOADING_TAG: Final = "kvorum:loading"
+Document = dict[str, Any]
+
+
+class Seed(NamedTuple):
+    """One table to create, and the files with its items."""
+
+    file: Path
+    definition: Document  # the input of CreateTable
+    time_to_live: Document  # empty if the file has no TimeToLiveSpecification
+    items: list[Path]
+
+
+def read_seeds(folder: Path) -> list[Seed]:
+    """Return the tables that a folder defines. Raises ``SettingsInvalid``."""
+    with using(folder):
+        files = sorted(file for file in folder.iterdir() if not file.name.startswith("."))
+    seeds = [_read_seed(file, files) for file in files if file.name.endswith(DEFINITION_SUFFIX)]
+    used = {file for seed in seeds for file in (seed.file, *seed.items)}
+    for file in files:
+        if file not in used and ".items" in file.name:
+            name = file.name.rpartition(".items")[0]
+            raise SettingsInvalid(f"{file} has no table: define it in {name}{DEFINITION_SUFFIX}")
+        if file not in used:
+            out.note(f"{file} is ignored: it is neither NAME{DEFINITION_SUFFIX} nor NAME.items.*")
+    names = [seed.definition["TableName"] for seed in seeds]
+    for seed, name in zip(seeds, names, strict=True):
+        if names.count(name) > 1:
+            raise SettingsInvalid(f"{seed.file}: another file defines the table {name} too")
+    return seeds
+
+
+def _read_seed(file: Path, others: list[Path]) -> Seed:
+    name = file.name.removesuffix(DEFINITION_SUFFIX)
+    try:
+        with using(file):
+            definition = msgspec.json.decode(file.read_bytes(), type=Document)
+        if "Table" in definition:
+            definition |= _definition_of(definition.pop("Table"))
+        time_to_live = msgspec.convert(definition.pop("TimeToLiveSpecification", {}), Document)
+    except (msgspec.DecodeError, UnicodeDecodeError, TypeError, AttributeError) as error:
+        raise SettingsInvalid(f"{file} is not the JSON definition of a table: {error}") from None
+    definition.setdefault("TableName", name)
+    if "ProvisionedThroughput" not in definition:
+        definition.setdefault("BillingMode", "PAY_PER_REQUEST")
+    items = [
+        other
+        for other in others
+        if f"{other.name}.".startswith(f"{name}.items.")
+        and not other.name.endswith(DEFINITION_SUFFIX)
+    ]
+    return Seed(file, definition, time_to_live, items)
+
+
+def _definition_of(described: Document) -> Document:
+    """Return the input of CreateTable for an on-demand table like one that was described."""
+    definition = _only(
+        described, "TableName", "AttributeDefinitions", "KeySchema", "StreamSpecification"
+    )
+    for kind in ("GlobalSecondaryIndexes", "LocalSecondaryIndexes"):
+        if indexes := described.get(kind):
+            definition[kind] = [
+                _only(index, "IndexName", "KeySchema", "Projection") for index in indexes
+            ]
+    return definition
+
+
+def _only(document: Document, *names: str) -> Document:
+    return {name: document[name] for name in names if name in document}
+
+
+def load_seeds(seeds: list[Seed], nodes: str) -> None:
+    """Create and fill the tables, except those that are complete already."""
+    if not seeds:
+        return
+    with connect_to(nodes, secure="") as client:
+        for seed in seeds:
+            try:
+                _load(client, seed, nodes)
+            except BadRequest as error:
+                raise SettingsInvalid(f"{seed.file}: {error}") from None
+
+
+def _load(client: Client, seed: Seed, nodes: str) -> None:
+    def call(operation: str, request: Document, writes: bool = False) -> Any:
+        return msgspec.json.decode(run_operation(client, operation, request, writes) or b"{}")
+
+    name = seed.definition["TableName"]
+    table = {"TableName": name}
+    try:
+        arn = call("DescribeTable", table)["Table"]["TableArn"]
+    except UnknownTable:
+        tags = [*seed.definition.get("Tags", ()), {"Key": LOADING_TAG, "Value": ""}]
+        created = call("CreateTable", seed.definition | {"Tags": tags}, writes=True)
+        arn = created["TableDescription"]["TableArn"]
+    tags = call("ListTagsOfResource", {"ResourceArn": arn}).get("Tags", [])
+    if all(tag["Key"] != LOADING_TAG for tag in tags):
+        out.note(f"table {name} exists already, and is left as it is")
+        return
+    out.note(f"loading table {name}")
+    expiry = call("DescribeTimeToLive", table)["TimeToLiveDescription"]
+    wanted = seed.time_to_live
+    if wanted and wanted.get("Enabled", True) and expiry["TimeToLiveStatus"] == "DISABLED":
+        specification = {"TimeToLiveSpecification": {"Enabled": True} | wanted}
+        call("UpdateTimeToLive", table | specification, writes=True)
+    if seed.items:
+        first, *more = map(str, seed.items)
+        import_records(first, more, table=PREFIX + name, from_start=True, nodes=nodes)
+    call("UntagResource", {"ResourceArn": arn, "TagKeys": [LOADING_TAG]}, writes=True)

@@ -1,0 +1,120 @@
+"""The topology of a cluster that ``kvorum up`` runs: made once, and held against its options."""
+
+import os
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.local.scale import node_name
+from kvorum.cli.node.child_processes import TOPOLOGY_FILE, own_members
+from kvorum.cli.node.settings import read_topology
+from kvorum.errors import SettingsInvalid
+from kvorum.model.cluster.regions import region_from_text, region_name
+from kvorum.model.cluster.topology import (
+    DEFAULT_N,
+    ENTROPY_BYTES,
+    MAX_MEMBER_ID,
+    MEMBER_NAME,
+    Member,
+    Topology,
+    make_topology,
+)
+from kvorum.model.quorum import Durability
+from kvorum.server.disk.datadir import has_data
+
+FIRST_NODES: Final = 3
+FIRST_PORT: Final = 7401
+HOST: Final = "127.0.0.1"
+
+
+def region_names(text: str) -> list[str]:
+    """Return the regions in a list such as ``eu,us``. Raises ``ValueError``."""
+    names = text.split(",") if text else []
+    for name in names:
+        if MEMBER_NAME.fullmatch(name) is None:
+            raise ValueError(
+                "must be names with commas between them, each of a-z 0-9 _ . - and with a letter "
+                "or digit first"
+            )
+    if len(names) > len(set(names)):
+        raise ValueError("names a region twice")
+    return [region_from_text(name) for name in names]
+
+
+def local_topology(
+    data: Path, nodes: int | None, engine: str, port: int, partitions: int,
+    regions: Sequence[str] = (),
+) -> Topology:  # fmt: skip
+    """Return the topology in ``data``, made there if it is missing.
+
+    There are so many ``nodes`` in each region.
+    """
+    if data.exists() and not data.is_dir():
+        raise SettingsInvalid(f"{data} is a file, not a directory: give another one with --data")
+    file = data / TOPOLOGY_FILE
+    if file.exists():
+        topology = read_topology(file)
+        _check_options(file, topology, nodes, engine, port, regions)
+        return topology
+    _check_new(data)
+    places = [region for region in regions or ("",) for _ in range(nodes or FIRST_NODES)]
+    if port + len(places) - 1 > MAX_MEMBER_ID:
+        raise SettingsInvalid(f"--port {port}: {len(places)} ports from there on do not exist")
+    members = tuple(
+        Member(index + 1, node_name(index), HOST, port + index, region=region)
+        for index, region in enumerate(places)
+    )
+    topology = make_topology(
+        members,
+        DEFAULT_N,  # Fewer nodes keep as many copies as they can, until others join.
+        partitions,
+        os.urandom(ENTROPY_BYTES),
+        default_durability=Durability.NONE if engine == "memory" else Durability.ONE,
+    )
+    with using(data):
+        data.mkdir(parents=True, exist_ok=True)
+    return topology
+
+
+def _check_options(
+    file: Path, topology: Topology, nodes: int | None, engine: str, port: int,
+    regions: Sequence[str],
+) -> None:  # fmt: skip
+    """Raise ``SettingsInvalid`` if the cluster is another one than the options ask for."""
+    if regions and sorted(regions) != [*topology.regions]:
+        known = ", ".join(map(region_name, topology.regions))
+        raise SettingsInvalid(
+            f"{file} is of a cluster with the regions {known}: leave --regions out, or give "
+            "another directory with --data. A node can join in a new region: kvorum serve --region"
+        )
+    own = Counter(member.region for member in own_members(topology, file.parent))
+    present = max(own.values())
+    if nodes not in (None, present):
+        raise SettingsInvalid(
+            f"{file} is of a cluster of {present} nodes, not {nodes}: give --nodes {present}, "
+            f"or another directory with --data. Once it runs, kvorum up --scale {nodes} "
+            "changes that"
+        )
+    if topology.members[0].port != port:
+        raise SettingsInvalid(
+            f"{file} is of a cluster whose first port is {topology.members[0].port}, not "
+            f"{port}: give --port {topology.members[0].port}, or another directory"
+        )
+    if engine == "memory" and topology.default_durability != Durability.NONE:
+        raise SettingsInvalid(
+            f"{file} promises writes on disk, which --engine memory cannot keep: give another "
+            "directory with --data"
+        )
+
+
+def _check_new(data: Path) -> None:
+    """Refuse to begin a new cluster over the data of another one."""
+    orphans = sorted(one.name for one in data.iterdir() if has_data(one)) if data.is_dir() else []
+    if orphans:
+        raise SettingsInvalid(
+            f"{data / TOPOLOGY_FILE} is gone, while {data} has the data of {', '.join(orphans)}, "
+            "which belongs to the cluster of that file: restore it, or give another directory "
+            "with --data"
+        )

@@ -1,0 +1,64 @@
+"""``kvorum up --cut`` and ``--heal``: a broken cable between the regions of a local cluster.
+
+The nodes look at a file in the cluster's folder (``server/net/network_split.py``), so the command only writes
+that, and waits until they have noticed.
+"""
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from kvorum.admin.region_status import cut_text, regions_of
+from kvorum.cli.cluster.certificates import local_file
+from kvorum.cli.framework.output import out
+from kvorum.cli.local.scale import check_running
+from kvorum.cli.node.child_processes import TOPOLOGY_FILE
+from kvorum.cli.node.settings import read_topology, write_whole
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest
+from kvorum.model.cluster.regions import region_name
+from kvorum.retry import AGAIN_SECONDS, Patience
+
+CUT_FILE: Final = "cut"
+NOTICE_SECONDS: Final = 20.0  # in which nodes notice, if any is to
+
+
+def no_cut(data: Path) -> Path:
+    """Return the file that names the regions which are cut off, after a cut of an earlier run."""
+    file = data.absolute() / CUT_FILE
+    file.unlink(missing_ok=True)
+    return file
+
+
+def cut_regions(data: Path, wanted: Sequence[str]) -> None:
+    """Cut regions off from the others, or end the cut if none is ``wanted``."""
+    check_running(data)
+    topology = read_topology(data / TOPOLOGY_FILE)
+    known = [region_name(region) for region in topology.regions]
+    names = [region_name(region) for region in wanted]
+    if len(known) == 1:
+        raise BadRequest(
+            f"the cluster in {data} has one region: kvorum up --regions eu,us starts one with two, "
+            "in another directory"
+        )
+    for name in names:
+        if name not in known:
+            raise BadRequest(f"there is no region {name}; there are {', '.join(known)}")
+    if len(wanted) == len(known):
+        raise BadRequest("name the regions on one side of the cut only")
+    if wanted:
+        write_whole(data / CUT_FILE, " ".join(names).encode())
+    else:
+        (data / CUT_FILE).unlink(missing_ok=True)
+    addresses = [member.address for member in topology.members]
+    patience = Patience(NOTICE_SECONDS)
+    with Client(addresses, secure=local_file(data, False)) as client:
+        while True:
+            text = cut_text(regions_of(client.learn_topology(), client.statuses()))
+            if bool(text) == bool(wanted) or patience.is_over():
+                break
+            out.progress("waiting until the nodes notice")
+            time.sleep(AGAIN_SECONDS)
+    out.json({"cut": names, "text": text})
+    out.line(f"{text}. To end the cut: kvorum up --heal" if text else "all regions hear each other")

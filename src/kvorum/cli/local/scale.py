@@ -1,0 +1,265 @@
+"""``kvorum up --scale``: more nodes, or fewer, for a cluster that ``kvorum up`` runs.
+
+The command asks the cluster itself to let nodes go. New nodes have to be started by the ``kvorum
+up`` that runs, since they end with it: the command leaves a wish in the cluster's folder, and finds
+the answer there. Who has the folder's lock is the one that runs.
+"""
+
+import contextlib
+import os
+import time
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import astuple
+
+from kvorum.admin.rebalance_progress import planned_copies
+from kvorum.cli.cluster.certificates import local_file
+from kvorum.cli.cluster.members import moves_ahead, watch_moves
+from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS
+from kvorum.cli.framework.output import out
+from kvorum.cli.node.child_processes import (
+    PORT_MAX,
+    TOPOLOGY_FILE,
+    LocalCluster,
+    NodePorts,
+    NodeProcess,
+    node_document,
+    port_problem,
+)
+from kvorum.cli.node.port_checks import keep_ports
+from kvorum.cli.node.settings import read_topology, write_whole
+from kvorum.client.net.addresses import Address
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError
+from kvorum.model.cluster.regions import region_name, views_of
+from kvorum.model.cluster.topology import Member, Topology
+from kvorum.server.disk.filesystem import DiskFolder
+
+WISH_FILE: Final = "scale.json"
+ANSWER_FILE: Final = "scaled.json"
+LOOK_SECONDS: Final = 0.1
+
+
+class Wish(msgspec.Struct):
+    """The wish of the command for more nodes, and what the running ``kvorum up`` made of it.
+
+    The two may be of different releases.
+    """
+
+    id: str = ""
+    more: int = 0  # nodes to start
+    regions: list[str] = []  # that of each, as people name it; those of older releases name none
+    nodes: dict[str, dict[str, object]] = {}  # those that have joined, by name
+    problems: list[str] = []  # why others have not
+
+
+def is_running(data: Path) -> bool:
+    """Return whether a ``kvorum up`` runs a cluster in this folder."""
+    if not (data / TOPOLOGY_FILE).exists():
+        return False
+    with contextlib.closing(DiskFolder(str(data))) as folder:
+        try:
+            folder.lock()
+        except InUse:
+            return True
+    return False
+
+
+def check_running(data: Path) -> None:
+    """Raise ``CommandFailed`` unless a cluster runs in this folder."""
+    if not is_running(data):
+        raise CommandFailed(
+            f"no cluster runs in {data}: start it with kvorum up, and type this in another "
+            "terminal; --data names another folder"
+        )
+
+
+def node_name(index: int) -> str:
+    """Return a node's name: a, b, ... z, and then n27, n28, ..."""
+    return chr(ord("a") + index) if index < 26 else f"n{index + 1}"
+
+
+# What the command does.
+
+
+def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
+    """Let the cluster that runs in a folder have so many nodes in each region."""
+    check_running(data)
+    addresses = [member.address for member in read_topology(data / TOPOLOGY_FILE).members]
+    file = local_file(data, False)
+    with Client(addresses, timeout_seconds=CHANGE_TIMEOUT_SECONDS, secure=file) as client:
+        topology = client.learn_topology()
+        views = views_of(topology)
+        if any(wanted < min(each.n, len(each.staying)) for each in views) and not fewer_copies:
+            raise BadRequest(
+                f"with {wanted} nodes there would be fewer than n={topology.n} copies of "
+                "everything; allow it with --fewer-copies"
+            )
+        going: list[Member] = []
+        back: list[str] = []
+        regions: list[str] = []  # of nodes to be started
+        for region, view in zip(topology.regions, views, strict=True):
+            going += sorted(view.staying, key=lambda member: member.id)[wanted:]
+            lacking = wanted - len(view.staying)
+            returning = _take_back(client, view, lacking)
+            back += returning
+            regions += [region_name(region)] * (lacking - len(returning))
+        for member in reversed(going):
+            client.change_member(member.name, "leave", fewer_copies=fewer_copies)
+        left = [member.name for member in going]
+        answer = _ask_for(data, regions) if regions else Wish()
+        coming = [*back, *answer.nodes]
+        topology = client.learn_topology()
+        if coming or going:
+            parts = [f"{', '.join(coming)} joined"] if coming else []
+            parts += [f"{', '.join(left)} will leave"] if left else []
+            out.note(
+                f"{'; '.join(parts)}; {moves_ahead(client)}. Ctrl-C stops watching, not the change"
+            )
+            planned = planned_copies(topology)
+            topology = watch_moves(client, lambda now: _is_over(now, planned))
+        statuses = client.statuses()
+    names = [member.name for member in topology.members]
+    out.json({"nodes": names, "joined": coming, "left": left, "epoch": topology.epoch})
+    if answer.problems:
+        raise CommandFailed("; ".join(answer.problems))
+    nodes = "node" if len(names) == 1 else "nodes"
+    out.line(f"{len(names)} {nodes}: {', '.join(names)}; every copy has its place")
+    if down := [name for name in names if isinstance(statuses.get(name), KvorumError)]:
+        out.note(f"no answer from {', '.join(down)}: kvorum status shows how to start such a node")
+
+
+def _take_back(client: Client, topology: Topology, wanted: int) -> list[str]:
+    """Let nodes stay that are about to leave, rather than start new ones."""
+    found: list[str] = []
+    for member in topology.members:
+        if len(found) < wanted and member.state == "leaving":
+            with contextlib.suppress(BadRequest):  # It has just gone.
+                client.change_member(member.name, "stay")
+                found.append(member.name)
+    return found
+
+
+def _ask_for(data: Path, regions: list[str]) -> Wish:
+    """Let the running ``kvorum up`` start nodes; return once they have joined, or failed."""
+    wish = Wish(os.urandom(8).hex(), len(regions), regions)
+    write_whole(data / WISH_FILE, msgspec.json.encode(wish))
+    while True:
+        with contextlib.suppress(FileNotFoundError):
+            answer = msgspec.json.decode((data / ANSWER_FILE).read_bytes(), type=Wish)
+            if answer.id == wish.id:
+                return answer
+        if not is_running(data):
+            raise CommandFailed(f"the kvorum up that ran in {data} has ended")
+        time.sleep(LOOK_SECONDS)
+
+
+def _is_over(topology: Topology, planned: dict[int, int]) -> bool:
+    """Return whether everybody owns what was planned, and nobody is about to go."""
+    if any(member.state for member in topology.members):
+        return False
+    owning = {owner for entry in topology.partitions for owner in entry.owners}
+    there = {member.id for member in topology.members}
+    return planned.keys() & there <= owning and not any(each.others for each in topology.partitions)
+
+
+# What the running ``kvorum up`` does.
+
+
+class Scaling:
+    """Starts the nodes that ``kvorum up --scale`` wishes for, and notes who has left."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._cluster = cluster
+        self._starting: list[NodeProcess] = []
+        self._wish = Wish()
+        for file in (WISH_FILE, ANSWER_FILE):
+            (cluster.folder / file).unlink(missing_ok=True)  # Of an earlier run.
+
+    def look(self) -> None:
+        """Do what there is to do, without waiting for anything."""
+        if self._starting:
+            for node in self._starting[:]:
+                self._look_at(node)
+            if not self._starting:
+                self._finish()
+            return
+        file = self._cluster.folder / WISH_FILE
+        if not file.exists():
+            return
+        self._wish = msgspec.json.decode(file.read_bytes(), type=Wish)
+        file.unlink()
+        try:
+            for region in self._wish.regions or [""] * self._wish.more:
+                self._starting.append(self._start(region))
+        except KvorumError as error:
+            self._wish.problems.append(str(error))
+        if not self._starting:
+            self._finish()
+
+    def _start(self, region: str) -> NodeProcess:
+        """Start one more node, on the next ports that are free; in the only region without one."""
+        cluster = self._cluster
+        nodes = list(cluster.processes.values())
+        name = self._free_name()
+        taken = {port for node in nodes for port in (node.member.port, *astuple(node.ports))}
+        host = nodes[0].member.host
+
+        def free(port: int) -> int:
+            while port in taken or port_problem(name, host, port):
+                port += 1
+                if port > PORT_MAX:
+                    raise CommandFailed(f"there is no free port for node {name}")
+            taken.add(port)
+            return port
+
+        address = Address(host, free(nodes[0].member.port))
+        ports = NodePorts(*[free(port) if port else 0 for port in astuple(nodes[0].ports)])
+        return cluster.add_node(name, address, ports, region)
+
+    def _free_name(self) -> str:
+        """Return a name that no node has had here: the data of one that has left stays its own."""
+        folder = self._cluster.folder
+        known = {member.name for member in self._cluster.topology.members}
+        known |= self._cluster.processes.keys() | {file.stem for file in folder.iterdir()}
+        return next(name for name in map(node_name, count()) if name not in known)
+
+    def _look_at(self, node: NodeProcess) -> None:
+        if node.listens():
+            self._starting.remove(node)
+            self._wish.nodes[node.name] = node_document(node)
+            out.json({"joined": node.name, **node_document(node)})
+            out.line(f"node {node.name} has joined, on {node.address}")
+        elif not node.running:
+            self._starting.remove(node)
+            node.wait()
+            del self._cluster.processes[node.name]
+            said = node.said().strip().splitlines()
+            self._wish.problems.append(f"node {node.name}: {said[-1] if said else 'it ended'}")
+
+    def _finish(self) -> None:
+        self._cluster.keep_topology()
+        keep_ports(self._cluster.folder, self._cluster.processes.values())
+        write_whole(self._cluster.folder / ANSWER_FILE, msgspec.json.encode(self._wish))
+
+    def is_starting(self, node: NodeProcess) -> bool:
+        """Return whether a node has yet to join."""
+        return node in self._starting
+
+    def has_left(self, node: NodeProcess) -> bool:
+        """Return whether a node that has ended is not a member any more; forget it then."""
+        if node.exit_code != 0:
+            return False
+        topology = self._cluster.keep_topology()
+        if topology is None or topology.named(node.name) is not None:
+            return False
+        del self._cluster.processes[node.name]
+        out.json({"left": node.name})
+        text = f"node {node.name} has left the cluster"
+        if node.data.exists():
+            text += f"; {node.data} can be deleted"
+        out.line(text)
+        return True

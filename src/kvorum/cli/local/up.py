@@ -1,0 +1,301 @@
+"""``kvorum up``: a cluster on this machine, one process a node, as long as the command runs."""
+
+import shlex
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple
+
+from kvorum.cli.cluster.certificates import local_file
+from kvorum.cli.framework.common_options import EngineName, directory
+from kvorum.cli.framework.output import out
+from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology, region_names
+from kvorum.cli.local.network_split import cut_regions, no_cut
+from kvorum.cli.local.scale import Scaling, is_running
+from kvorum.cli.local.scale import scale as scale_cluster
+from kvorum.cli.node.child_processes import (
+    LocalCluster,
+    NodeProcess,
+    Stop,
+    node_document,
+    own_members,
+)
+from kvorum.cli.node.port_checks import check_native_ports, further_ports, keep_ports
+from kvorum.cli.node.settings import DEFAULT_PORTS, SettingsFile, read_config
+from kvorum.errors import CommandFailed, InUse
+from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.topology import DEFAULT_PARTITIONS, REGIONS_FORMAT, needed_format
+from kvorum.server.disk.filesystem import DiskFolder
+
+DYNAMODB_PARTITIONS: Final = 128
+
+
+Regions = Annotated[
+    str,
+    "--regions NAME,...",
+    "Let a new cluster have these regions, each with --nodes nodes and a copy of everything.",
+    {"check": region_names},
+]
+Cut = Annotated[
+    str,
+    "--cut REGION,...",
+    "Cut regions off from the others in the cluster that runs in DIR, as if a cable was broken.",
+    {"check": region_names},
+]
+Heal = Annotated[bool, "--heal", "End the cut."]
+Scale = Annotated[
+    int | None,
+    "--scale N",
+    "Let the cluster that runs in DIR have so many nodes.",
+    {"min": 1, "max": 100},
+]
+FewerCopies = Annotated[bool, "--fewer-copies", "With --scale: allow fewer nodes than copies."]
+Secure = Annotated[
+    bool, "--secure", "Speak TLS and ask clients for logins, from now on, as DIR keeps it."
+]
+
+Dynamodb = Annotated[
+    bool, "--dynamodb", "Serve DynamoDB's API, too, on ports 8000, 8001 and so on."
+]
+DynamodbPort = Annotated[
+    int | None,
+    "--dynamodb-port PORT",
+    "The first node's port for DynamoDB's API; 8000 with --dynamodb alone.",
+    {"min": 1, "max": 65535},
+]
+HttpPort = Annotated[
+    int | None,
+    "--http-port PORT",
+    "The first node's port for HTTP; 0: none. By default 80 above --port, or just behind "
+    "the native ports of more than 80 nodes.",
+    {"min": 0, "max": 65535},
+]
+AdminPort = Annotated[
+    int | None,
+    "--admin-port PORT",
+    "The first node's administration port; 0: none. By default 90 above --port, or just "
+    "behind the HTTP ports of more than 10 nodes.",
+    {"min": 0, "max": 65535},
+]
+Partitions = Annotated[
+    int | None,
+    "--partitions N",
+    "Equal parts of the ring, a power of two, fixed for ever. By default 1024, and 128 "
+    "with --dynamodb, whose scans ask for each.",
+]
+WATCH_SECONDS: Final = 0.2
+# Exit codes of nodes that somebody has stopped or killed.
+FROM_OUTSIDE: Final = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
+
+RUNS_ALREADY: Final = (
+    "the cluster in {} runs already. If one of its nodes is down, kvorum status shows how to start "
+    "that; kvorum up --scale N changes how many there are"
+)
+
+
+class Change(NamedTuple):
+    """The options that change a cluster which runs, from another terminal."""
+
+    scale: Scale = None
+    fewer_copies: FewerCopies = False
+    cut: Cut = ""
+    heal: Heal = False
+
+    def make(self, data: Path) -> bool:
+        """Make the change that is asked for; return whether any is."""
+        if self.scale is not None:
+            scale_cluster(data, self.scale, self.fewer_copies)
+        elif self.cut or self.heal:
+            cut_regions(data, region_names(self.cut))
+        return self.scale is not None or bool(self.cut) or self.heal
+
+
+NO_CHANGE: Final = Change()
+
+
+def up(
+    nodes: Annotated[
+        int | None,
+        "--nodes N",
+        "How many nodes, each a process of its own, in each region; 3 at first.",
+        {"min": 1, "max": 100},
+    ] = None,
+    change: Change = NO_CHANGE,
+    regions: Regions = "",
+    data: Annotated[
+        Path, "--data DIR", "Where everything is kept; made if missing.", {"check": directory}
+    ] = Path("kvorum-data"),
+    engine: EngineName = None,
+    port: Annotated[
+        int, "--port PORT", "The first node's port; the others follow.", {"min": 1, "max": 65535}
+    ] = FIRST_PORT,
+    http_port: HttpPort = None,
+    admin_port: AdminPort = None,
+    dynamodb: Dynamodb = False,
+    dynamodb_port: DynamodbPort = None,
+    partitions: Partitions = None,
+    config: SettingsFile = None,
+    secure: Secure = False,
+) -> None:
+    """Run a cluster on this machine until Ctrl-C, which stops all nodes cleanly.
+
+    The data stays, and the next kvorum up goes on with it. A node that ends is reported and the
+    others go on. The exit code is 1 if one has failed, and was not stopped or killed.
+
+    Nodes join or leave while it runs with 'kvorum up --scale N' in another terminal. Ctrl-C there
+    stops watching, not the change.
+    """
+    if change.make(data):
+        return
+    kept_in = engine or read_config(config).engine
+    first = dynamodb_port or (DEFAULT_PORTS["--dynamodb"] if dynamodb else 0)
+    parts = partitions or (DYNAMODB_PARTITIONS if first else DEFAULT_PARTITIONS)
+    topology = local_topology(data, nodes, kept_in, port, parts, region_names(regions))
+    members = own_members(topology, data)
+    if is_running(data):
+        raise InUse(RUNS_ALREADY.format(data))
+    check_native_ports(members)
+    file = local_file(data, secure)
+    options = ["--config", str(config.absolute())] if config is not None else []
+    if needed_format(topology.members) == REGIONS_FORMAT:
+        options += ["--cut-file", str(no_cut(data))]
+    ports = further_ports(data, members, port, http_port, admin_port, first)
+    with (
+        locked(data),
+        Stop() as stop,
+        LocalCluster(topology, data, kept_in, options, ports, file) as cluster,
+    ):
+        _start(cluster, stop)
+        keep_ports(data, cluster.processes.values())
+        _say_ready(cluster)
+        ended = [cluster.processes[name] for name in watch(cluster, stop)]
+        out.note("stopping")
+        cluster.stop()
+    _say_stopped(data, ended, stop.number != 0)
+
+
+def _start(cluster: LocalCluster, stop: Stop) -> None:
+    """Start all nodes, and show what is waited for."""
+    names = ", ".join(cluster.processes)
+    out.note(f"starting nodes {names}; their data and logs are in {cluster.folder}")
+    cluster.start()
+
+    def while_waiting(problem: str) -> None:
+        stop.check()
+        out.progress(problem)
+
+    cluster.wait_until_ready(while_waiting)
+
+
+@contextmanager
+def locked(data: Path) -> Iterator[None]:
+    """Keep other clusters out of the folder, and show that this one runs, while inside."""
+    with closing(DiskFolder(str(data))) as folder:
+        folder.lock()
+        yield
+
+
+def _say_ready(cluster: LocalCluster) -> None:
+    addresses = ",".join(cluster.addresses)
+    nodes = {node.name: node_document(node) for node in cluster.processes.values()}
+    out.json({"ready": True, "addresses": addresses, "nodes": nodes})
+    scheme = "https" if cluster.secure else "http"
+    firsts = {node.member.region: node for node in reversed(cluster.processes.values())}
+    several = len(firsts) > 1
+    out.table(
+        ["node", *(["region"] if several else []), "!address", "!http", "!admin page", ">process"],
+        [
+            [
+                node.name,
+                *([region_name(node.member.region)] if several else []),
+                node.address,
+                f"{scheme}://{node.http}" if node.http else "none",
+                f"{scheme}://{node.admin}/" if node.admin else "none",
+                str(node.pid),
+            ]
+            for node in cluster.processes.values()
+        ],
+    )
+    out.line()
+    first = next(iter(cluster.processes.values())).member
+    if served := [node.dynamodb for node in cluster.processes.values() if node.dynamodb]:
+        ports = ", ".join([str(served[0]), *[str(other.port) for other in served[1:]]])
+        out.line(f"DynamoDB's API: {scheme}://{ports}")
+    out.line("Ready. In another terminal:")
+    if (first.host, first.port) != (HOST, FIRST_PORT):
+        # A client stays in the region of the node that answers first.
+        near = [each for each in cluster.processes.values() if each.member.region == first.region]
+        out.line(f"  export KVORUM_NODES={','.join(node.address for node in near)}")
+    if cluster.secure:
+        out.line(f"  export KVORUM_SECURE={shlex.quote(cluster.secure)}")
+    out.line("  kvorum put alice book")
+    out.line("  kvorum get alice")
+    if several:
+        far = next(iter(firsts.values()))  # The last region comes first.
+        name = region_name(far.member.region)
+        out.line(f"  kvorum get alice --nodes {far.address}     # in {name}")
+        out.line(f"  kvorum up --cut {name}")
+        out.line("  kvorum up --heal")
+    out.line("  kvorum status")
+    http = next(iter(cluster.processes.values())).http
+    if cluster.secure:
+        out.line("  kvorum user add shop --write default --monitor")
+    elif http is not None:
+        out.line(f"  curl -i http://{http}/tables/default/keys/alice")
+    out.line("Ctrl-C stops all nodes; the data stays.")
+
+
+def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
+    """Say how it was, once no node runs; raise ``CommandFailed`` if any has failed before that."""
+    failed = [node.name for node in ended if node.exit_code not in FROM_OUTSIDE or not was_asked]
+    if failed:
+        raise CommandFailed(f"{', '.join(failed)} died; see the logs in {data}")
+    out.note(f"stopped; the data is in {data}")
+    for node in ended:
+        out.note(f"{node.ended()} before that")
+
+
+def watch(cluster: LocalCluster, stop: Stop) -> list[str]:
+    """Wait until we are asked to stop or nobody is left; return the names of the nodes that died.
+
+    One that was started again by hand is not among them: it is in the hands of who has done so.
+    """
+    dead: list[str] = []
+    taken_over: list[str] = []
+    scaling = Scaling(cluster)
+    nodes = cluster.processes
+    while not stop.number and len(dead) + len(taken_over) < len(nodes):
+        if stop.take_hangup():
+            for node in nodes.values():
+                node.signal(signal.SIGHUP)
+        for node in list(nodes.values()):
+            if node.running or scaling.is_starting(node):
+                continue
+            if node.name in taken_over:
+                node.runs_elsewhere()  # which keeps its process id in the file
+            elif node.name not in dead:
+                node.wait()  # which takes its process id out of the file
+                if not scaling.has_left(node):
+                    dead.append(node.name)
+                    say_dead(node)
+            elif node.runs_elsewhere():
+                dead.remove(node.name)
+                taken_over.append(node.name)
+                out.json({"back": node.name})
+                out.line(f"node {node.name} runs again; who started it has to stop it, too")
+        scaling.look()
+        time.sleep(WATCH_SECONDS)
+    cluster.keep_topology()
+    return dead
+
+
+def say_dead(node: NodeProcess) -> None:
+    code = node.exit_code or 0
+    out.json({"died": node.name, "exit_code": code})
+    out.line(f"{node.ended()}; the others go on. Its log: {node.log}")
+    last = node.said().rstrip().splitlines()[-3:]
+    for line in last if code != -signal.SIGKILL else []:
+        out.line(f"  {line}")
+    out.line(f"To bring it back, in another terminal in this folder:\n  {node.typed}")

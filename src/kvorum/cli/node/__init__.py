@@ -1,0 +1,1 @@
+"""Commands that run one node or work on its data directory."""

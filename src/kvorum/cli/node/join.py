@@ -1,0 +1,250 @@
+"""Brings a new node into a running cluster, before it starts.
+
+The node asks any member to let it in, and starts with the topology that it gets as the answer. A
+copy stays beside the data, as that of each node does, so that the next start needs nobody. A node
+that has data is a member already: it only tells the others its address, where that has changed.
+"""
+
+import contextlib
+import shlex
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple
+
+from kvorum.admin.rebalance_progress import about_text, planned_copies, seconds_to_move
+from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
+from kvorum.cli.framework.output import out
+from kvorum.cli.node.settings import read_address, read_topology, write_whole
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.credentials import read_login
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, KvorumError, NoNodeReachable, SettingsInvalid
+from kvorum.model.cluster.host_checks import refusal
+from kvorum.model.cluster.regions import HOME, region_from_text, region_name
+from kvorum.model.cluster.topology import (
+    MAX_MEMBER_ID,
+    Member,
+    Topology,
+    decode_topology,
+    encode_topology,
+)
+from kvorum.model.placement.report import uneven_zones
+from kvorum.retry import AGAIN_SECONDS, insist
+from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, cannot_use, has_data
+from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.net.listen import check_reachable
+from kvorum.storage.engine import StorageError
+from kvorum.storage.identity import Identity, read_identity
+
+ALIKE: Final = 0.7  # how alike two regions are, from 0 to 1, of which one is meant for the other
+PATIENCE_SECONDS: Final = 60  # for some member to answer: the cluster may be starting, too
+
+
+class Place(NamedTuple):
+    """The options that say where a node joins."""
+
+    zone: Annotated[str, "--zone ZONE", "With --join: what fails together with this node."] = ""
+    weight: Annotated[
+        int,
+        "--weight N",
+        "With --join: its share of the data, relative to the others.",
+        {"min": 1},
+    ] = 1
+    region: Annotated[
+        str,
+        "--region NAME",
+        "With --join: the region of the node, which has a copy of everything of its own. A new "
+        "name makes a new region.",
+    ] = ""
+
+
+ANYWHERE: Final = Place()
+
+
+def joined_topology(
+    name: str, join: str | None, listen: str | None, place: Place, data: Path | None,
+    secure: Path | None,
+) -> Topology:  # fmt: skip
+    """Return the topology of a node that joins a cluster now, or has data of one."""
+    kept = data / TOPOLOGY_FILE if data is not None else None
+    if kept is not None and kept.exists():
+        topology = read_topology(kept)
+        _check_region(topology, name, place.region)
+        known = {each.name: Address(each.host, each.port) for each in topology.members}
+        if join is None or listen is None or known.get(name) == read_address("--listen", listen):
+            return topology
+    if join is None:
+        raise SettingsInvalid(_which_cluster(data))
+    if listen is None:
+        raise SettingsInvalid("--join needs --listen HOST:PORT, where the others reach this node")
+    _check_addresses(join, listen)
+    owner = _owner_of(data) if data is not None else None
+
+    def enter() -> tuple[bytes, str]:
+        file = str(secure or "")
+        # KVORUM_REGION is ignored: it may name the region that this node is about to found.
+        with connect_to(
+            join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=""
+        ) as client:
+            if owner is not None:
+                return _move(name, listen, owner, client)
+            return _enter(name, listen, place, client)
+
+    def tell(error: KvorumError) -> None:
+        waits = "no answer yet" if isinstance(error, NoNodeReachable) else str(error)
+        out.note(f"waiting for {join} to let {name} in: {waits}")
+
+    try:
+        document, told = insist(enter, PATIENCE_SECONDS, tell)
+    except BadRequest as error:
+        raise SettingsInvalid(f"cannot join: {error}") from None
+    if data is not None:
+        write_whole(data / TOPOLOGY_FILE, document)  # The next start needs it.
+    out.note(told)
+    return decode_topology(document)
+
+
+def _which_cluster(data: Path | None) -> str:
+    """Return the message for a person who starts a node without naming a cluster."""
+    found = "which cluster?"
+    if data is not None and has_data(data) and (owner := _owner_of(data)) is not None:
+        found = f"{data} is of node {owner.name} in cluster {owner.cluster}."
+    elif data is not None:
+        found = f"{data} has no data of a node, so which cluster?"
+    return (
+        f"{found} Give --topology FILE, the file that the cluster's first nodes were started with, "
+        "or --join HOST:PORT, the address of any of its nodes, and --listen HOST:PORT"
+    )
+
+
+def _check_addresses(join: str, listen: str) -> None:
+    """Refuse addresses that are of no use to the other side."""
+    own = read_address("--listen", listen)
+    if text := refusal(own.host, ()):
+        raise SettingsInvalid(f"--listen: {text}")
+    try:
+        nodes = read_login(join).addresses
+    except BadRequest as error:
+        raise SettingsInvalid(f"--join: {error}") from None
+    if nodes == [own]:
+        raise SettingsInvalid(
+            f"--join {own} is this node's own address: give that of another node, which is in the "
+            "cluster already"
+        )
+
+
+def _check_reachable(name: str, listen: str, topology: Topology) -> None:
+    """Refuse an address that only this machine can use if others are elsewhere."""
+    own = Member(MAX_MEMBER_ID, name, *read_address("--listen", listen))
+    check_reachable([own, *(each for each in topology.members if each.name != name)])
+
+
+def _check_region(topology: Topology, name: str, region: str) -> None:
+    """Raise ``SettingsInvalid`` if a member belongs to another region than was typed, if any."""
+    member = topology.named(name)
+    if region and member is not None and member.region != region_from_text(region):
+        raise SettingsInvalid(
+            f"{name} belongs to region {region_name(member.region)}; let it leave, and join anew"
+        )
+
+
+def warn_of_ignored_place(topology: Topology, name: str, place: Place) -> None:
+    """Warn if --zone or --weight differ from the topology, because they apply only to a join."""
+    member = topology.named(name)
+    if member is None:
+        return
+    ignored = []
+    if place.zone and place.zone != member.zone:
+        ignored.append(f"--zone {shlex.quote(place.zone)}")
+    if place.weight != ANYWHERE.weight and place.weight != member.weight:
+        ignored.append(f"--weight {place.weight}")
+    if ignored:
+        options = " ".join(ignored)
+        out.note(
+            f"warning: ignoring {options}, because {name} is already a member of the cluster. "
+            f"To apply the change, run: kvorum set-node {name} {options}"
+        )
+
+
+def _region_to_join(topology: Topology, typed: str) -> str:
+    """Return the name of the region that a new node is to be in."""
+    regions = [region_name(region) for region in topology.regions]
+    if typed or HOME in regions:
+        return typed or HOME
+    if len(regions) > 1:
+        raise BadRequest(f"which region? There are {', '.join(regions)}: give one with --region")
+    return regions[0]
+
+
+def _mistaken(region: str, known: Sequence[str]) -> str:
+    """Return the region that somebody may have meant who has named a new one; empty if none is."""
+    from difflib import get_close_matches  # Here, as few nodes join in a new region.
+
+    def without_number(name: str) -> str:
+        return name.rstrip("0123456789")
+
+    others = [name for name in known if without_number(name) != without_number(region)]
+    return next(iter(get_close_matches(region, others, 1, ALIKE)), "")
+
+
+def _enter(name: str, listen: str, place: Place, client: Client) -> tuple[bytes, str]:
+    """Become a member; return the topology, and a note of what comes here for how long."""
+    before = client.learn_topology()
+    region = _region_to_join(before, place.region)
+    known = [region_name(each) for each in before.regions]
+    _check_reachable(name, listen, before)
+    statuses = client.statuses()  # Before this node is one of those that are asked.
+    wall = time.time_ns() // 1000
+    wanted = place._replace(region=region)
+    answer = client.add_member(name, listen, wall=wall, **wanted._asdict())
+    topology = decode_topology(answer.document)
+    # The first member of a region owns everything there at once, and has yet to get it.
+    owned = sum(answer.member in entry.owners for entry in topology.partitions)
+    copies = owned or planned_copies(topology).get(answer.member, 0)
+    took = seconds_to_move({answer.member: copies}, statuses)
+    uneven = uneven_zones(topology.members)
+    where = "" if len(topology.regions) == 1 else f", in region {region}"
+    lines = []
+    if region not in known:
+        where = f", in the new region {region}"
+        if meant := _mistaken(region, known):
+            lines = [
+                f"{region} is a new region; did you mean {meant}? Then stop this node, and run "
+                f"kvorum leave {name}"
+            ]
+    text = (
+        f"joined cluster {topology.cluster_id.hex()} as {name}{where}; {copies:,} of "
+        f"{topology.ring_size * topology.n:,} copies come here, {about_text(took)}"
+    )
+    return answer.document, "\n".join([text, *lines, *([uneven] if uneven else [])])
+
+
+def _owner_of(data: Path) -> Identity | None:
+    """Return whose data a directory has, and make it if there is none: it must not fail later."""
+    try:
+        with contextlib.closing(DiskFolder(str(data / STORE_FOLDER))) as folder:
+            return read_identity(folder)
+    except (OSError, StorageError) as error:
+        raise cannot_use(data, error) from error
+
+
+def _move(name: str, listen: str, owner: Identity, client: Client) -> tuple[bytes, str]:
+    """Tell the others this node's new address; return the topology that has it, and a note."""
+    topology = client.learn_topology()
+    if topology.cluster_id.hex() != owner.cluster:
+        raise BadRequest(
+            f"the data directory belongs to cluster {owner.cluster}, and this is cluster "
+            f"{topology.cluster_id.hex()}: give another --data, or the address of a node of the "
+            "first one"
+        )
+    if all(member.id != owner.member for member in topology.members):
+        raise BadRequest(
+            f"the data directory is that of {owner.name}, which has left this cluster. Move it "
+            "away, and let the node join anew"
+        )
+    _check_reachable(name, listen, topology)
+    epoch = client.change_member(name, "set", address=listen)
+    while (topology := client.learn_topology()).epoch < epoch:
+        time.sleep(AGAIN_SECONDS)
+    return encode_topology(topology), f"{name} is known at {listen} now"

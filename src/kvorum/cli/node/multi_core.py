@@ -1,0 +1,94 @@
+"""``kvorum serve --cores N``: a member for each core of a machine, as one command.
+
+A node serves its requests on one core. So this process only starts as many nodes, each with a
+port, a folder and a name of its own, and passes signals on to them. They stand in one zone: no two
+of them own copies of the same record as long as there are enough other machines.
+"""
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from kvorum.build_info import started_by
+from kvorum.cli.framework.error_handling import IN_USE, USAGE
+from kvorum.cli.node.child_processes import PORT_MAX, Stop
+from kvorum.cli.node.port_checks import Listener, check_apart
+from kvorum.client.net.addresses import Address
+from kvorum.errors import SettingsInvalid
+
+LOOK_SECONDS: Final = 0.2
+PAUSE_SECONDS: Final = 2.0  # before a node that has failed is started again
+FINAL: Final = (USAGE, IN_USE)  # exit codes after which another start would not help
+
+
+def run_nodes(commands: Mapping[str, list[str]]) -> int:
+    """Run the nodes of this machine as child processes; return the exit code when all have ended.
+
+    ``commands`` has the words behind ``kvorum``, by the name of the member. A node that fails is
+    started again; one that has left, or was told to stop, is done.
+    """
+    parent, _ = os.pipe()  # The other end is nobody else's, so nodes notice when this process ends.
+    running: dict[str, subprocess.Popen[bytes]] = {}
+    start_at = dict.fromkeys(commands, 0.0)
+    code, stops = 0, False
+    with Stop() as stop:
+        while running or start_at:
+            for name in [name for name, at in start_at.items() if at <= time.monotonic()]:
+                del start_at[name]
+                running[name] = _start(commands[name], parent)
+            if stop.take_hangup():
+                _tell(running, signal.SIGHUP)  # They open their logs anew.
+            if (stop.number or code) and not stops:
+                stops = True
+                start_at.clear()
+                _tell(running, signal.SIGTERM)
+            for name in [name for name, process in running.items() if process.poll() is not None]:
+                ended = running.pop(name).returncode
+                if ended in FINAL and not stops:
+                    code = ended
+                elif ended and not stops:
+                    start_at[name] = time.monotonic() + PAUSE_SECONDS
+            time.sleep(LOOK_SECONDS)
+    return code
+
+
+def _start(command: list[str], parent: int) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        [*started_by("kvorum"), *command, "--parent-fd", str(parent)],
+        stdin=subprocess.DEVNULL, pass_fds=(parent,), process_group=0,
+    )  # fmt: skip
+
+
+def _tell(running: Mapping[str, subprocess.Popen[bytes]], number: int) -> None:
+    for process in running.values():
+        process.send_signal(number)
+
+
+def commands_of(
+    name: str, cores: int, zone: str, data: Path | None, shared: list[str],
+    addresses: Mapping[str, Address],
+) -> dict[str, list[str]]:  # fmt: skip
+    """Return the command of each member, by its name.
+
+    Each has the next port of every one of ``addresses``, which stand by their options.
+    """
+    found: dict[str, list[str]] = {}
+    listeners: list[Listener] = []
+    for core in range(cores):
+        own = f"{name}-{core + 1}"
+        words = ["serve", "--name", own, "--zone", zone or name, *shared]
+        if data is not None:
+            words += ["--data", str(data / own)]
+        for option, first in addresses.items():
+            if first.port + core > PORT_MAX:
+                raise SettingsInvalid(f"{option}: there is no port {first.port + core}, for {own}")
+            address = Address(first.host, first.port + core)
+            listeners.append(Listener(f"the {option} of {own}", address))
+            words += [option, str(address)]
+        found[own] = words
+    check_apart(listeners)
+    return found

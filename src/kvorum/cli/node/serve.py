@@ -1,0 +1,296 @@
+"""``kvorum serve``: run one node of a cluster in this process."""
+
+import os
+import shlex
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from kvorum.cli.framework.common_options import EngineName, directory
+from kvorum.cli.node.join import ANYWHERE, Place, joined_topology, warn_of_ignored_place
+from kvorum.cli.node.multi_core import commands_of, run_nodes
+from kvorum.cli.node.port_checks import Listener, check_apart
+from kvorum.cli.node.settings import (
+    VARIABLE_PREFIX,
+    SettingsFile,
+    read_address,
+    read_config,
+    read_topology,
+)
+from kvorum.client.net.addresses import Address
+from kvorum.config import MEANINGS
+from kvorum.dynamodb.native_port import NativePort
+from kvorum.errors import InUse, SettingsInvalid
+from kvorum.model.cluster.topology import Topology
+from kvorum.server.disk.datadir import check_unlocked
+from kvorum.server.disk.engine_registry import VOLATILE
+from kvorum.server.process import (
+    NodeOptions,
+    RunningNode,
+    SecureOptions,
+    Service,
+    check_machine,
+    run_node,
+)
+from kvorum.server.signals import Signals
+
+if TYPE_CHECKING:
+    from kvorum.http.server import HttpServer
+
+Name = Annotated[str, "--name NAME", "Which member of the topology this node is."]
+DataDirectory = Annotated[
+    Path | None,
+    "--data DIR",
+    "Where the node keeps its data; made if missing. Required but with memory.",
+    {"check": directory},
+]
+FoundingTopology = Annotated[
+    Path | None, "--topology FILE", "The cluster's first topology, from kvorum init."
+]
+JoinAddresses = Annotated[
+    str | None,
+    "--join HOST:PORT,...",
+    "Join the cluster of these nodes; with --topology too if that does not name the node.",
+]
+ListenAddress = Annotated[
+    str | None, "--listen HOST:PORT", "With --join: where the other nodes reach this one."
+]
+CoreCount = Annotated[
+    int,
+    "--cores N",
+    "Run so many members, NAME-1 and so on, in one zone, each on a core of its own and with "
+    "the next ports.",
+    {"min": 1, "max": 256},
+]
+HttpAddress = Annotated[
+    str | None, "--http HOST[:PORT]", "Serve the HTTP API there, on port 7480 if none is given."
+]
+AdminAddress = Annotated[
+    str | None,
+    "--admin HOST[:PORT]",
+    "Serve health, metrics and the admin page there, on port 7490 if none is given.",
+]
+DynamodbAddress = Annotated[
+    str | None,
+    "--dynamodb HOST[:PORT]",
+    "Serve DynamoDB's API there, on port 8000 if none is given.",
+]
+InsecureNetwork = Annotated[
+    bool,
+    "--allow-insecure-network",
+    "Listen beyond this machine although anybody there could read and write. With "
+    "--secure: take what is not encrypted, too.",
+]
+ClusterFile = Annotated[
+    Path | None, "--secure FILE", "Speak TLS on all ports, by the file of kvorum secure init."
+]
+NodeCertificate = Annotated[
+    Path | None,
+    "--certificate FILE",
+    "With --secure: this node's certificate from another CA, with its chain.",
+]
+NodeKey = Annotated[Path | None, "--key FILE", "The key of --certificate."]
+AuditLog = Annotated[
+    Path | None,
+    "--audit FILE",
+    "With --secure: append who was refused, and who has asked for which change, as JSON.",
+]
+LogJson = Annotated[
+    bool, "--log-json, --json", "Log one JSON document a line, errors of the start too."
+]
+CutFile = Annotated[
+    Path | None,
+    "--cut-file FILE",
+    "On one machine: be cut off from other regions as this file says, which kvorum up --cut "
+    "writes.",
+    {"hidden": True},
+]
+Founding = Annotated[
+    bool, "--founding", "This node has never run before, on any disk.", {"hidden": True}
+]
+ParentDescriptor = Annotated[
+    int, "--parent-fd N", "Stop when this file descriptor comes to its end.", {"hidden": True}
+]
+ReadyDescriptor = Annotated[
+    int, "--ready-fd N", "Write a line to this file descriptor when it listens.", {"hidden": True}
+]
+
+
+def serve(
+    name: Name,
+    topology: FoundingTopology = None,
+    join: JoinAddresses = None,
+    listen: ListenAddress = None,
+    place: Place = ANYWHERE,
+    cores: CoreCount = 1,
+    data: DataDirectory = None,
+    engine: EngineName = None,
+    config: SettingsFile = None,
+    http: HttpAddress = None,
+    admin: AdminAddress = None,
+    dynamodb: DynamodbAddress = None,
+    allow_insecure_network: InsecureNetwork = False,
+    secure: ClusterFile = None,
+    certificate: NodeCertificate = None,
+    key: NodeKey = None,
+    audit: AuditLog = None,
+    log_json: LogJson = False,
+    cut_file: CutFile = None,
+    founding: Founding = False,
+    parent_fd: ParentDescriptor = -1,
+    ready_fd: ReadyDescriptor = -1,
+) -> int:
+    """Run one node until SIGTERM or Ctrl-C stops it cleanly.
+
+    It listens on the address that the topology has for it. A node that has data needs no --topology
+    any more, and goes on with the newest one that it knows. Settings can also be given as
+    environment variables, KVORUM_ and the setting's name in capitals.
+    """
+    addresses = _addresses(listen, http, admin, dynamodb)
+    same = {
+        "engine": engine, "config": config, "secure": secure, "certificate": certificate,
+        "key": key, "audit": audit, "allow_insecure_network": allow_insecure_network,
+        "log_json": log_json, "cut_file": cut_file,
+    }  # fmt: skip
+    if cores > 1:
+        shared = _given(topology=topology, join=join, **place._replace(zone="")._asdict(), **same)
+        return run_nodes(commands_of(name, cores, place.zone, data, shared, addresses))
+    secured = _secure_options(secure, certificate, key, audit)
+    with Signals(has_parent=parent_fd >= 0) as signals, _naming_who_runs(data):
+        services = _services(addresses)
+        settings = read_config(config)
+        forgets = data is None or (engine or settings.engine) == VOLATILE
+        origin = _origin(topology, join, place) if forgets else []
+        command = _command(origin, addresses, name=name, data=data, **same)
+        options = NodeOptions(
+            name, data, engine or "", settings, list(services.values()), allow_insecure_network,
+            secured, log_json, command, founding, cut_file, parent_fd, lambda: _say_ready(ready_fd),
+            extensions=[NativePort.add_to],
+        )  # fmt: skip
+        document = read_topology(topology) if topology is not None else None
+        if document is None or (join and all(each.name != name for each in document.members)):
+            if "--listen" in addresses:
+                check_machine(options, addresses["--listen"])
+            document = joined_topology(name, join, listen, place, data, secure)
+        warn_of_ignored_place(document, name, place)
+        _check_ports(document, name, services)
+        return run_node(options, document, signals)
+    return 0  # It was stopped before it had begun.
+
+
+def _secure_options(
+    secure: Path | None, certificate: Path | None, key: Path | None, audit: Path | None
+) -> SecureOptions | None:
+    if secure is None:
+        if certificate is not None or key is not None:
+            raise SettingsInvalid(
+                "--certificate and --key need --secure FILE, which has the CA and the key for "
+                "users: kvorum secure init --ca FILE makes it"
+            )
+        if audit is not None:
+            raise SettingsInvalid("--audit needs --secure FILE: without it nobody has a name")
+        return None
+    return SecureOptions(secure, certificate, key, audit)
+
+
+def _given(**options: object) -> list[str]:
+    """Return options as they are typed; those that are not set are left out."""
+    words: list[str] = []
+    for name, value in options.items():
+        option = f"--{name.replace('_', '-')}"
+        if value is True:
+            words.append(option)
+        elif value not in (None, False, ""):
+            words += [option, str(value)]
+    return words
+
+
+def _origin(topology: Path | None, join: str | None, place: Place) -> list[str]:
+    """Return the options by which a node finds its cluster, without what may be a login."""
+    if topology is not None:
+        return _given(topology=topology.absolute())
+    nodes = (join or "").rpartition("@")[2].partition("/")[0]
+    return _given(join=nodes, **place._asdict())
+
+
+def _command(origin: list[str], addresses: dict[str, Address], **options: object) -> str:
+    """Return the command that starts a node again, from whatever folder it is typed in.
+
+    Others show it, so the URL of a database, which has a password, is left for people to fill in.
+    """
+    variables = [
+        f"{name}={'...' if name.endswith('URL') else shlex.quote(os.environ[name])}"
+        for name in (VARIABLE_PREFIX + setting.upper() for setting in MEANINGS)
+        if os.environ.get(name)
+    ]
+    words = origin + _given(
+        **{
+            name: value.absolute() if isinstance(value, Path) else value
+            for name, value in options.items()
+        }
+    )
+    for option, address in addresses.items():
+        if option != "--listen" or "--join" in words:
+            words += [option, str(address)]
+    return " ".join([*variables, shlex.join(["kvorum", "serve", *words])])
+
+
+def _addresses(
+    listen: str | None, http: str | None, admin: str | None, dynamodb: str | None
+) -> dict[str, Address]:
+    """Return the addresses that were given, by their options."""
+    given = {"--listen": listen, "--http": http, "--admin": admin, "--dynamodb": dynamodb}
+    return {
+        option: read_address(option, text) for option, text in given.items() if text is not None
+    }
+
+
+@contextmanager
+def _naming_who_runs(data: Path | None) -> Iterator[None]:
+    """Say of a port in use that the node itself is running, where that is so."""
+    try:
+        yield
+    except InUse:
+        if data is not None:
+            check_unlocked(data)
+        raise
+
+
+def _say_ready(ready_fd: int) -> None:
+    if ready_fd < 0:
+        return
+    with suppress(BrokenPipeError):  # Whoever started us may have gone.
+        os.write(ready_fd, b"\n")
+    os.close(ready_fd)
+
+
+def _check_ports(topology: Topology, name: str, services: dict[str, Service]) -> None:
+    listeners = [
+        Listener(f"node {name}", Address(member.host, member.port))
+        for member in topology.members
+        if member.name == name
+    ]
+    check_apart(
+        [*listeners, *(Listener(option, service.address) for option, service in services.items())]
+    )
+
+
+def _services(addresses: dict[str, Address]) -> dict[str, Service]:
+    """Return the services beside the native port, by the option that asked for each."""
+    # Imported only now: a node without these ports, and every other command, starts without
+    # their libraries.
+    made: dict[str, Callable[[RunningNode, Address], HttpServer]] = {}
+    if "--http" in addresses:
+        from kvorum.rest.api import RestApi
+
+        made["--http"] = RestApi.of_node
+    if "--admin" in addresses:
+        from kvorum.admin.server import AdminPort
+
+        made["--admin"] = AdminPort
+    if "--dynamodb" in addresses:
+        from kvorum.dynamodb.service import DynamoApi
+
+        made["--dynamodb"] = DynamoApi.of_node
+    return {option: Service(addresses[option], make) for option, make in made.items()}

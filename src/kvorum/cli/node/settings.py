@@ -1,0 +1,204 @@
+"""``kvorum settings``, and where files and environment variables become settings.
+
+A node's settings come from its TOML file (``--config FILE``), and over them from environment
+variables, ``KVORUM_`` and the name in capitals. An error names the file or variable, the setting
+and the reason.
+"""
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.output import out
+from kvorum.client.net.addresses import DEFAULT_PORT, Address, parse_address
+from kvorum.config import MEANINGS, NodeConfig, check_config
+from kvorum.errors import BadRequest, SettingsInvalid
+from kvorum.model.cluster.topology import Topology, TopologyInvalid, decode_topology
+from kvorum.operating_system import sync_directory, sync_file
+from kvorum.server.disk.filesystem import make_folder
+from kvorum.text_encoding import as_utf8, bare
+
+SettingsFile = Annotated[
+    Path | None, "--config FILE", "Settings as TOML; kvorum settings lists them."
+]
+VARIABLE_PREFIX: Final = "KVORUM_"
+# Where a node listens if an option names a host alone.
+DEFAULT_PORTS: Final = {
+    "--listen": DEFAULT_PORT, "--http": 7480, "--admin": 7490, "--dynamodb": 8000
+}  # fmt: skip
+NEARLY: Final = 0.8  # how alike two names are, from 0 to 1, of which one is meant for the other
+
+_FIELDS: Final = {field.name: field.type for field in msgspec.structs.fields(NodeConfig)}
+
+
+def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) -> NodeConfig:
+    """Return a node's settings; those of the environment override its file."""
+    given: dict[str, Any] = {}
+    origin: dict[str, str] = {}
+    if file is not None:
+        for key, setting in _read_toml(file).items():
+            given[key] = _converted(f"{file}: {key}", key, setting, strict=True)
+            origin[key] = f"{file}: "
+    _refuse_misspelt(environment)
+    for key in _FIELDS:
+        variable = VARIABLE_PREFIX + key.upper()
+        if text := bare(environment.get(variable, "")):  # An empty one is not set.
+            given[key] = _converted(variable, key, text, strict=False)
+            origin[key] = f"{variable}: "
+    config = NodeConfig(**given)
+    try:
+        check_config(config)
+        _check_engine(config.engine)
+    except SettingsInvalid as error:
+        # The text begins with the setting's name.
+        key = str(error).partition(" ")[0]
+        raise SettingsInvalid(f"{origin.get(key, 'settings: ')}{error}") from None
+    return config
+
+
+def _check_engine(name: str) -> None:
+    """Raise ``SettingsInvalid`` if the setting names an engine that no node could start with."""
+    if not name:
+        return
+    from kvorum.server.disk.engine_registry import (
+        check_name,  # Most commands do not need the storage code.
+    )
+
+    try:
+        check_name(name)
+    except ValueError as error:
+        raise SettingsInvalid(str(error)) from None
+
+
+def _refuse_misspelt(environment: Mapping[str, str]) -> None:
+    """Raise if a variable is nearly a setting, and so would be passed over by mistake.
+
+    Others that begin alike are none of ours: ``KVORUM_NODES``, those of the tests, and what an
+    orchestrator sets for a service of this name.
+    """
+    for variable in environment:
+        name = variable.removeprefix(VARIABLE_PREFIX).lower()
+        if not variable.startswith(VARIABLE_PREFIX) or name in _FIELDS:
+            continue
+        for meant in get_close_matches(name, _FIELDS, 1, NEARLY):
+            raise SettingsInvalid(
+                f"{variable}: there is no such setting; did you mean "
+                f"{VARIABLE_PREFIX}{meant.upper()}?"
+            )
+
+
+def _read_text(file: Path) -> bytes:
+    """Return a file's UTF-8 text; ``SettingsInvalid`` says how to save it if it has none."""
+    try:
+        with using(file):
+            text = as_utf8(file.read_bytes())
+        if b"\0" in text:
+            raise SettingsInvalid(
+                f"{file}: has zero bytes, as UTF-16 without a byte-order mark has; save the file "
+                "as UTF-8"
+            )
+        text.decode()
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise SettingsInvalid(f"{file}: line {line} is not UTF-8; save the file as UTF-8") from None
+    return text
+
+
+def _read_toml(file: Path) -> dict[str, Any]:
+    import tomllib  # Here, as most commands read no file.
+
+    try:
+        return tomllib.loads(_read_text(file).decode())
+    except tomllib.TOMLDecodeError as error:
+        raise SettingsInvalid(f"{file}: not TOML: {error}") from None
+
+
+def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
+    if key not in _FIELDS:
+        raise SettingsInvalid(f"{where}: there is no such setting; kvorum settings lists all")
+    try:
+        return msgspec.convert(setting, _FIELDS[key], strict=strict)
+    except msgspec.ValidationError:
+        if _FIELDS[key] is str:
+            raise SettingsInvalid(
+                f'{where}: a text is wanted, got {setting!r}; write {key} = "{setting}"'
+            ) from None
+        # All others are whole numbers; what the file has in quotes or as 5.0 may be one too.
+        hint = ""
+        with suppress(msgspec.ValidationError):
+            hint = f"; write {key} = {msgspec.convert(setting, int, strict=False)}"
+        raise SettingsInvalid(f"{where}: a whole number is wanted, got {setting!r}{hint}") from None
+
+
+def write_whole(file: Path, data: bytes) -> None:
+    """Replace a file atomically and durably. Only its owner can read the new file."""
+    make_folder(str(file.parent))
+    draft = file.with_name(f"{file.name}.new")
+    draft.unlink(missing_ok=True)
+    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+        stream.write(data)
+        stream.flush()
+        sync_file(stream.fileno())
+    draft.replace(file)
+    sync_directory(file.parent)
+
+
+def write_new(
+    file: Path | str, data: bytes, exists: str, mode: int = 0o666, force: bool = False
+) -> None:
+    """Write a file, which is on the disk when this returns. Raises ``SettingsInvalid``.
+
+    ``exists`` is the text of the error if there is one already; ``force`` replaces it.
+    """
+    with using(file):
+        try:
+            flags = os.O_CREAT | os.O_WRONLY | (os.O_TRUNC if force else os.O_EXCL)
+            with open(os.open(file, flags, mode), "wb") as stream:
+                stream.write(data)
+                stream.flush()
+                if os.path.isfile(file):
+                    sync_file(stream.fileno())
+        except FileExistsError:
+            raise SettingsInvalid(exists) from None
+
+
+def read_topology(file: Path) -> Topology:
+    """Return the topology in a file; ``SettingsInvalid`` names the file and the cause."""
+    try:
+        return decode_topology(_read_text(file))
+    except TopologyInvalid as error:
+        raise SettingsInvalid(f"{file}: {error}") from None
+
+
+def read_address(option: str, text: str) -> Address:
+    """Return the address that stands behind an option. Raises ``SettingsInvalid``."""
+    try:
+        return parse_address(text, DEFAULT_PORTS[option])
+    except BadRequest as error:
+        raise SettingsInvalid(f"{option}: {error}") from None
+
+
+def settings(config: SettingsFile = None) -> None:
+    """List the settings of a node with their values here, defaults and meanings.
+
+    The values are those that kvorum serve would take from FILE and the environment. Exit code 2 if
+    one is wrong.
+    """
+    now, usual = read_config(config), NodeConfig()
+    rows = [(name, getattr(now, name), getattr(usual, name)) for name in MEANINGS]
+    out.json(
+        {
+            name: {"value": value, "default": default, "meaning": MEANINGS[name]}
+            for name, value, default in rows
+        }
+    )
+    out.table(
+        ["!setting", ">value", ">default", "meaning"],
+        [[name, str(value), str(default), MEANINGS[name]] for name, value, default in rows],
+    )

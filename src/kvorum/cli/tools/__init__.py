@@ -1,0 +1,1 @@
+"""Commands for benchmarks, simulations and the experiments of the Dynamo paper."""

@@ -1,0 +1,211 @@
+"""``kvorum bench``: put a load on a cluster, and say what it carried and how fast it answered."""
+
+import multiprocessing
+import os
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from multiprocessing import resource_tracker
+from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
+from typing import Annotated, Any, Final, Literal
+
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    Durability,
+    Nodes,
+    TableName,
+    connect_to,
+    table_named,
+)
+from kvorum.cli.framework.output import out
+from kvorum.cli.tools.load_generator import Histogram, Load, Measured, generate, together
+from kvorum.errors import CommandFailed, SettingsInvalid, UnknownTable
+from kvorum.operating_system import IS_POSIX, interrupts_deferred
+
+TABLE: Final = "bench"
+SAFE_PATH: Final = "PYTHONSAFEPATH"
+PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
+
+
+def bench(
+    keys: Annotated[int, "--keys N", "How many different keys.", {"min": 1}] = 10_000,
+    value_bytes: Annotated[
+        int, "--value-bytes BYTES", "The size of every value.", {"min": 0}
+    ] = 100,
+    read_share: Annotated[
+        float, "--read-share SHARE", "How many of the requests are gets.", {"min": 0, "max": 1}
+    ] = 0.5,
+    distribution: Annotated[
+        Literal["zipfian", "uniform"], "--distribution", "How keys are drawn."
+    ] = "zipfian",
+    connections: Annotated[
+        int, "--connections N", "Clients of each process; each connects to every node.", {"min": 1}
+    ] = 4,
+    pipeline: Annotated[
+        int, "--pipeline N", "Requests that each client keeps under way.", {"min": 1}
+    ] = 16,
+    processes: Annotated[int, "--processes N", "Processes that make the load.", {"min": 1}] = 1,
+    seconds: Annotated[float, "--seconds SECONDS", "How long to measure.", {"min": 0.1}] = 10.0,
+    table: TableName = TABLE,
+    durability: Durability = None,
+    keep: Annotated[bool, "--keep", f"Keep the table {TABLE} and its records afterwards."] = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Measure throughput and latency under a load of gets and puts.
+
+    All keys are put once before anything is measured. If the load generator takes nearly 100 % of a
+    core per process, add --processes.
+    """
+    slots = processes * connections * pipeline
+    if slots > keys:
+        raise SettingsInvalid(f"{slots} requests at a time need as many --keys, not {keys}")
+    with connect_to(nodes) as client:
+        made = all(one.name != table for one in client.tables())
+        addresses: str | list[str] = nodes
+        if nodes == DEFAULT_NODES:  # Not all of these need belong to the cluster that was found.
+            addresses = [member.address for member in client._near.members]
+        load = Load(
+            addresses, table, keys, value_bytes, read_share, distribution, connections, pipeline,
+            processes, seconds, durability,
+        )  # fmt: skip
+        try:
+            if made:
+                client.create_table(table, durability=durability)
+            show(load, run_load(load), durability or table_named(client, table).durability)
+        finally:
+            if made and not keep:
+                with suppress(UnknownTable):  # It may not have come to be.
+                    client.drop_table(table)
+
+
+def run_load(load: Load) -> list[Measured]:
+    """Run the load generator's processes with live progress, and return what each measured."""
+    context = multiprocessing.get_context("spawn")
+    started: list[tuple[BaseProcess, Connection]] = []
+    try:
+        for number in range(load.processes):
+            ours: Any  # Windows has its own class for the ends of a pipe.
+            ours, theirs = context.Pipe()
+            process: BaseProcess = context.Process(
+                target=generate, args=(load, number, theirs), daemon=True
+            )
+            with _quiet_start():
+                process.start()
+            theirs.close()
+            started.append((process, ours))
+        return _follow(load, [pipe for _, pipe in started])
+    finally:
+        for process, pipe in started:
+            pipe.close()
+            process.join(5)
+            if process.is_alive():
+                process.kill()
+                process.join()
+
+
+@contextmanager
+def _quiet_start() -> Iterator[None]:
+    """Let Ctrl-C wait, here and in a process that is started inside until that asks for it.
+
+    One that it met while it still imports its modules would print a traceback. Nor does such a
+    process look for them in the current folder, as with ``kvorum.build_info.started_by``.
+    """
+    safe_path = os.environ.get(SAFE_PATH, "")
+    os.environ[SAFE_PATH] = "1"
+    if IS_POSIX:
+        resource_tracker.ensure_running()  # Started later, it would unblock the signal.
+    try:
+        with interrupts_deferred():
+            yield
+    finally:
+        os.environ[SAFE_PATH] = safe_path  # Empty, it is as if unset.
+
+
+def _follow(load: Load, pipes: list[Connection]) -> list[Measured]:
+    """Return what each process measured; show how far they are until then."""
+    results: list[Measured] = []
+    waiting = list(pipes)
+    ready = operations = errors = 0
+    begun = 0.0
+    while waiting:
+        readable = wait(waiting)
+        for pipe in [pipe for pipe in waiting if pipe in readable]:
+            try:
+                told = pipe.recv()
+            except EOFError:
+                raise CommandFailed("a process of the load generator died") from None
+            if isinstance(told, str):
+                raise CommandFailed(told)
+            if isinstance(told, Measured):
+                results.append(told)
+                waiting.remove(pipe)
+            elif told.phase == "run" and not begun:
+                ready += 1
+            else:
+                operations += told.operations
+                errors += told.errors
+        if ready == len(pipes) and not begun:
+            for pipe in pipes:
+                pipe.send("go")
+            begun, operations = time.monotonic(), 0
+        if not begun:
+            out.progress(f"{operations:,} of {load.keys:,} keys loaded")
+            continue
+        seconds = time.monotonic() - begun
+        out.progress(
+            f"{seconds:.0f} of {load.seconds:g} s: "
+            f"{operations / max(seconds, 0.001):,.0f} operations/s, {errors} errors"
+        )
+    return results
+
+
+def show(load: Load, results: list[Measured], durability: str) -> None:
+    gets = together(result.gets for result in results)
+    puts = together(result.puts for result in results)
+    errors = sum((result.errors for result in results), Counter[str]())
+    seconds = max(result.seconds for result in results)
+    cpu = sum(result.cpu_seconds for result in results) / seconds / load.processes
+    operations = gets.total() + puts.total()
+    rows = [("gets", gets), ("puts", puts)]
+    out.json(
+        {
+            "load": {**load._asdict(), "durability": durability},
+            "seconds": seconds,
+            "operations_per_second": operations / seconds,
+            **{name: _document(histogram, seconds) for name, histogram in rows},
+            "errors": errors,
+            "not_found": sum(result.not_found for result in results),
+            "siblings": sum(result.siblings for result in results),
+            "generator_cpu_share": cpu,
+        }
+    )
+    out.table(
+        ["", ">operations", ">per second", *[f">p{p:g} ms" for p in PERCENTILES], ">max ms"],
+        [[name, *_row(histogram, seconds)] for name, histogram in rows],
+    )
+    failed = ", ".join(f"{count} {name}" for name, count in sorted(errors.items()))
+    out.line(
+        f"{operations / seconds:,.0f} operations/s over {seconds:.1f} s, durability "
+        f"{durability}; errors: {failed or 'none'}; the generator used {cpu:.0%} of a core "
+        "per process"
+    )
+
+
+def _row(histogram: Histogram, seconds: float) -> list[str]:
+    count = histogram.total()
+    if not count:
+        return ["0", "0", *[""] * (len(PERCENTILES) + 1)]
+    latencies = [histogram.percentile(percent) / 1000 for percent in (*PERCENTILES, 100)]
+    return [f"{count:,}", f"{count / seconds:,.0f}", *[f"{each:.2f}" for each in latencies]]
+
+
+def _document(histogram: Histogram, seconds: float) -> dict[str, float]:
+    count = histogram.total()
+    return {
+        "operations": count,
+        "per_second": count / seconds,
+        **{f"p{p:g}_us": histogram.percentile(p) for p in PERCENTILES},
+        "max_us": histogram.percentile(100),
+    }

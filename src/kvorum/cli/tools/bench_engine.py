@@ -1,0 +1,122 @@
+"""``kvorum bench-engine``: storage engines side by side on this machine's disk."""
+
+from html import escape
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Annotated, Final
+
+from kvorum.cli.framework.common_options import directory
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.output import out
+from kvorum.cli.node.settings import SettingsFile, read_config
+from kvorum.errors import CommandFailed
+from kvorum.storage.engine import StorageError
+
+if TYPE_CHECKING:
+    from kvorum.server.disk.engine_benchmark import Figures
+
+# What is measured, in the order of the table, and how a figure is written.
+MEASURES: Final = {
+    "put_1": ("durable puts/s, 1 in flight", "{:,.0f}"),
+    "put_64": ("durable puts/s, 64 in flight", "{:,.0f}"),
+    "put_1024": ("durable puts/s, 1,024 in flight", "{:,.0f}"),
+    "share_64": ("64 in flight, share of append and fdatasync", "{:.2f}"),
+    "load": ("load, records/s", "{:,.0f}"),
+    "get_hot": ("get of a hot key, µs", "{:,.1f}"),
+    "get_cold": ("get with empty caches, µs", "{:,.1f}"),
+    "scan": ("scan, rows/s", "{:,.0f}"),
+    "scan_back": ("scan backwards, rows/s", "{:,.0f}"),
+    "drop": ("drop of 1/16 of the records, ms", "{:,.0f}"),
+    "open": ("open after a crash, ms", "{:,.0f}"),
+    "space": ("space on disk / size of the data", "{:.2f}"),
+}
+# Of the picture, in pixels.
+WIDTH: Final = 760
+COLUMNS: Final = 2
+BAR: Final = 18
+LABEL: Final = 64
+COLOURS: Final = ("#4269d0", "#efb118", "#ff725c", "#6cc5b0", "#3ca951", "#a463f2", "#97bbf5")
+
+
+def bench_engine(
+    engines: Annotated[
+        str, "NAME,...", "The engines, as for kvorum serve --engine."
+    ] = "lmdb,rocksdb,sqlite",
+    folder: Annotated[
+        Path | None,
+        "--data DIR",
+        "Measure the disk of this directory; by default that of temporary files.",
+        {"check": directory},
+    ] = None,
+    records: Annotated[int, "--records N", "How many records there are.", {"min": 1000}] = 100_000,
+    value_bytes: Annotated[int, "--value-bytes N", "How long each value is.", {"min": 1}] = 1000,
+    seconds: Annotated[
+        float, "--seconds SECONDS", "How long each kind of put is measured.", {"min": 0.01}
+    ] = 3.0,
+    plot: Annotated[Path | None, "--plot FILE", "Draw the figures into this SVG file."] = None,
+    config: SettingsFile = None,
+) -> None:
+    """Measure storage engines on this machine's disk.
+
+    Everything is written to a new folder that is removed afterwards. An engine with a server needs
+    an empty database there, which keeps what was written.
+    """
+    from kvorum.server.disk.engine_benchmark import measure  # Other commands do without.
+    from kvorum.server.disk.engine_registry import find_engine
+
+    url = read_config(config).engine_url
+    names = engines.split(",")
+    for name in names:
+        if not find_engine(name).capabilities.durable:
+            raise CommandFailed(f"the engine {name} keeps nothing on a disk")
+    found: dict[str, Figures] = {}
+    for name in names:
+        with TemporaryDirectory(prefix="kvorum-bench-", dir=folder) as place:
+            try:
+                found[name] = measure(
+                    name, Path(place), url, records, value_bytes, seconds, out.progress
+                )
+            except (StorageError, OSError) as error:
+                raise CommandFailed(f"{name}: {error}") from error
+    if plot is not None:
+        title = f"Storage engines: {records:,} records of {value_bytes:,} bytes"
+        with using(plot, CommandFailed):
+            plot.write_text(draw_bars(title, found))
+    out.json({"records": records, "value_bytes": value_bytes, "engines": found})
+    _show(found)
+
+
+def _show(found: "dict[str, Figures]") -> None:
+    rows = [
+        [text, *(form.format(one[key]) for one in found.values())]
+        for key, (text, form) in MEASURES.items()
+    ]
+    out.table(["measure", *(f">{name}" for name in found)], rows)
+
+
+def draw_bars(title: str, found: "dict[str, Figures]") -> str:
+    """Return the figures as SVG: for each measure some bars, on a scale of their own from 0."""
+    width = WIDTH // COLUMNS
+    height = len(found) * BAR + 44
+    rows = -(-len(MEASURES) // COLUMNS)
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {rows * height + 36}" '
+        'font-family="sans-serif" font-size="12">',
+        '<rect width="100%" height="100%" fill="white"/>',
+        f'<text x="10" y="22" font-size="15" font-weight="bold">{escape(title)}</text>',
+    ]
+    for number, (key, (measure, form)) in enumerate(MEASURES.items()):
+        left, top = number % COLUMNS * width + 10, number // COLUMNS * height + 50
+        parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{escape(measure)}</text>')
+        most = max(one[key] for one in found.values()) or 1
+        for place, (name, one) in enumerate(found.items()):
+            y = top + 8 + place * BAR
+            length = max(one[key] / most * (width - LABEL - 90), 1)
+            parts += [
+                f'<text x="{left}" y="{y + 12}">{escape(name)}</text>',
+                f'<rect x="{left + LABEL}" y="{y}" width="{length:.1f}" height="{BAR - 4}" '
+                f'fill="{COLOURS[place % len(COLOURS)]}"/>',
+                f'<text x="{left + LABEL + length + 5:.1f}" y="{y + 12}">'
+                f"{escape(form.format(one[key]))}</text>",
+            ]
+    return "\n".join([*parts, "</svg>", ""])

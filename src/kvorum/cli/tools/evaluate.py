@@ -1,0 +1,78 @@
+"""``kvorum evaluate``: the experiments of the Dynamo paper, beside its own figures."""
+
+import platform
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from kvorum import __version__
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.output import BOLD, Styled, out
+from kvorum.errors import CommandFailed
+from kvorum.operating_system import usable_cores
+
+if TYPE_CHECKING:
+    from kvorum.evaluate.report import Section
+
+
+def evaluate(
+    output: Annotated[Path, "--output FILE", "The page with all figures and pictures."] = Path(
+        "evaluation.html"
+    ),
+    only: Annotated[
+        list[Literal["6.1", "6.2", "6.3", "6.4", "growth"]] | None,
+        "--only",
+        "Only this section; repeatable.",
+    ] = None,
+    seed: Annotated[int, "--seed N", "What decides the simulated experiments.", {"min": 0}] = 1,
+    effort: Annotated[float, "--effort TIMES", "Take so many times as long.", {"min": 0.01}] = 1.0,
+    nodes: Annotated[
+        int,
+        "--nodes N",
+        "How many nodes in each region 'growth' goes up to.",
+        {"min": 3, "max": 2000},
+    ] = 100,
+    regions: Annotated[
+        int, "--regions N", "How many regions the clusters of 'growth' have.", {"min": 1, "max": 3}
+    ] = 1,
+) -> None:
+    """Repeat the experiments of the Dynamo paper, and draw a page of them beside its figures.
+
+    This takes about three minutes. Sections 6.1 and 6.4 start nodes and measure this machine. The
+    others are simulated and equal everywhere; 'growth' has the figures of 3 to 100 nodes, and more
+    with --nodes 1000. Ctrl-C ends it, and keeps the sizes that are done.
+    """
+    from kvorum.evaluate.experiments import GROWTH, NAMES, run_experiments  # Its help does without.
+    from kvorum.evaluate.report import draw_page
+    from kvorum.evaluate.scalability import expense
+
+    with using(output, CommandFailed):
+        output.touch()
+    if (only is None or GROWTH in only) and (warning := expense(nodes * regions)):
+        out.note(warning)
+    sections = []
+    for section in run_experiments(only or NAMES, seed, effort, nodes, regions, out.note):
+        sections.append(section)
+        title = f"{section.number} {section.title}".lstrip()
+        out.line(Styled(f"{title} ({section.origin})", BOLD))
+        out.table(section.columns, section.rows)
+        out.line()
+    sections.sort(key=lambda section: section.number or "beyond")
+    output.write_text(draw_page(sections, _about(seed)), encoding="utf-8")
+    out.json({"page": str(output), "sections": [_document(each) for each in sections]})
+    out.note(f"the page with all pictures is {output}")
+
+
+def _document(section: "Section") -> dict[str, object]:
+    """Return a section without its picture."""
+    return {
+        "section": section.number, "title": section.title, "origin": section.origin,
+        "columns": section.columns, "rows": section.rows,
+    }  # fmt: skip
+
+
+def _about(seed: int) -> str:
+    return (
+        f"kvorum {__version__} with {platform.python_implementation()} {platform.python_version()} "
+        f"on {usable_cores()} cores ({platform.machine()}), seed {seed}. What a seed "
+        "decides is equal on every machine; what was measured here describes this one."
+    )

@@ -1,0 +1,271 @@
+"""The load of ``kvorum bench``: what one process of the generator does, and what it measures.
+
+A closed loop: each connection keeps as many requests under way as the pipeline is deep, and sends
+the next one when one is answered. So latency is measured under this load, and a slow answer holds
+its successors back instead of being counted against them.
+
+Each process has keys of its own and never two requests on one key, and writes with the context
+it was given last; so the load makes no siblings.
+"""
+
+import asyncio
+import os
+import random
+import time
+from bisect import bisect
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import accumulate
+from math import ceil
+from multiprocessing.connection import Connection
+from typing import Any, Final, Literal, NamedTuple
+
+from kvorum.cli.framework.common_options import region_of_client, secure_file, zone_of_client
+from kvorum.client.async_client import AsyncClient, AsyncTable
+from kvorum.errors import KvorumError
+from kvorum.model.quorum import DurabilityName
+from kvorum.operating_system import accept_interrupts, new_event_loop
+
+REPORT_SECONDS: Final = 0.25
+FILL_AT_ONCE: Final = 2_000  # keys
+PATIENCE_SECONDS: Final = 60.0  # with an answer: a slow one is to be measured
+ZIPF_EXPONENT: Final = 0.99
+Kind = Literal["get", "put"]
+
+
+class Load(NamedTuple):
+    """The description of a load, as it travels to the processes of the generator."""
+
+    addresses: str | list[str]
+    table: str
+    keys: int
+    value_bytes: int
+    read_share: float
+    distribution: str
+    connections: int  # of each process
+    pipeline: int
+    processes: int
+    seconds: float
+    durability: DurabilityName | None  # of every put; else the table's
+    levels: tuple[float, ...] = (1.0,)  # one after the other: shares of the load
+    through_one: bool = False  # each client uses one node, and not the owners of a key
+
+
+class Histogram(Counter[int]):
+    """Latencies in whole microseconds, each with the number of times that it was measured."""
+
+    @property
+    def mean(self) -> float:
+        return sum(each * count for each, count in self.items()) / max(1, self.total())
+
+    def percentile(self, percent: float) -> int:
+        """Return the latency that ``percent`` of all do not exceed; 0 if there are none."""
+        wanted = ceil(self.total() * percent / 100)
+        for latency in sorted(self):
+            wanted -= self[latency]
+            if wanted <= 0:
+                return latency
+        return 0
+
+
+def together(parts: Iterable[Histogram]) -> Histogram:
+    """Return the latencies of several measurements as one."""
+    whole = Histogram()
+    for part in parts:
+        whole.update(part)
+    return whole
+
+
+class Report(NamedTuple):
+    """The progress of one process: counts since its last report."""
+
+    phase: str  # "load" or "run"
+    operations: int
+    errors: int
+
+
+class Measured(NamedTuple):
+    """The measurements of one process at its end."""
+
+    levels: list[tuple[Histogram, Histogram]]  # gets and puts at each level
+    errors: Counter[str]
+    not_found: int
+    siblings: int
+    seconds: float
+    cpu_seconds: float
+
+    @property
+    def gets(self) -> Histogram:
+        return together(gets for gets, _ in self.levels)
+
+    @property
+    def puts(self) -> Histogram:
+        return together(puts for _, puts in self.levels)
+
+
+def chooser(distribution: str, keys: int, dice: random.Random) -> Callable[[], int]:
+    """Return a function that draws key indexes: all alike, or few of them most of the time."""
+    if distribution == "uniform":
+        return lambda: dice.randrange(keys)
+    weights = list(accumulate((rank + 1) ** -ZIPF_EXPONENT for rank in range(keys)))
+    total = weights[-1]
+    # The popular keys are spread over the key space, and so over the ring.
+    order = list(range(keys))
+    dice.shuffle(order)
+    return lambda: order[min(bisect(weights, dice.random() * total), keys - 1)]
+
+
+class Generator:
+    """One process of the generator: its clients, its keys with their contexts, its histograms."""
+
+    def __init__(self, load: Load, number: int, pipe: Connection) -> None:
+        self.load = load
+        self.pipe = pipe
+        self.keys = [f"key{index:012d}" for index in range(number, load.keys, load.processes)]
+        self.contexts: dict[int, bytes] = {}
+        self.busy: set[int] = set()
+        self.dice = random.Random(number + 1)
+        self.choose = chooser(load.distribution, len(self.keys), self.dice)
+        self.gets = Histogram()
+        self.puts = Histogram()
+        self.errors = Counter[str]()
+        self.not_found = 0
+        self.siblings = 0
+        self.operations = 0  # since the last report
+        self.failures = 0
+        self.ending = 0.0
+
+    async def run(self) -> Measured:
+        load = self.load
+        clients = [self.client(number) for number in range(load.connections)]
+        reporter = asyncio.create_task(self.report("load"))
+        try:
+            async with AsyncClient(load.addresses, secure=secure_file()) as filler:
+                await self.fill(filler.table(load.table))
+            for client in clients:
+                await client.connect()
+            tables = [client.table(load.table) for client in clients]
+            reporter.cancel()
+            self.tell("load")
+            self.pipe.send(Report("run", 0, 0))
+            # All processes begin together: what is measured is one load.
+            await asyncio.to_thread(self.pipe.recv)
+            reporter = asyncio.create_task(self.report("run"))
+            return await self.measure(tables)
+        finally:
+            reporter.cancel()
+            for client in clients:
+                await client.close()
+
+    def client(self, number: int) -> AsyncClient:
+        addresses = self.load.addresses
+        if self.load.through_one:
+            addresses = addresses[number % len(addresses)]
+        return AsyncClient(
+            addresses, timeout_seconds=PATIENCE_SECONDS, only_given=self.load.through_one,
+            secure=secure_file(), zone=zone_of_client(), region=region_of_client(),
+        )  # fmt: skip
+
+    async def fill(self, table: AsyncTable) -> None:
+        """Put every key once, so that gets find something and puts have contexts."""
+        for start in range(0, len(self.keys), FILL_AT_ONCE):
+            keys = self.keys[start : start + FILL_AT_ONCE]
+            contexts = [one.context for one in await table.get_many(keys)]
+            puts = ((key, self.value(), seen) for key, seen in zip(keys, contexts, strict=True))
+            await table.put_many(puts, durability=self.load.durability, retry=True)
+            # What was written twice, as the first answer was late, only a get has seen whole.
+            for index, one in enumerate(await table.get_many(keys), start):
+                self.contexts[index] = one.context
+            self.operations += len(keys)
+
+    def value(self) -> bytes:
+        return os.urandom(self.load.value_bytes)
+
+    async def measure(self, tables: list[AsyncTable]) -> Measured:
+        cpu = time.process_time()
+        start = self.ending = time.perf_counter()
+        slots = [table for _ in range(self.load.pipeline) for table in tables]
+        levels = []
+        for level in self.load.levels:
+            self.gets, self.puts = Histogram(), Histogram()
+            levels.append((self.gets, self.puts))
+            self.ending += self.load.seconds / len(self.load.levels)
+            working = slots[: max(1, round(level * len(slots)))]
+            await asyncio.gather(*[self.work(table) for table in working])
+        seconds = time.perf_counter() - start
+        self.tell("run")
+        cpu_seconds = time.process_time() - cpu
+        return Measured(levels, self.errors, self.not_found, self.siblings, seconds, cpu_seconds)
+
+    async def work(self, table: AsyncTable) -> None:
+        """Keep one slot of the pipeline busy: a request, its answer, the next one."""
+        read_share = self.load.read_share
+        while time.perf_counter() < self.ending:
+            index = self.free_key()
+            self.busy.add(index)
+            start = time.perf_counter()
+            try:
+                if self.dice.random() < read_share:
+                    await self.get(table, index)
+                    histogram = self.gets
+                else:
+                    await self.put(table, index)
+                    histogram = self.puts
+            except KvorumError as error:
+                self.errors[type(error).__name__] += 1
+                self.failures += 1
+                await asyncio.sleep(0.01)  # A cluster that refuses is not to be stormed.
+            else:
+                histogram[int((time.perf_counter() - start) * 1_000_000)] += 1
+                self.operations += 1
+            finally:
+                self.busy.discard(index)
+
+    def free_key(self) -> int:
+        index = self.choose()
+        while index in self.busy:
+            index = (index + 1) % len(self.keys)
+        return index
+
+    async def get(self, table: AsyncTable, index: int) -> None:
+        found = await table.get(self.keys[index])
+        self.contexts[index] = found.context
+        if not found.values:
+            self.not_found += 1
+        elif len(found.values) > 1:
+            self.siblings += 1
+
+    async def put(self, table: AsyncTable, index: int) -> None:
+        stored = await table.put(
+            self.keys[index],
+            self.value(),
+            context=self.contexts.get(index),
+            durability=self.load.durability,
+        )
+        self.contexts[index] = stored.context
+
+    async def report(self, phase: str) -> None:
+        while True:
+            await asyncio.sleep(REPORT_SECONDS)
+            self.tell(phase)
+
+    def tell(self, phase: str) -> None:
+        self.pipe.send(Report(phase, self.operations, self.failures))
+        self.operations = 0
+        self.failures = 0
+
+
+def generate(load: Load, number: int, pipe: Connection) -> None:
+    """Run one process's share of the load."""
+    result: Any
+    # Where the pipe has ended, whoever started us is gone, or has no more use for us.
+    with suppress(EOFError, KeyboardInterrupt, ConnectionError), pipe:
+        # Whoever started us has held it back until now.
+        accept_interrupts()
+        try:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+                result = runner.run(Generator(load, number, pipe).run())
+        except KvorumError as error:
+            result = f"{type(error).__name__}: {error}"
+        pipe.send(result)

@@ -1,0 +1,271 @@
+"""``kvorum simulate``: run whole clusters on virtual time, under faults, and judge promises."""
+
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Annotated, Any
+
+from kvorum.cli.framework.error_handling import using
+from kvorum.cli.framework.output import out
+from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.fault_points import POINTS
+from kvorum.operating_system import usable_cores
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
+from kvorum.simulator.plans.shrink import Shrinker
+from kvorum.simulator.run import (
+    Figures,
+    Result,
+    Totals,
+    run_plan,
+    run_regions,
+    run_seed,
+    run_seeds,
+)
+
+FAILURES_SHOWN = 20
+SEEDS = 100
+PROCESSES_MAX = 256
+POINTS_REQUIRED_FROM = 1_000  # seeds; a run of fewer may well miss a fault point
+COUNTERS_REQUIRED_FROM = 10_000  # some count what hardly any seed comes upon
+
+First = Annotated[int | None, "--from SEED", "The first of them; unset: 1.", {"min": 0}]
+Minutes = Annotated[
+    float | None,
+    "--minutes MINUTES",
+    "Go on for so long, however many seeds that makes.",
+    {"min": 0.01},
+]
+RequirePoints = Annotated[
+    bool | None,
+    "--require-points/--no-require-points",
+    "Fail if a fault point of the code is never hit, or a counter never raised that "
+    "should be; unset: from 1000 seeds on, and from 10000 for counters.",
+]
+Regions = Annotated[
+    bool, "--regions", "Draw clusters with two regions, which are cut off, come and go."
+]
+
+
+def simulate(
+    seeds: Annotated[
+        int | None, "--seeds N", f"How many seeds to run; unset: {SEEDS}.", {"min": 1}
+    ] = None,
+    first: First = None,
+    seed: Annotated[
+        int | None, "--seed N", "Run this one seed instead, and say how it went.", {"min": 0}
+    ] = None,
+    plan_file: Annotated[Path | None, "--plan FILE", "Run the plan in this file instead."] = None,
+    trace: Annotated[
+        bool, "--trace", "With --seed or --plan: print everything that happens."
+    ] = False,
+    shrink: Annotated[
+        bool,
+        "--shrink",
+        "With --seed or --plan: if it fails, look for the smallest plan that still does.",
+    ] = False,
+    output: Annotated[
+        Path | None, "--output FILE", "With --seed or --plan: write the plan to this file."
+    ] = None,
+    minutes: Minutes = None,
+    processes: Annotated[
+        int,
+        "--processes N",
+        "Processes at once; 0: one for each core.",
+        {"min": 0, "max": PROCESSES_MAX},
+    ] = 0,
+    require_points: RequirePoints = None,
+    regions: Regions = False,
+) -> None:
+    """Run simulated clusters with faults, and check that every promise is kept.
+
+    A seed decides everything: the cluster, its load, each fault and every delay. A seed that fails
+    is printed with the command that repeats it. A plan is what a seed draws, as TOML, to be made
+    smaller and kept.
+    """
+    if seed is not None or plan_file is not None:
+        _check_alone(seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes})
+        if regions and plan_file is not None:
+            raise SettingsInvalid("--regions is for seeds: a plan says where its members are")
+        if output is not None:
+            _check_output(output)
+        draw = draw_regions if regions else draw_plan
+        plan = draw(seed or 0) if plan_file is None else _read(plan_file)
+        _run_one(plan, trace, shrink, output)
+        return
+    if shrink or output is not None or trace:
+        raise SettingsInvalid("--trace, --shrink and --output are for one seed or one plan")
+    first = 1 if first is None else first
+    count = seeds or (SEEDS if minutes is None else 1 << 30)
+    totals = _run_many(range(first, first + count), processes, minutes, regions)
+    _judge_many(totals, require_points)
+
+
+def _check_alone(seed: int | None, plan_file: Path | None, others: dict[str, object]) -> None:
+    """Raise if options for many runs, or for another run, stand beside one seed or plan."""
+    if seed is not None and plan_file is not None:
+        raise SettingsInvalid("--seed and --plan exclude each other: a plan has its own seed")
+    for option, given in others.items():
+        if given is not None:
+            raise SettingsInvalid(f"{option} is for many seeds, not for one seed or one plan")
+
+
+def _check_output(file: Path) -> None:
+    """Raise now, and not after the run, if the plan cannot be written there."""
+    was_there = file.exists()
+    with using(f"--output {file}"):
+        file.open("a").close()
+        if not was_there:
+            file.unlink()
+
+
+def _judge_many(totals: Totals, require_points: bool | None) -> None:
+    if totals.failed:
+        raise CommandFailed(f"{len(totals.failed)} of {totals.seeds} seeds failed")
+    unset = require_points is None
+    points = require_points or (unset and totals.seeds >= POINTS_REQUIRED_FROM)
+    if points and totals.points_never_hit:
+        raise CommandFailed(f"never hit: {', '.join(totals.points_never_hit)}")
+    counters = require_points or (unset and totals.seeds >= COUNTERS_REQUIRED_FROM)
+    if counters and totals.counters_at_zero:
+        raise CommandFailed(f"never counted: {', '.join(totals.counters_at_zero)}")
+
+
+def _read(file: Path) -> Plan:
+    try:
+        return read_plan(file.read_text(encoding="utf-8"))
+    except (OSError, UnicodeDecodeError) as error:
+        raise SettingsInvalid(f"{file} cannot be read: {error}") from error
+    except PlanInvalid as error:
+        raise PlanInvalid(f"{file}: {error}") from error
+
+
+def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None:
+    result = run_plan(plan, keep_trace=trace and not shrink)
+    if shrink and result.failures:
+        shrinker = Shrinker(plan, result, out.note)
+        shrinker.shrink()
+        plan = shrinker.plan
+        result = run_plan(plan, keep_trace=trace)
+        if output is None:
+            out.line(write_plan(plan, result.failures[0].splitlines()))
+    elif shrink:
+        out.note("nothing to shrink: it does not fail")
+    if output is not None:
+        comments = result.failures[0].splitlines() if result.failures else ["It holds."]
+        with using(f"the plan is not in {output}", CommandFailed):
+            output.write_text(write_plan(plan, comments), encoding="utf-8")
+        out.note(f"the plan is in {output}; run it: kvorum simulate --plan {output}")
+    _show_one(result, trace)
+
+
+def _run_many(seeds: range, processes: int, minutes: float | None, regions: bool) -> Totals:
+    """Run the seeds and show what came of them, even if that is interrupted."""
+    totals = Totals()
+    begun = time.monotonic()
+    try:
+        _add_up(totals, seeds, processes, minutes, regions)
+    except KeyboardInterrupt:
+        out.note("interrupted; until then:")
+        raise
+    finally:
+        _show_many(totals, time.monotonic() - begun)
+    return totals
+
+
+def _add_up(
+    totals: Totals, seeds: range, processes: int, minutes: float | None, regions: bool
+) -> None:
+    end = time.monotonic() + minutes * 60 if minutes is not None else None
+    run = run_regions if regions else run_seed
+    results = run_seeds(seeds, processes or usable_cores(), run)
+    with closing(results):
+        for result in results:
+            totals.add(result)
+            if result.failures and len(totals.failed) <= FAILURES_SHOWN:
+                _show_failure(result, " --regions" if regions else "")
+            wanted = f" of {len(seeds):,}" if end is None else ""
+            out.progress(f"{totals.seeds:,}{wanted} seeds, {len(totals.failed)} failed")
+            if end is not None and time.monotonic() > end:
+                break
+
+
+def _show_failure(result: Result, option: str) -> None:
+    for failure in result.failures:
+        out.note(f"seed {result.seed}: {failure}")
+    out.note(f"replay it: kvorum simulate --seed {result.seed}{option} --trace")
+    out.note(f"make it small: kvorum simulate --seed {result.seed}{option} --shrink")
+
+
+def _show_one(result: Result, trace: bool) -> None:
+    out.json(_document(result))
+    if trace:
+        out.line(result.text)
+    out.line(f"seed {result.seed}: {result.plan}")
+    out.line(
+        f"{result.operations} operations, {sum(result.faults.values())} faults, "
+        f"{result.virtual_microseconds / 1e6:.1f} virtual seconds, trace hash {result.digest}"
+    )
+    for failure in result.failures:
+        out.line(failure)
+    if result.failures:
+        raise CommandFailed(f"seed {result.seed} failed")
+
+
+def _figures(found: Figures) -> dict[str, Any]:
+    return {
+        "operations": found.operations,
+        "outcomes": found.counts,
+        "faults": found.faults,
+        "fault_points": found.points,
+        "counters": found.counters,
+        "inside_the_promise": found.inside,
+        "lost_outside_the_promise": found.outside_promise,
+    }
+
+
+def _document(result: Result) -> dict[str, Any]:
+    return {
+        "seed": result.seed,
+        "plan": result.plan,
+        "failures": result.failures,
+        "trace_hash": result.digest,
+        "virtual_seconds": result.virtual_microseconds / 1e6,
+        **_figures(result),
+    }
+
+
+def _show_many(totals: Totals, seconds: float) -> None:
+    out.json(
+        {
+            "seeds": totals.seeds,
+            "failed": [_document(result) for result in totals.failed],
+            "fault_points_never_hit": totals.points_never_hit,
+            "counters_at_zero": totals.counters_at_zero,
+            "virtual_hours": totals.virtual_hours,
+            "seconds": seconds,
+            **_figures(totals),
+        }
+    )
+    points = {name: totals.points.get(name, 0) for name in POINTS}
+    for what, number, counts in (
+        ("fault", ">times", totals.faults),
+        ("fault point", ">hits", points),
+        ("outcome", ">times", totals.counts),
+    ):
+        out.table([what, number], [[name, str(counts[name])] for name in sorted(counts)])
+    out.line(
+        f"{totals.seeds} seeds ({totals.inside} of them with faults that leave every promise "
+        f"standing), {totals.operations} operations, {totals.fault_count} faults, "
+        f"{totals.virtual_hours:.2f} virtual hours in {seconds:.0f} s"
+    )
+    out.line(
+        f"{totals.outside_promise} writes lost outside the promise; promised writes lost, and "
+        f"other failures: {len(totals.failed)} seeds"
+    )
+    if totals.points_never_hit:
+        out.line(f"fault points never hit: {', '.join(totals.points_never_hit)}")
+    if totals.counters_at_zero:
+        out.line(f"never counted: {', '.join(totals.counters_at_zero)}")

@@ -1,0 +1,1 @@
+"""The methods that applications call, in a blocking and an asyncio form."""

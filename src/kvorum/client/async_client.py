@@ -1,0 +1,331 @@
+"""The asyncio client: the same store as coroutines, on whatever event loop runs.
+
+Requests of many tasks share the connections, which work like those of the blocking client
+(``client/net/watchers.py`` connects them to the event loop). The requests that tasks make within one iteration
+of the loop are sent in one write per connection, and one timer covers all deadlines.
+
+A client belongs to the event loop that connected it. In a forked process it moves to the event loop
+that uses it first, with new connections and new put ids.
+"""
+
+import asyncio
+import os
+import warnings
+from collections.abc import Generator, Iterable
+from functools import partial
+from os import getpid
+from time import monotonic_ns
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, overload
+
+from kvorum.client import arguments
+from kvorum.client.api.async_admin_methods import AsyncStoreCalls
+from kvorum.client.api.async_table_methods import AsyncTableCalls
+from kvorum.client.arguments import BYTES, Codec, V
+from kvorum.client.core.session import Session
+from kvorum.client.net import watchers
+from kvorum.client.net.addresses import Address, in_turn
+from kvorum.client.net.credentials import read_login
+from kvorum.client.net.forks import release_after_fork
+from kvorum.client.net.sockets import Sockets
+from kvorum.client.ops import requests
+from kvorum.client.ops.requests import Call
+from kvorum.client.results import refer_to_tables
+from kvorum.errors import NoNodeReachable, Refused
+
+OTHER_LOOP = "this client belongs to the event loop that connected it: connect in this one too"
+NO_LOOP = (
+    "kvorum.aconnect() needs a running asyncio event loop, and none is running. Use it within "
+    "asyncio.run(). Under trio or another library, use kvorum.connect() in a worker thread"
+)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise Refused(NO_LOOP) from None
+
+
+class _Call(Call):
+    """A task that waits."""
+
+    __slots__ = ("future",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.future: asyncio.Future[None] | None = None
+
+    def wake(self) -> None:
+        if self.future is not None and not self.future.done():
+            self.future.set_result(None)
+
+
+class AsyncTable(AsyncTableCalls[V]):
+    """One table: ``await table[key]`` reads the one value, ``await table.set(...)`` replaces it.
+
+    Its methods are those of ``Table``, as coroutines. There is no assignment, ``del`` or ``in``:
+    Python cannot wait within them.
+    """
+
+    __slots__ = ()
+
+    if not TYPE_CHECKING:  # Type checkers say by themselves that there is no such thing.
+
+        def __setitem__(self, key, value):
+            raise TypeError("an assignment cannot be awaited: write await table.set(key, value)")
+
+        def __delitem__(self, key):
+            raise TypeError("del cannot be awaited: write await table.delete(key)")
+
+        def __contains__(self, key):
+            raise TypeError("in cannot be awaited: write if await table.get(key)")
+
+
+class AsyncClient(AsyncStoreCalls):
+    """An asyncio client of a cluster; made by ``kvorum.aconnect``.
+
+    ``async with`` connects and closes it. ``await`` only connects it.
+    """
+
+    _call = _Call
+
+    def __init__(
+        self,
+        addresses: str | list[str],
+        *,
+        timeout_seconds: float = 10.0,
+        only_given: bool = False,
+        software: str = "",
+        secure: str = "",
+        zone: str = "",
+        region: str = "",
+    ) -> None:
+        """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
+        super().__init__()
+        self._zone = zone
+        self._region = region
+        login = self._login = read_login(addresses, secure)
+        self._trust = login.trust()
+        self._only_given = only_given
+        self._timeout = arguments.timeout_microseconds(timeout_seconds)
+        self._software = software
+        self._session: Session | None = None
+        self._loop: asyncio.AbstractEventLoop
+        self._sockets: Sockets
+        self._watcher: watchers.Watcher
+        self._pid = 0  # of the process that owns the sockets; 0 while there are none
+        self._has_connected = False
+        self._is_closed = False
+        self._is_flushing = False  # at the end of this round of the loop
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_at = 0
+
+    async def connect(self) -> Self:
+        """Connect; ``async with`` does it by itself."""
+        if self._session is not None:
+            raise Refused("a client connects once; make another one")
+        _running_loop()
+        attempts = in_turn(self._login.addresses)
+        while True:
+            try:
+                await self._connect(attempts.pop(0))
+                self._has_connected = True
+                return self
+            except NoNodeReachable:
+                if not attempts:
+                    raise
+
+    async def _connect(self, addresses: list[Address]) -> None:
+        self._addresses = addresses
+        self._is_closed = False
+        session = self._open_session()
+        session.user, session.key = self._login.user, self._login.key
+        session.trust = self._trust
+        session.routes.only_given = self._only_given
+        session.routes.zone = self._zone
+        session.routes.wanted_region = self._region
+        try:
+            session.start()
+            await self._run(session.updates.make_question())
+            for problem in (session.routes.region_problem(), session.routes.zone_problem()):
+                if problem:
+                    warnings.warn(problem, stacklevel=4)  # the line that connects
+        except BaseException:
+            await self.close()
+            raise
+
+    def _open_session(self) -> Session:
+        """Create the resources that belong to one process and its running event loop."""
+        loop = _running_loop()
+        sockets = Sockets()
+        session = Session(sockets, self._addresses, os.urandom(8), self._software, self._timeout)
+        self._watcher = watchers.watch(loop, sockets, partial(self._on_events, session))
+        self._loop, self._sockets, self._session = loop, sockets, session
+        self._pid = getpid()
+        self._is_flushing = False
+        self._alarm = None
+        release_after_fork(self._leave_to_parent)
+        return session
+
+    def _leave_to_parent(self) -> None:
+        """Release the descriptors that a forked process has inherited.
+
+        The parent's event loop is not touched, because both processes share its selector. If that
+        loop is still open, the descriptor that it watches must stay open too.
+        """
+        if self._pid not in (0, getpid()):
+            self._pid = 0
+            self._sockets.leave(keep_selector=not self._loop.is_closed())
+
+    def _move_to_this_process(self, inherited: Session) -> Session:
+        self._leave_to_parent()
+        if self._is_closed:
+            raise Refused("the client is closed")
+        session = self._open_session()
+        session.know(inherited)
+        return session
+
+    async def close(self) -> None:
+        """Close all connections. Requests of other tasks end with an error.
+
+        In a forked process, this does not affect the parent's connections.
+        """
+        try:
+            await self._save_positions()
+        finally:
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        if self._session is None or self._is_closed:
+            return
+        if self._pid != getpid():
+            self._leave_to_parent()
+        else:
+            self._check_loop()
+            self._session.close()
+            self._watcher.stop()
+            self._sockets.shut()
+            if self._alarm is not None:
+                self._alarm.cancel()
+                self._alarm = None
+        self._is_closed = True
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Connect, unless the client is connected: ``client = await kvorum.aconnect()``."""
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        if self._has_connected and not self._is_closed:
+            return self
+        return await self.connect()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:  # fmt: skip
+        await self.close()
+
+    # The store.
+
+    @overload
+    def table(self, name: str) -> AsyncTable: ...
+    @overload
+    def table(self, name: str, *, values: Codec[V]) -> AsyncTable[V]: ...
+    def table(self, name: str, *, values: Codec[Any] = BYTES) -> AsyncTable[Any]:
+        """Return a table by name; nothing is asked until its first use.
+
+        The table ``default`` is always there. ``values`` says what the values are: ``kvorum.TEXT``,
+        ``kvorum.JSON`` or a codec of one's own; bytes if it is left out.
+        """
+        return AsyncTable(self, arguments.table_name(name), arguments.codec_of(values))
+
+    # Running requests.
+
+    def _draw_id(self) -> bytes:
+        return os.urandom(8)
+
+    def _entered(self) -> Session:
+        if self._session is None:
+            raise Refused("the client is not connected: use it within 'async with', or await it")
+        return self._session
+
+    def _submit(self, made: list[Any], call: _Call) -> None:
+        session = self._entered()
+        if self._pid != getpid():
+            session = self._move_to_this_process(session)
+        self._check_loop()
+        self._sockets.now = monotonic_ns() // 1000
+        for request in made:
+            request.on_done = call.settled
+            call.open += 1
+            session.submit(request)
+        if not self._is_flushing:
+            self._is_flushing = True
+            self._loop.call_soon(self._flush, session)
+        self._set_alarm(session)
+
+    async def _wait(self, call: _Call, made: list[Any]) -> None:
+        if call.open <= call.enough:
+            return
+        session = self._entered()
+        call.future = self._loop.create_future()
+        try:
+            await call.future
+        except BaseException:
+            for request in made:
+                session.abandon(request)
+            raise
+
+    def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
+        if self._session is not None:
+            for put in puts:
+                if put.client_id == self._session.client_id:  # not one from before a fork
+                    self._session.release(put)
+
+    def _check_loop(self) -> None:
+        """Refuse a caller in another event loop: what it hands over here would never be run."""
+        if _running_loop() is not self._loop:
+            raise Refused(OTHER_LOOP)
+
+    def _is_inherited(self, session: Session) -> bool:
+        """Return whether a callback was scheduled by the parent of this forked process."""
+        return session is not self._session or self._pid != getpid()
+
+    def _flush(self, session: Session) -> None:
+        if self._is_inherited(session):
+            return
+        self._is_flushing = False
+        self._sockets.flush()
+
+    def _on_events(self, session: Session) -> None:
+        """Called by the loop when something has arrived or can be sent."""
+        if self._is_inherited(session):
+            return
+        self._sockets.now = monotonic_ns() // 1000
+        self._sockets.deliver_events(self._sockets.watch(0), session)
+        self._sockets.flush()
+        self._set_alarm(session)
+
+    def _on_alarm(self, session: Session) -> None:
+        if self._is_inherited(session):
+            return
+        self._alarm = None
+        self._sockets.now = monotonic_ns() // 1000
+        session.advance()
+        self._sockets.flush()
+        self._set_alarm(session)
+
+    def _set_alarm(self, session: Session) -> None:
+        """Set the alarm for what falls due next, unless it rings before that anyway."""
+        deadline = session.next_deadline()
+        if deadline < 0 or (self._alarm is not None and self._alarm_at <= deadline):
+            return
+        if self._alarm is not None:
+            self._alarm.cancel()
+        self._alarm_at = deadline
+        delay_seconds = max(0, deadline - self._sockets.now) / 1_000_000
+        self._alarm = self._loop.call_later(delay_seconds, self._on_alarm, session)
+
+
+refer_to_tables(AsyncClient, AsyncTable)

@@ -1,0 +1,1 @@
+"""The client's session: routing, retries and connection state, without any I/O."""

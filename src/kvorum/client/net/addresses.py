@@ -1,0 +1,82 @@
+"""Addresses of nodes as people write them."""
+
+import re
+from typing import Any, Final, NamedTuple
+
+from kvorum.errors import BadRequest
+from kvorum.model.cluster.host_checks import is_group
+from kvorum.text_encoding import bare
+
+DEFAULT_PORT: Final = 7401
+# Those of kvorum up, for clients and commands that are given none.
+DEFAULT_NODES: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
+COPIED: Final = "was all of it copied?"  # asked of a login, or a file with a CA, that is damaged
+
+
+class Address(NamedTuple):
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def parse_addresses(given: str | list[str] | tuple[str, ...]) -> list[Address]:
+    """Read ``host:port``, one or several, in a list or separated by commas; IPv6 in brackets.
+
+    Quotes, spaces and line ends around them are passed over, as are commas with nothing between.
+    """
+    texts: Any = given
+    if isinstance(given, str):
+        texts = [text for text in bare(given).split(",") if bare(text)]
+    if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
+        raise BadRequest(f"addresses are a text, HOST:PORT, or a list of such, not {given!r}")
+    addresses = dict.fromkeys(map(parse_address, texts))
+    if not addresses:
+        raise BadRequest("no address of a node was given")
+    return list(addresses)
+
+
+def in_turn(addresses: list[Address]) -> list[list[Address]]:
+    """Return the groups of addresses to connect to, one after the other until a node answers.
+
+    Of the default ones the first comes alone: it may be a cluster of one node, and the other ports
+    another cluster's.
+    """
+    is_default = addresses == parse_addresses(DEFAULT_NODES)
+    return [addresses[:1], addresses] if is_default else [addresses]
+
+
+def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
+    text = bare(text)
+    scheme, is_url, _ = text.partition("://")
+    if "@" in text:  # A secret may stand before it, which is not to be quoted.
+        text = "..." + text[text.rindex("@") :]
+        if not is_url:
+            raise BadRequest(
+                f"address {text!r}: has a login, so it begins with kvorum://: {COPIED}"
+            )
+    if "?ca=" in text:
+        raise BadRequest(f"an address with ?ca= begins with kvorum://: {COPIED}")
+    if is_url:
+        raise BadRequest(f"address {text!r}: must be HOST:PORT, without {scheme}://")
+    if re.search(r"\s", text):
+        raise BadRequest(f"address {text!r}: has a space in it; several are separated by commas")
+    if text.startswith("["):
+        host, bracket, rest = text[1:].partition("]")
+        if not bracket or (rest and not rest.startswith(":")):
+            raise BadRequest(f"address {text!r}: must be [IPv6 ADDRESS]:PORT")
+        port = rest[1:]
+    else:
+        host, _, port = text.partition(":")
+        if ":" in port:
+            raise BadRequest(f"address {text!r}: put an IPv6 address in brackets")
+    if not host:
+        raise BadRequest(f"address {text!r}: must be HOST:PORT")
+    if is_group(host):
+        raise BadRequest(f"address {text!r}: is one of many machines, and no node can be there")
+    if not port:
+        return Address(host, default_port)
+    if re.fullmatch("[0-9]{1,5}", port) is None or not 0 < int(port) < 65536:
+        raise BadRequest(f"address {text!r}: the port must be a number from 1 to 65535")
+    return Address(host, int(port))

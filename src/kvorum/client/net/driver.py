@@ -1,0 +1,329 @@
+"""Runs one session for the threads of one process, without an event loop or a thread of its own.
+
+The first thread that waits for a response becomes the **leader**: it watches the sockets and passes
+what arrives to the session, on behalf of all threads. When it has its own responses, it hands over
+to another waiting thread. So a single thread talks to its sockets directly, and many threads share
+connections and batches: 32 threads with a session each would need 160 sockets instead of 5, and
+three times the CPU time.
+
+A thread that is alone takes a shortcut: it sends its request and waits on that one connection
+(``run_alone``). If other threads arrive, or the response is late, it continues as above.
+
+Work on the session is done in **turns**, by one thread at a time, which holds ``_mutex``. An
+asynchronous exception, such as Ctrl-C, may end a turn in the middle. The next turn notices that and
+reopens all connections, so that no response can reach the wrong request.
+
+A driver is not re-entrant. It records the threads that are inside it in ``callers``, so that the
+client can give a nested call, such as one from a signal handler, to another driver.
+"""
+
+import contextlib
+import socket
+import threading
+from collections.abc import Iterable
+from os import getpid
+from time import monotonic_ns
+from typing import Any, Final
+
+from kvorum.client.core.connection_pool import NEVER
+from kvorum.client.core.session import Session
+from kvorum.client.net.forks import release_after_fork
+from kvorum.client.net.sockets import Sockets
+from kvorum.client.ops.requests import Call, Put, Request
+from kvorum.errors import KvorumError, OutcomeUnknown, Refused
+
+# After two threads have met, this many requests are made without trying the shortcut.
+CROWDED: Final = 100
+FORKED: Final = "the process forked during this call, which continues only in the parent process"
+
+
+class BlockingCall(Call):
+    """A thread that waits for responses."""
+
+    __slots__ = ("driver", "signal")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.driver: Driver | None = None  # the one that has the call's requests
+        self.signal: threading.Lock | None = None  # held while the thread sleeps
+
+    def wake(self) -> None:
+        signal, self.signal = self.signal, None
+        if signal is not None:
+            signal.release()  # Once, even if Ctrl-C comes right after it and this is called again.
+
+
+class Driver:
+    """A session with its sockets, and the lock that threads take turns with.
+
+    The ``caller`` argument of its methods identifies the calling thread or greenlet.
+    """
+
+    def __init__(self, sockets: Sockets, session: Session) -> None:
+        self.sockets = sockets
+        self.session = session
+        self.pid = getpid()  # 0 in a child that has released the inherited descriptors
+        self.socket_class: object = socket.socket  # gevent and eventlet replace it
+        self.callers: dict[int, None] = {}
+        self._mutex = threading.Lock()
+        self._leader: BlockingCall | None = None
+        self._followers: dict[BlockingCall, None] = {}
+        self._watch_until = NEVER  # when the leader wakes up if nothing arrives
+        self._in_turn = False  # If it is set when a turn begins, the last turn was interrupted.
+        self._crowded = 0  # the number of requests until the shortcut is tried again
+        self._is_closing = False
+        release_after_fork(self.leave_to_parent)
+
+    def leave_to_parent(self) -> None:
+        """Release the inherited descriptors in a forked process.
+
+        The mutex is not taken, because it may be held by a thread that exists only in the parent.
+        """
+        if self.pid:
+            self.pid = 0
+            self.sockets.leave()
+            if self.callers:
+                # A signal handler may have forked while its thread slept as a follower.
+                for follower in list(self._followers):
+                    follower.wake()
+
+    def close(self, caller: int) -> None:
+        """Close all connections, and fail the open requests.
+
+        If ``caller`` has interrupted its own turn, the interrupted call does that when it resumes.
+        """
+        self._is_closing = True
+        if caller not in self.callers:
+            self.callers[caller] = None
+            try:
+                with self._mutex:
+                    self._close_now()
+            finally:
+                del self.callers[caller]
+        elif self._mutex.acquire(blocking=False):
+            try:
+                self._close_now()
+            finally:
+                self._mutex.release()
+        else:
+            with contextlib.suppress(OSError):  # Another thread may have closed the sockets.
+                self.sockets.wake()
+
+    def _close_now(self) -> None:
+        if self.session.closed:
+            return
+        self.session.close()
+        if self._leader is not None:
+            self.sockets.wake()  # The leader closes the sockets, which it may be watching.
+        else:
+            self.sockets.shut()
+
+    def _exit_closing(self, caller: int) -> None:
+        """Finish a ``close`` that was called while this caller held the mutex."""
+        if not self.session.closed and self.pid == getpid():
+            self.close(caller)
+
+    # Running requests.
+
+    def run_alone(self, request: Request[Any], caller: int) -> bool:
+        """Run a request to its end by the shortcut; return False if that is not possible now."""
+        sockets = self.sockets
+        if not sockets.is_direct:
+            return False
+        if self._mutex.locked() or self._leader is not None:
+            self._crowded = CROWDED
+        if self._crowded:
+            self._crowded -= 1
+            return False
+        session = self.session
+        call = None
+        self.callers[caller] = None
+        try:
+            with self._mutex:
+                sockets.now = monotonic_ns() // 1000
+                if self._leader is not None or self._in_turn or not session.is_calm():
+                    return False
+                # Sending and receiving are one turn, so that an exception between the arrival of
+                # the response and its processing is noticed by the next turn.
+                self._in_turn = True
+                session.submit(request)
+                contact = request.contact
+                if contact is not None:
+                    sockets.exchange(contact.channel, session)
+                if sockets.unflushed and not session.closed:
+                    sockets.flush()
+                self._in_turn = False
+                if request.done:
+                    return True
+                call = BlockingCall()
+                call.open = 1
+                request.on_done = call.settled
+            self._wait(call, [request])
+        except BaseException as error:
+            self._withdraw(call or BlockingCall(), [request], error)
+            raise
+        finally:
+            del self.callers[caller]
+            if self._is_closing:
+                self._exit_closing(caller)
+        return True
+
+    def submit(self, made: list[Any], call: BlockingCall, caller: int) -> None:
+        """Send requests, and count them as open for the call."""
+        self.callers[caller] = None
+        try:
+            with self._mutex:
+                self._begin_turn()
+                if self._leader is None:
+                    self._look_up()
+                for request in made:
+                    request.on_done = call.settled
+                    call.open += 1
+                    self.session.submit(request)
+                self._end_turn()
+                if (
+                    self._leader is not None
+                    and 0 <= self.session.next_deadline() < self._watch_until
+                ):
+                    self.sockets.wake()
+        except BaseException as error:
+            self._withdraw(call, made, error)
+            raise
+        finally:
+            del self.callers[caller]
+            if self._is_closing:
+                self._exit_closing(caller)
+
+    def wait(self, call: BlockingCall, made: list[Any], caller: int) -> None:
+        """Wait until no more than ``call.enough`` of the requests ``made`` are open."""
+        self.callers[caller] = None
+        try:
+            self._wait(call, made)
+        except BaseException as error:
+            self._withdraw(call, made, error)
+            raise
+        finally:
+            del self.callers[caller]
+            if self._is_closing:
+                self._exit_closing(caller)
+
+    def release(self, puts: Iterable[Put[Any]], caller: int) -> None:
+        """Forget puts that will not be sent again."""
+        self.callers[caller] = None
+        try:
+            with self._mutex:
+                for put in puts:
+                    self.session.release(put)
+        finally:
+            del self.callers[caller]
+            if self._is_closing:
+                self._exit_closing(caller)
+
+    def _wait(self, call: BlockingCall, made: list[Any]) -> None:
+        while self._has_to_wait(call, made):
+            signal = call.signal
+            if self._leader is call:
+                self._lead(made)
+            elif signal is not None:  # Otherwise it was woken in the meantime.
+                signal.acquire()
+
+    def _has_to_wait(self, call: BlockingCall, made: list[Any]) -> bool:
+        """Return whether responses are missing. The call then leads or has a signal to sleep on."""
+        if not self.pid:
+            raise _forked(made)
+        with self._mutex:
+            if self._is_closing:
+                self._close_now()
+            if self._leader is not call:
+                # Count again: a turn may have been interrupted before it counted a finished one.
+                call.open = sum(not request.done for request in made)
+            if call.open <= call.enough:
+                self._leave(call)
+                return False
+            if self._leader is None:
+                self._followers.pop(call, None)
+                self._leader = call
+            if self._leader is call:
+                # After an interrupted turn the next one must begin at once.
+                deadline = 0 if self._in_turn else self.session.next_deadline()
+                self._watch_until = deadline if deadline >= 0 else NEVER
+            else:
+                self._followers[call] = None
+                call.signal = threading.Lock()
+                call.signal.acquire()
+            return True
+
+    def _lead(self, made: list[Any]) -> None:
+        """Wait until something arrives or is due, and take a turn for all threads."""
+        sockets = self.sockets
+        until = self._watch_until
+        events = sockets.watch(None if until == NEVER else max(0, until - sockets.now) / 1_000_000)
+        if not self.pid:
+            raise _forked(made)
+        with self._mutex:
+            self._begin_turn()
+            if not self.session.closed:
+                sockets.deliver_events(events, self.session)
+                self.session.advance()
+            self._end_turn()
+
+    def _leave(self, call: BlockingCall) -> None:
+        """Let another thread lead if this call has led, or was woken to do so."""
+        self._followers.pop(call, None)
+        if self._leader is call:
+            self._leader = None
+            if self.session.closed:
+                self.sockets.shut()
+        if self._leader is None:
+            for follower in self._followers:
+                if follower.signal is not None:
+                    follower.wake()
+                    break
+
+    def _withdraw(self, call: BlockingCall, made: list[Any], error: BaseException) -> None:
+        """End a call that an exception has interrupted."""
+        if self.pid != getpid():
+            # A signal handler forked during the call, and its sockets were closed under it.
+            if isinstance(error, OSError | ValueError):
+                raise _forked(made) from error
+            return
+        with self._mutex:
+            self._leave(call)
+            for request in made:
+                self.session.abandon(request)
+            if self._in_turn and not self.session.closed:
+                self.sockets.wake()  # The leader, if there is one, reopens the connections.
+            for follower in self._followers:  # Their requests may be done and not counted.
+                follower.wake()
+
+    def _begin_turn(self) -> None:
+        self.sockets.now = monotonic_ns() // 1000
+        if self._in_turn and not self.session.closed:
+            self.session.start_anew()
+        self._in_turn = True
+
+    def _look_up(self) -> None:
+        """Process what arrived while no thread was watching, because a node may have stopped.
+
+        The outcome of a write that is sent to such a node would be unknown.
+        """
+        if not self.session.closed:
+            self.sockets.deliver_events(self.sockets.watch(0), self.session)
+            self.session.advance()
+
+    def _end_turn(self) -> None:
+        if not self.session.closed:
+            self.sockets.flush()
+        self._in_turn = False
+
+
+def _forked(made: list[Any]) -> KvorumError:
+    return interrupted(made, FORKED)
+
+
+def interrupted(made: list[Any], text: str) -> KvorumError:
+    """Return the error for requests that were sent, but whose responses cannot be waited for."""
+    for request in made:
+        if request.changes:
+            return OutcomeUnknown(text, request.put_id)
+    return Refused(text)

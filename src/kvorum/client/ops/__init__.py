@@ -1,0 +1,1 @@
+"""Single requests, and operations that consist of several requests."""

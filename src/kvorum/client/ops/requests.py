@@ -1,0 +1,485 @@
+"""One request of a user: how it is written to a node, and how the answer is read.
+
+A request is made and checked here, given to a session, and done when it has its result or its
+error. What depends on the node that it is sent to (its number, the put's time on that node's
+clock) is filled in by ``frame`` at each sending. Every length in an answer is checked. What cannot
+be an answer raises ``MessageInvalid``; the connection that it came on is of no more use then.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable
+from functools import lru_cache
+from struct import error as StructError
+from struct import unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from mypy_extensions import mypyc_attr
+
+from kvorum.client.arguments import (
+    AS_THE_TABLE,
+    BYTES,
+    KEY_BYTES_MAX,
+    Codec,
+    PutOptions,
+    V,
+    context_bytes,
+    key_bytes,
+    number_text,
+    quorum,
+    sloppy_code,
+    sort_key_bytes,
+)
+from kvorum.client.results import LEVEL_NAMES, Ack, Found, Stored
+from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
+from kvorum.model.records.record import Value, value_end
+from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
+from kvorum.wire.client_frames import (
+    ACK_BYTES,
+    ANY_VALUE,
+    CHANGE,
+    DEFAULT,
+    FAILURE_HEAD_BYTES,
+    GET_OK_HEAD_BYTES,
+    PUT_OK_HEAD_BYTES,
+    READ_FIRST,
+    REPEATABLE,
+    TOMBSTONE,
+    TOUCH,
+    get_frame,
+    iter_acks,
+    put_frame,
+    unpack_failure,
+    unpack_get_ok,
+    unpack_put_ok,
+)
+from kvorum.wire.codec import ClientAnswer, MessageInvalid
+from kvorum.wire.framing import GET_OK, PUT_OK
+
+if TYPE_CHECKING:
+    from kvorum.client.core.node_connection import Contact
+
+VALUE_BYTES_MAX: Final = 1 << 30
+# After these a request that may be repeated goes to the next node, too; a late answer still counts.
+# They are longer for a node that usually takes longer (``Contact.usual_wait``).
+MUTE_TIMEOUT: Final = 120_000  # the first time
+MUTE_AGAIN_TIMEOUT: Final = 100_000  # from the next ones
+# Of one put among very many, which nobody asks about more.
+WRITTEN: Final[Stored[Any]] = Stored(b"", (), 0, 0, b"")
+
+# What a program has given, of any type: ``client/arguments.py`` checks it, and says what is wrong. A
+# compiled function that names the type refuses others before, in words of its own.
+Given = Any
+
+T = TypeVar("T")
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Call:
+    """A wait for some requests, until at most ``enough`` of them are open."""
+
+    __slots__ = ("enough", "open")
+
+    def __init__(self) -> None:
+        self.open = 0
+        self.enough = 0
+
+    def settled(self) -> None:
+        self.open -= 1
+        if self.open <= self.enough:
+            self.wake()
+
+    def wake(self) -> None:
+        """Let whoever waits go on; called whenever few enough requests are open."""
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Request(Generic[T]):
+    """The common part of all requests: key, deadlines, and the nodes asked so far.
+
+    It is open from ``Session.submit`` until ``done``; then it has a result or an error, for good.
+    """
+
+    __slots__ = (
+        "attempt_deadline", "changes", "contact", "deadline", "done", "doubt",
+        "doubtful", "elsewhere_until", "error", "frame_bytes", "left", "look_at", "number",
+        "on_done", "partition_key", "patience", "refusal", "refused_at", "repeatable", "result",
+        "resume_at",
+        "sent_at", "sequence", "submitted_at", "table", "table_asked", "table_id", "target",
+        "timeout", "to_owner", "tried",
+    )  # fmt: skip
+
+    def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
+        self.repeatable = repeatable  # in doubt, it may be sent to another node
+        self.changes = not repeatable  # in doubt, something may have been changed
+        self.table = table  # empty: about no table
+        self.partition_key = partition_key  # empty: any node will do
+        self.table_id = DEFAULT_TABLE_ID if table == DEFAULT_TABLE else b""
+        self.table_asked = False  # the table's id has been asked for once more
+        self.target = 0  # the one member that can answer; 0: any
+        self.timeout = 0  # 0: the session's
+        # How long a node that is heard may take at least; one that is not has an eighth of it.
+        self.patience = 0
+        self.sequence = 0
+        self.submitted_at = 0
+        self.deadline = 0
+        self.attempt_deadline = 0
+        self.look_at = 0  # when the session looks at it next, at the latest
+        self.resume_at = 0  # not to be sent again before this
+        self.elsewhere_until = 0  # refused, it waits so long for others to be reached; 0: not
+        self.sent_at = -1
+        self.contact: Contact | None = None  # where an answer is, or was last, awaited from
+        self.number = 0  # under which it was sent there
+        self.frame_bytes = 0  # of what was sent
+        self.to_owner = False
+        self.tried: list[Contact] = []
+        self.left: list[Contact] = []  # of these, who has not answered in time
+        self.refusal: KvorumError | None = None  # the last one, should nobody else do better
+        self.refused_at = 0  # when that was
+        self.doubtful = False  # some node may have done it without our knowing
+        self.doubt = ""  # what the last node said that could not tell what became of it
+        self.done = False
+        self.result: Any = None
+        self.error: KvorumError | None = None
+        self.on_done: Callable[[], object] | None = None  # The session that calls it is at work.
+
+    @abstractmethod
+    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
+        """Return what is sent to a node; empty if that runs too old a version for the request."""
+
+    @abstractmethod
+    def read(self, payload: bytes, message: ClientAnswer | None) -> T:
+        """Return the result of an answer, decoded already if it is a control message."""
+
+    def finish(self, result: T | None) -> None:
+        self.result = result
+        self.done = True
+        if self.tried:
+            self.tried = []
+            self.left = []
+        if self.on_done is not None:
+            self.on_done()
+
+    def fail(self, error: KvorumError) -> None:
+        """End the request with an error.
+
+        Every failure passes through here, so that a write which an earlier attempt may have applied
+        is never reported as refused. A conflict is decided for all attempts, and stays a conflict.
+        """
+        may_be_applied = self.changes and self.doubtful
+        if may_be_applied and isinstance(error, Refused) and not isinstance(error, Conflict):
+            text = f"an earlier attempt may have been applied, and the last one failed: {error}"
+            error = OutcomeUnknown(text, self.put_id)
+        self.error = error
+        self.finish(None)
+
+    @property
+    def in_doubt_at_one(self) -> bool:
+        """Whether a node may have carried it out, and asking another could do so twice."""
+        return self.doubtful and not self.repeatable
+
+    def is_only_with(self, contact: Contact) -> bool:
+        """Return whether a late refusal counts: nothing is changed, and no other node is asked."""
+        others = [self.contact, *[each for each in self.left if each.ready]]
+        return not self.changes and all(each in (None, contact) for each in others)
+
+    def outcome(self) -> T:
+        """Return the result, or raise the error."""
+        assert self.done
+        if self.error is not None:
+            raise self.error
+        result: T = self.result
+        return result
+
+    def may_return(self, now: int, window: int) -> bool:
+        """Return whether, in doubt, it may be sent once more to the node that it is in doubt at."""
+        return False
+
+    def take_back(self) -> None:
+        """Count as never sent, unless in doubt: whoever was asked has not done it, and will not."""
+        return  # It matters to puts.
+
+    @property
+    def put_id(self) -> bytes | None:
+        return None  # Only puts have one.
+
+    @property
+    def size(self) -> int:
+        """Bytes that it keeps in memory while it is open, roughly."""
+        return len(self.partition_key)
+
+
+class Get(Request[Found[V]]):
+    __slots__ = ("answer_bytes", "codec", "r", "sloppy", "sort_key")
+
+    def __init__(
+        self, table: str, partition_key: bytes, sort_key: bytes, r: int, sloppy: int,
+        codec: Codec[V],
+    ) -> None:  # fmt: skip
+        Request.__init__(self, table, partition_key)
+        self.codec = codec
+        self.sort_key = sort_key
+        self.r = r
+        self.sloppy = sloppy
+        self.answer_bytes = 0
+
+    def anew(self) -> Get[V]:
+        """Return a request for the same, to be read again."""
+        return Get(self.table, self.partition_key, self.sort_key, self.r, self.sloppy, self.codec)
+
+    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
+        return get_frame(
+            number, 0, self.table_id, self.partition_key, self.sort_key, self.r, self.sloppy
+        )
+
+    def read(self, payload: bytes, message: ClientAnswer | None) -> Found[V]:
+        if payload[0] != GET_OK:
+            raise MessageInvalid(f"an answer of kind {payload[0]:#x} to a get")
+        self.answer_bytes = len(payload)
+        return decode_found(payload, self.codec, self.partition_key)
+
+
+class Put(Request[Stored[V]]):
+    """A put or a delete, under one put id wherever it is sent."""
+
+    __slots__ = (
+        "brief", "client_id", "codec", "context", "counter", "first_sent", "first_sent_at",
+        "first_sent_to", "flags", "given", "held", "options", "sort_key", "value",
+    )  # fmt: skip
+
+    def __init__(
+        self, table: str, partition_key: bytes, sort_key: bytes, value: bytes, context: bytes,
+        flags: int, options: PutOptions,
+    ) -> None:  # fmt: skip
+        Request.__init__(self, table, partition_key, options.retry)
+        self.changes = True
+        self.sort_key = sort_key
+        self.value = value
+        self.context = context
+        self.flags = flags
+        self.options = options
+        self.codec: Codec[Any] = BYTES  # of the value that is there if the put is refused for it
+        self.given: V | None = None  # the value as its writer knows it, for ``Stored``
+        self.brief = False  # Its result says only that it is written.
+        self.held = False  # stays open after an unknown outcome, to be asked for again
+        self.client_id = b""
+        self.counter = 0
+        self.first_sent_at = -1  # on our clock; -1: no node can have it
+        self.first_sent = 0  # on the clock of the node that it was sent to
+        self.first_sent_to = b""  # that node's incarnation
+
+    @property
+    def put_id(self) -> bytes:
+        return self.client_id + self.counter.to_bytes(8, "little")
+
+    @property
+    def size(self) -> int:
+        return len(self.partition_key) + len(self.value)
+
+    def is_young(self, now: int, window: int) -> bool:
+        """Return whether a node that remembers puts for ``window`` still knows its outcome."""
+        return not window or now - self.first_sent_at < window
+
+    def may_return(self, now: int, window: int) -> bool:
+        # A node that forwards might forward it to somebody else.
+        return self.to_owner and self.is_young(now, window)
+
+    def take_back(self) -> None:
+        if not self.doubtful:
+            self.first_sent_at = -1
+            self.first_sent_to = b""
+
+    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
+        again = self.first_sent_at >= 0
+        if self.first_sent_to != contact.incarnation:
+            if not again:
+                self.first_sent_at = self.sent_at
+            self.first_sent = max(0, self.first_sent_at + contact.clock_offset)
+            self.first_sent_to = contact.incarnation
+        flags = self.flags | REPEATABLE if self.repeatable else self.flags
+        options = self.options
+        return put_frame(
+            number, flags, self.table_id, self.partition_key, self.sort_key, self.context,
+            self.value, options.content_type, self.client_id, self.counter, self.first_sent,
+            lowest_open, options.w, options.durability, options.sloppy, options.ttl,
+            again,
+        )  # fmt: skip
+
+    def read(self, payload: bytes, message: ClientAnswer | None) -> Stored[V]:
+        if payload[0] == GET_OK and self.flags & CHANGE:
+            return decode_sum(payload, self.put_id, self.codec)
+        if payload[0] != PUT_OK:
+            raise MessageInvalid(f"an answer of kind {payload[0]:#x} to a put")
+        if self.brief:
+            return WRITTEN
+        return decode_stored(payload, self.put_id, self.given)
+
+
+def _key_of(key: Given) -> bytes:
+    """Return the bytes of a key, as ``key_bytes`` does, which sees to the unusual ones."""
+    if isinstance(key, str) and key.isascii() and 0 < len(key) <= KEY_BYTES_MAX:
+        return key.encode()
+    return key_bytes(key)
+
+
+def _sort_key_of(key: Given) -> bytes:
+    return b"" if isinstance(key, bytes) and not key else sort_key_bytes(key)
+
+
+def make_get(
+    table: str, key: Given, sort_key: Given, r: Given, sloppy: Given,
+    codec: Codec[Any] = BYTES,
+) -> Get[Any]:  # fmt: skip
+    wanted = 0 if r is None else quorum("r", r)  # The checks are not compiled.
+    code = DEFAULT if sloppy is None else sloppy_code(sloppy)
+    return Get(table, _key_of(key), _sort_key_of(sort_key), wanted, code, codec)
+
+
+def make_put(
+    table: str, key: Given, value: Any, context: Given = None, sort_key: Given = b"",
+    options: PutOptions = AS_THE_TABLE, flags: int = 0, codec: Codec[Any] = BYTES,
+) -> Put[Any]:  # fmt: skip
+    """Return a put; with ``READ_FIRST`` in ``flags`` it replaces what the node reads."""
+    data = value if codec is BYTES and value.__class__ is bytes else codec.encoded(value)
+    if len(data) > VALUE_BYTES_MAX:
+        raise TooLarge(f"the value has {len(data)} bytes; {VALUE_BYTES_MAX} is the most")
+    made: Put[Any] = Put(
+        table, _key_of(key), _sort_key_of(sort_key), data, context_bytes(context), flags,
+        options,
+    )  # fmt: skip
+    made.given = value
+    made.codec = codec
+    return made
+
+
+def make_add(
+    table: str, key: Given, number: Given, at_least: Given, at_most: Given,
+    sort_key: Given, options: PutOptions, codec: Codec[Any] = BYTES,
+) -> Put[Any]:  # fmt: skip
+    """Return the addition of a number to the one that is there, in an atomic table."""
+    bounds = ["" if each is None else number_text(each) for each in (at_least, at_most)]
+    made = make_delete(table, key, None, sort_key, options)
+    made.flags |= CHANGE
+    made.value = " ".join([number_text(number), *bounds]).encode()
+    made.codec = codec
+    return made
+
+
+def make_delete(
+    table: str, key: Given, context: Given = None, sort_key: Given = b"",
+    options: PutOptions = AS_THE_TABLE,
+) -> Put[Any]:  # fmt: skip
+    """Return a delete of what ``context`` has seen; without one, of all that the node reads."""
+    flags = TOMBSTONE if context is not None else TOMBSTONE | READ_FIRST
+    return Put(
+        table, _key_of(key), _sort_key_of(sort_key), b"", context_bytes(context), flags, options
+    )
+
+
+def make_change(
+    table: str, key: Given, sort_key: Given, change: bytes, options: PutOptions
+) -> Put[Any]:
+    """Return a put that changes elements (``model/records/crdt_set_map.py``)."""
+    return Put(
+        table, _key_of(key), _sort_key_of(sort_key), change, b"", TOMBSTONE | CHANGE, options
+    )
+
+
+def make_touch(
+    table: str, key: Given, context: Given, sort_key: Given, options: PutOptions
+) -> Put[Any]:
+    """Return a put of the value that is there, with another time to live.
+
+    Its result has no acks if there is no value.
+    """
+    made = make_delete(table, key, context, sort_key, options)
+    made.flags |= TOUCH | READ_FIRST
+    made.value = ANY_VALUE
+    return made
+
+
+def decode_failure(payload: bytes) -> tuple[int, str]:
+    """Return (code, text) of a refusal, or of an answer that says unknown."""
+    if len(payload) < FAILURE_HEAD_BYTES:
+        raise MessageInvalid("a refusal is cut short")
+    text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]  # More may follow (``CONFLICT``).
+    return unpack_failure(payload, 0)[1], text.decode("utf-8", "replace")
+
+
+def decode_conflict(payload: bytes, codec: Codec[Any], key: bytes) -> Conflict:
+    """Return the refusal of a put whose condition does not hold, with what is there."""
+    text, _, found = payload[FAILURE_HEAD_BYTES:].partition(b"\0")
+    return Conflict(text.decode("utf-8", "replace"), decode_found(found, codec, key))
+
+
+def decode_stored(payload: bytes, put_id: bytes, value: V | None = None) -> Stored[V]:
+    try:
+        _, siblings, ack_count, _, coordinator, w, context_length = unpack_put_ok(payload, 0)
+    except StructError as error:
+        raise MessageInvalid("an answer to a put is cut short") from error
+    context_start = PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count
+    if len(payload) != context_start + context_length:
+        raise MessageInvalid("an answer to a put has another length than it says")
+    acks = _acks_of(payload[PUT_OK_HEAD_BYTES:context_start])
+    return Stored(payload[context_start:], acks, w, coordinator, put_id, value, siblings)
+
+
+# A cluster has few combinations of these. An error is not remembered.
+
+
+@lru_cache(maxsize=1024)
+def _acks_of(encoded: bytes) -> tuple[Ack, ...]:
+    acks = []
+    for member, level, fallback in iter_acks(encoded):
+        if level >= len(LEVEL_NAMES):
+            raise MessageInvalid(f"an ack of level {level}")
+        acks.append(Ack(member, LEVEL_NAMES[level], fallback != 0))
+    return tuple(acks)
+
+
+@lru_cache(maxsize=1024)
+def _members_of(encoded: bytes) -> tuple[int, ...]:
+    return unpack(f"<{len(encoded) >> 1}H", encoded)
+
+
+def decode_sum(payload: bytes, put_id: bytes, codec: Codec[Any]) -> Stored[Any]:
+    """Return the answer to an addition: the sum, and who has it on disk."""
+    found = decode_found(payload, codec)
+    acks = tuple([Ack(member, "disk", False) for member in found.replicas])
+    return Stored(found.context, acks, len(acks), found.coordinator, put_id, found.value)
+
+
+def decode_found(payload: bytes, codec: Codec[Any] = BYTES, key: bytes = b"") -> Found[Any]:
+    try:
+        _, flags, count, _, coordinator, replica_count, context_length = unpack_get_ok(payload, 0)
+        context_start = GET_OK_HEAD_BYTES + 2 * replica_count
+        position = context_start + context_length
+        if position > len(payload):
+            raise MessageInvalid("an answer to a get is cut short")
+        versions: list[Value] = []
+        for _ in range(count):
+            end = value_end(payload, position)
+            if end > len(payload):
+                raise MessageInvalid("a value is cut short")
+            versions.append(Value(payload[position:end]))
+            position = end
+    except (StructError, IndexError) as error:
+        raise MessageInvalid("an answer to a get is cut short") from error
+    if position != len(payload):
+        raise MessageInvalid("bytes follow the last value of an answer")
+    if count > 1:
+        versions = _once_per_put(versions)
+    replicas = _members_of(payload[GET_OK_HEAD_BYTES:context_start])
+    return Found(
+        versions, payload[context_start : context_start + context_length], flags, coordinator,
+        replicas, codec, key,
+    )  # fmt: skip
+
+
+def _once_per_put(versions: list[Value]) -> list[Value]:
+    # A put that was retried at another node may stand here twice; it was one write.
+    first: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
+    for version in versions:
+        first.setdefault(version.write, version)
+    return list(first.values())

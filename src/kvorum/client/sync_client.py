@@ -1,0 +1,292 @@
+"""The blocking client: no event loop, no thread of its own, shareable between threads.
+
+A ``Driver`` (``client/net/driver.py``) owns the connections, the locks and the series of put ids. A client
+normally has one. At each call it checks whether that driver can be used, and creates another one:
+
+- in a forked process, which must share neither sockets nor put ids with its parent;
+- after gevent or eventlet has patched the standard library, because the existing locks and sockets
+  would block all greenlets;
+- for a nested call, from a signal handler or a finalizer that has interrupted a call of the same
+  thread. The interrupted call may hold the driver's lock, or have left its session half updated.
+"""
+
+import os
+import socket
+import threading
+import warnings
+from collections.abc import Iterable
+from os import getpid
+from types import TracebackType
+from typing import Any, Final, NamedTuple, Self, TypeVar, overload
+
+from kvorum.client import arguments
+from kvorum.client.api.sync_admin_methods import StoreCalls
+from kvorum.client.api.sync_table_methods import TableCalls
+from kvorum.client.arguments import BYTES, Codec, Key, V
+from kvorum.client.core.session import Session
+from kvorum.client.net.addresses import Address, in_turn
+from kvorum.client.net.credentials import read_login
+from kvorum.client.net.driver import FORKED, BlockingCall, Driver, interrupted
+from kvorum.client.net.sockets import Sockets, uses_greenlets
+from kvorum.client.ops import requests
+from kvorum.client.ops.requests import Request
+from kvorum.client.results import refer_to_tables
+from kvorum.errors import NoNodeReachable, Refused
+
+# Each level of nesting has its own connections, so a signal handler that keeps interrupting itself
+# must be stopped before it uses up the process's file descriptors.
+NESTING_MAX: Final = 16
+NESTED_TOO_DEEPLY: Final = (
+    f"{NESTING_MAX} calls of this client are under way in this thread, each interrupting the one "
+    "before. Call it less often from signal handlers; with gevent or eventlet, patch threading too"
+)
+SHARED_THREAD: Final = (
+    "another greenlet is using this client in the same thread: let gevent or eventlet patch "
+    "threading too"
+)
+
+T = TypeVar("T")
+
+
+class _Context(NamedTuple):
+    """The circumstances in which a driver can be used."""
+
+    pid: int
+    uses_greenlets: bool
+    nesting: int  # how many calls of the same thread are interrupted
+
+
+class Table(TableCalls[V]):
+    """One table: a dict that others write to as well.
+
+    ``table[key]`` reads the one value, ``table[key] = value`` replaces what is there. The methods
+    say more, and take more: options, contexts, merge functions.
+    """
+
+    __slots__ = ()
+
+    def __setitem__(self, key: Key, value: V) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: Key) -> None:
+        """Delete all values that there are; ``KeyError`` if there is none."""
+        found = self.get(key)
+        if not found:
+            raise KeyError(key)
+        self.delete(key, found.context)
+
+    def __contains__(self, key: Key) -> bool:
+        return bool(self.get(key))
+
+
+class Client(StoreCalls):
+    """A blocking client of a cluster; made by ``kvorum.connect``, closed by ``close``."""
+
+    _call = BlockingCall
+
+    def __init__(
+        self,
+        addresses: str | list[str],
+        *,
+        timeout_seconds: float = 10.0,
+        only_given: bool = False,
+        software: str = "",
+        secure: str = "",
+        zone: str = "",
+        region: str = "",
+    ) -> None:
+        """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
+        super().__init__()
+        self._zone = zone
+        self._region = region
+        # What may be refused comes first: there is nothing to close then.
+        login = self._login = read_login(addresses, secure)
+        self._trust = login.trust()
+        self._timeout = arguments.timeout_microseconds(timeout_seconds)
+        self._software = software
+        attempts = in_turn(login.addresses)
+        while True:
+            try:
+                self._connect(attempts.pop(0), only_given)
+                return
+            except NoNodeReachable:
+                if not attempts:
+                    raise
+
+    def _connect(self, addresses: list[Address], only_given: bool) -> None:
+        self._addresses = addresses
+        self._is_closed = False
+        # The driver for calls that are not nested.
+        self._driver = self._new_driver()
+        self._drivers = {_Context(getpid(), uses_greenlets(), 0): self._driver}
+        session = self._driver.session
+        session.user, session.key = self._login.user, self._login.key
+        session.trust = self._trust
+        session.routes.only_given = only_given
+        session.routes.zone = self._zone
+        session.routes.wanted_region = self._region
+        try:
+            session.start()
+            self._run(session.updates.make_question())
+            for problem in (session.routes.region_problem(), session.routes.zone_problem()):
+                if problem:
+                    warnings.warn(problem, stacklevel=4)  # the line that connects
+        except BaseException:
+            self.close()
+            raise
+
+    # Choosing a driver.
+
+    def _new_driver(self) -> Driver:
+        sockets = Sockets(is_direct=self._trust is None)
+        session = Session(sockets, self._addresses, os.urandom(8), self._software, self._timeout)
+        return Driver(sockets, session)
+
+    def _driver_for(self, caller: int) -> Driver:
+        """Return a driver that the calling thread can use now."""
+        driver = self._driver
+        if (
+            driver.pid == getpid()
+            and driver.socket_class is socket.socket
+            and caller not in driver.callers
+        ):
+            return driver
+        self._drop_inherited()
+        for nesting in range(NESTING_MAX):
+            context = _Context(getpid(), uses_greenlets(), nesting)
+            driver = self._drivers.get(context) or self._add_driver(context, caller)
+            if nesting == 0:
+                driver.socket_class = socket.socket
+                self._driver = driver
+            if caller not in driver.callers:
+                return driver
+        raise Refused(NESTED_TOO_DEEPLY)
+
+    def _add_driver(self, context: _Context, caller: int) -> Driver:
+        """Create a driver that knows the cluster, and connects when it gets its first request.
+
+        No lock can protect this method, since a lock might be inherited in a locked state. If
+        several threads run it at once, the atomic ``setdefault`` decides whose driver is kept.
+        """
+        if not self._is_closed:
+            created = self._new_driver()
+            created.session.know(self._driver.session)
+            driver = self._drivers.setdefault(context, created)
+            if driver is not created or self._is_closed:
+                created.close(caller)
+            return driver
+        raise Refused("the client is closed")
+
+    def _drop_inherited(self) -> None:
+        """Release the drivers that belong to a parent process."""
+        for context, driver in self._drivers.copy().items():
+            if driver.pid != getpid():
+                driver.leave_to_parent()
+                if self._drivers.get(context) is driver:
+                    self._drivers.pop(context, None)
+
+    def _driver_of(self, put: requests.Put[Any]) -> Driver | None:
+        """Return the driver that gave a put its id, if that driver belongs to this process."""
+        for driver in self._drivers.copy().values():
+            if driver.session.client_id == put.client_id and driver.pid == getpid():
+                return driver
+        return None
+
+    # The store.
+
+    @overload
+    def table(self, name: str) -> Table: ...
+    @overload
+    def table(self, name: str, *, values: Codec[V]) -> Table[V]: ...
+    def table(self, name: str, *, values: Codec[Any] = BYTES) -> Table[Any]:
+        """Return a table by name; nothing is asked until its first use.
+
+        The table ``default`` is always there. ``values`` says what the values are: ``kvorum.TEXT``,
+        ``kvorum.JSON`` or a codec of one's own; bytes if it is left out.
+        """
+        return Table(self, arguments.table_name(name), arguments.codec_of(values))
+
+    def _draw_id(self) -> bytes:
+        return os.urandom(8)
+
+    def _entered(self) -> Session:
+        if self._is_closed:
+            return self._driver.session
+        return self._driver_for(threading.get_ident()).session
+
+    def close(self) -> None:
+        """Close all connections. Requests of other threads end with an error.
+
+        In a forked process, this does not affect the parent's connections.
+        """
+        try:
+            self._save_positions()
+        finally:
+            self._is_closed = True
+            self._drop_inherited()
+            for driver in self._drivers.copy().values():
+                driver.close(threading.get_ident())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:  # fmt: skip
+        self.close()
+
+    # Running requests.
+
+    # ``threading.get_ident`` is looked up at each call, because gevent and eventlet replace it with
+    # a function that identifies the greenlet.
+
+    def _run(self, request: Request[T]) -> T:
+        caller = threading.get_ident()
+        driver = self._driver
+        # The first check of ``_driver_for`` is repeated here to save a call on the hot path.
+        if (
+            driver.pid != getpid()
+            or driver.socket_class is not socket.socket
+            or caller in driver.callers
+        ):
+            driver = self._driver_for(caller)
+        if not driver.run_alone(request, caller):
+            call = BlockingCall()
+            driver.submit([request], call, caller)
+            driver.wait(call, [request], caller)
+        return request.outcome()
+
+    def _submit(self, made: list[Any], call: BlockingCall) -> None:
+        caller = threading.get_ident()
+        if call.driver is None:
+            call.driver = self._driver_for(caller)
+            if made and isinstance(made[0], requests.Put) and made[0].counter:
+                # An update sends a put again. Its id is valid only in the session that issued it.
+                call.driver = self._driver_of(made[0])
+        self._continued(call, made, caller).submit(made, call, caller)
+
+    def _wait(self, call: BlockingCall, made: list[Any]) -> None:
+        if made:
+            caller = threading.get_ident()
+            self._continued(call, made, caller).wait(call, made, caller)
+
+    def _continued(self, call: BlockingCall, made: list[Any], caller: int) -> Driver:
+        """Return the driver of a call, which may have run the program's own code in between."""
+        driver = call.driver
+        if driver is None or driver.pid != getpid():
+            raise interrupted(made, FORKED)
+        if caller in driver.callers:
+            raise interrupted(made, SHARED_THREAD)
+        return driver
+
+    def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
+        caller = threading.get_ident()
+        for put in puts:
+            driver = self._driver_of(put)
+            if driver is not None and caller not in driver.callers:
+                driver.release([put], caller)
+
+
+refer_to_tables(Client, Table)
+BlockingTable = Table  # its name where Table was that of both clients' tables

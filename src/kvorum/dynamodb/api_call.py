@@ -1,0 +1,576 @@
+"""One request of the API, from its body to its answer.
+
+An operation is a generator: it asks the node, waits with ``yield from``, and returns the body of
+the answer. So it reads downwards, although nothing ever blocks. What it raises as ``Failure`` is
+what the client is told.
+"""
+
+import re
+import sys
+import zlib
+from collections.abc import Callable, Generator, Sequence
+from concurrent.futures import Future
+from functools import partial
+from hashlib import sha256
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+import msgspec
+from xxhash import xxh3_128_digest
+
+from kvorum.counters import DynamoCounts
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX
+from kvorum.dynamodb.sigv4 import signature_of
+from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
+from kvorum.http.connection import HttpConnection
+from kvorum.http.errors import HttpProblem
+from kvorum.http.exchange import STATUS_LINES, Answer, Exchange
+from kvorum.http.headers import Headers
+from kvorum.model.key_hashing import blake2b
+from kvorum.model.records.record import Value
+from kvorum.model.users import MONITOR, Level
+from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
+from kvorum.protocol.request_handlers import Need
+from kvorum.wire.client_frames import (
+    AGAIN,
+    CHANGE,
+    DEFAULT,
+    FAILURE_HEAD_BYTES,
+    GET_OK_HEAD_BYTES,
+    SLICE,
+    TOMBSTONE,
+    get_frame,
+    put_frame,
+    unpack_get_ok,
+)
+from kvorum.wire.codec import encode
+from kvorum.wire.framing import GET_OK, LENGTH_BYTES, REFUSED
+from kvorum.wire.messages import ControlRefused
+from kvorum.wire.messages.union import Control
+
+if TYPE_CHECKING:
+    from kvorum.dynamodb.service import DynamoApi
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[None, None, T]
+Operation: TypeAlias = Callable[["Call"], Steps[bytes]]
+Question: TypeAlias = Callable[[int], bytes]  # takes the request's number, and returns its frame
+
+BODY_BYTES_MAX: Final = 16 << 20
+GZIP_WINDOW: Final = 31  # zlib's word for a gzip stream
+FIRST_ATTEMPT: Final = b"attempt=1"
+JSON_TYPE: Final = b"application/x-amz-json-1.0"
+PUT_ID_BYTES: Final = 16
+LARGE: Final = 1 << 20  # bytes; work on more without a pause would hold the loop up
+INVALID_TOKEN: Final = "The security token included in the request is invalid"
+RIGHTS_PREFIX: Final = "dynamodb."  # what the name of a table stands behind in rights
+ASKED_AT_ONCE: Final = 32  # questions to the node
+FEW: Final = 3  # that are asked at once while answers may be long, or are
+PACE: Final = 300 << 20  # bytes a second that a node handles, at least
+_REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
+TABLE_GONE: Final = "ResourceNotFoundException"
+UNEXPECTED: Final = "The node could not carry out the request; its log says why"
+
+
+class Call(Exchange):
+    """One request. Its operation asks the node by ``get``, ``change``, ``slice`` and ``tell``."""
+
+    __slots__ = (
+        "_answers",
+        "_arrived",
+        "_arrived_wall",
+        "_asked",
+        "_asked_at_once",
+        "_awaited",
+        "_began",
+        "_call_id",
+        "_caller",
+        "_handled",
+        "_headers",
+        "_operation",
+        "_port",
+        "_steps",
+        "_writes",
+        "api",
+        "counts",
+    )  # fmt: skip
+
+    def __init__(
+        self, api: "DynamoApi", connection: HttpConnection, headers: Headers,
+        operation: Operation,
+    ) -> None:  # fmt: skip
+        super().__init__(connection)
+        self.api = api
+        self.counts: DynamoCounts | None = None  # Where the result is counted, if anywhere.
+        self._began = 0
+        self.body_bytes_max = BODY_BYTES_MAX
+        self._operation = operation
+        # Where the node sends its answers: the client's connection, until ``outlive_connection``.
+        self._port = connection
+        # The earliest time at which the request may have arrived, by both clocks.
+        self._arrived = 0
+        self._arrived_wall = 0
+        self._steps: Steps[bytes] | None = None
+        self._headers = headers
+        self._caller: Caller | None = None  # whose rights count; None: nobody has to log in
+        self._call_id = b""
+        self._writes = 0
+        self._answers: dict[int, Any] = {}
+        self._awaited = 0
+        self._asked_at_once = FEW
+        self._asked = 0  # questions since others have gone first
+        self._handled = 0  # bytes since then; long work counts as so many as its time is worth
+
+    # The operation.
+
+    def begin(self) -> None:
+        env, waited = self.connection.turns.env, self.api.stalls.possible_wait()
+        self._began = env.now
+        self._arrived, self._arrived_wall = env.now - waited, env.wall - waited
+        is_plain = self.api.access is None and b"content-encoding" not in self._headers
+        self._steps = self._operation(self) if is_plain else self._opened()
+        self._go_on()
+
+    def _opened(self) -> Steps[bytes]:
+        """Find out who calls, unpack the body, and carry out the operation."""
+        access, connection = self.api.access, self.connection
+        # A cluster that is changing over also takes what is not encrypted, from whoever it is.
+        if (
+            access is not None
+            and connection.proven_name() is not None
+            and (b"authorization" in self._headers or access.is_required)
+        ):
+            yield from self._identify(access)
+        encoding = self._headers.get(b"content-encoding", b"identity").lower()
+        if encoding != b"identity":
+            self.body = unpacked(encoding, self.body)
+        return (yield from self._operation(self))
+
+    def _identify(self, access: Access) -> Steps[None]:
+        def digest() -> str:
+            return sha256(self.body).hexdigest()
+
+        is_large = len(self.body) > LARGE
+        hashed = (yield from self.in_thread(digest)) if is_large else digest()
+        now = self.connection.turns.env.wall / 1_000_000
+        login, is_by = signature_of(self._headers, hashed, now)
+        self._caller = access.recognized(login, is_by, self.connection.peer_name())
+        if self._caller is None:
+            raise Failure("UnrecognizedClientException", f"{INVALID_TOKEN}: {WRONG_LOGIN}")
+        if early := access.count(self._caller):
+            raise Failure("ThrottlingException", str(early))
+        self.pay = partial(access.count_bytes, self._caller)
+
+    def check(self, level: Level, table: str) -> None:
+        """Refuse the call unless its caller may do this with a table, or with ``MONITOR``."""
+        if self._caller is None:
+            return
+        access = self.api.access
+        assert access is not None
+        name = table if table == MONITOR else f"{RIGHTS_PREFIX}{table}"
+        if text := access.refusal(self._caller, Need(level, name)):
+            raise Failure("AccessDeniedException", text)
+        if level == Level.ADMIN:
+            access.note(self._caller, self._operation.__name__, name)
+
+    def _go_on(self) -> None:
+        if self._steps is None:
+            self._answers.clear()
+            return  # The client has gone meanwhile.
+        try:
+            next(self._steps)
+        except StopIteration as end:
+            self._count("ok")
+            self._end()
+            if not self.done:  # An operation with a long response writes it itself.
+                self.finish(answer_of(self.api, 200, end.value))
+        except Failure as failure:
+            self._fail(failure)
+        except HttpProblem as problem:
+            refusal, status = self.api.failure_for(problem)
+            self._fail(refusal, status)
+        except AssertionError:
+            raise  # A broken invariant stops the node.
+        except Exception as error:
+            self.connection.report_fault(error)
+            self._fail(Failure("InternalServerError", UNEXPECTED))
+
+    def _fail(self, failure: Failure, status: int = 0) -> None:
+        self._count(failure.outcome, failure.name)
+        self._end()
+        self.finish(failure_of(self.api, failure, status))
+
+    def _count(self, outcome: str, error: str = "") -> None:
+        if self.counts is not None:
+            self.counts.add(outcome, error, self.connection.turns.env.now - self._began)
+            self.counts = None
+
+    def _end(self) -> None:
+        self._steps = None
+        if self._port is not self.connection:
+            self.api.uninterruptible_calls -= 1
+
+    def outlive_connection(self) -> None:
+        """Run the operation to its end even if the client's connection ends.
+
+        An operation calls this before a change of several steps, which would otherwise leave locks
+        or index entries behind. The node drops its answers to a closed connection, so the call
+        gets a port of its own.
+        """
+        if self._port is self.connection:
+            self._port = internal_connection(self.api)
+            self.api.uninterruptible_calls += 1
+
+    @property
+    def age(self) -> int:
+        """Microseconds since the request arrived, including any suspension of the machine."""
+        env = self.connection.turns.env
+        return max(env.now - self._arrived, env.wall - self._arrived_wall)
+
+    def _share(self, size: int) -> Steps[None]:
+        """Count bytes that are handled for this call; after many of them, others go first."""
+        self._handled += size
+        if self._handled > LARGE:
+            yield from self.pause(0)
+
+    def on_answer(self, number: int, frame: bytes) -> None:
+        self._handled += len(frame)
+        self._take(number, frame[LENGTH_BYTES:])
+
+    def on_message(self, message: Control) -> None:
+        self._take(getattr(message, "request", 0), message)
+
+    def _take(self, number: int, answer: Any) -> None:
+        self._answers[number] = answer
+        self._awaited -= 1
+        if not self._awaited:
+            self._go_on()
+
+    def _wait(self, questions: Sequence[Question]) -> Steps[list[Any]]:
+        """Ask the node, and return its answers, in order, when all are there."""
+        connection = self._port
+        if len(questions) == 1:  # as nearly always
+            if self._is_due:
+                yield from self.pause(0)
+            self._awaited = 1
+            number = connection.number_request(self)
+            self._send(questions[0](number))
+            yield
+            return [self._answers.pop(number)]
+        if not questions:
+            return []
+        numbers = [connection.number_request(self) for _ in questions]
+        self._awaited = len(questions)
+        for number, question in zip(numbers, questions, strict=True):
+            if self._is_due:
+                yield from self.pause(0)  # The first answers come in, too.
+            self._send(question(number))
+            # A short question may be about an item that came in the body.
+            self._handled += len(self.body) // len(questions)
+        yield
+        answers, self._answers = self._answers, {}
+        return [answers[number] for number in numbers]
+
+    @property
+    def _is_due(self) -> bool:
+        """Whether the node has done so much for this call that others go first."""
+        return self._handled > LARGE // FEW or self._asked >= self._asked_at_once
+
+    def _send(self, frame: bytes) -> None:
+        self._asked += 1
+        begun = perf_counter()
+        self.connection.turns.node.on_client(self._port, frame[LENGTH_BYTES:])
+        # A short question may be about a long item.
+        self._handled += len(frame) + int((perf_counter() - begun) * PACE)
+
+    def pause(self, seconds: float) -> Steps[None]:
+        """Wait a moment for others."""
+        self.connection.turns.loop.call_later(seconds, self._resume)
+        yield
+        self._asked_at_once = FEW if self._handled > LARGE // FEW else ASKED_AT_ONCE
+        self._asked = self._handled = 0
+
+    def _resume(self) -> None:
+        self.connection.turns.begin()
+        self._go_on()
+
+    def apart(self, content: bytes, work: Callable[[], T], times: int = 1) -> Steps[T]:
+        """Return what pure work returns. That on large ``content`` leaves the loop free.
+
+        It looks through the content so many times. Raises ``Failure`` if the work does.
+        """
+        size = times * len(content)
+        if size <= LARGE:
+            size = max(size, times * content.count(b'"') * (LARGE // QUOTES_MAX))
+        if size > LARGE:
+            return (yield from self.in_thread(work))
+        yield from self._share(size)
+        return work()
+
+    def in_thread(self, work: Callable[[], T]) -> Steps[T]:
+        """Return what pure work returns, and leave the loop free meanwhile.
+
+        Raises ``Failure`` if the work does.
+        """
+        self._awaited = 1
+        self.api.in_thread(work, partial(self._take, 0))  # No question has this number.
+        yield
+        done: Future[T] = self._answers.pop(0)
+        error = done.exception()
+        if error is None:
+            return done.result()
+        if isinstance(error, Failure):
+            raise error
+        # Whatever it was, it has broken nothing of the node's.
+        raise RuntimeError("work in a thread has failed") from error
+
+    def cancel(self) -> None:
+        super().cancel()
+        if self.counts is not None:
+            self.counts.add("disconnected")
+            self.counts = None
+        if self._port is self.connection:
+            self._steps = None
+            self._leave_queue()
+
+    def alone(self, steps: Steps[T]) -> Steps[T]:
+        """Carry out steps when all calls that came here earlier are through with theirs."""
+        queue = self.api.one_by_one
+        queue.append(self)
+        try:
+            if queue[0] is not self:
+                yield
+            return (yield from steps)
+        finally:
+            self._leave_queue()
+
+    def _leave_queue(self) -> None:
+        """Leave the queue of ``alone``, if this call is there, and let the next one go on."""
+        queue = self.api.one_by_one
+        if self not in queue:
+            return
+        was_first = queue[0] is self
+        queue.remove(self)
+        if was_first and queue:
+            self.connection.turns.loop.call_soon(queue[0]._resume)
+
+    def write(self, parts: list[bytes]) -> Steps[None]:
+        """Write a long answer part by part, and let others go first in between."""
+        size = checksum = 0
+        for part in parts:
+            size += len(part)
+            checksum = zlib.crc32(part, checksum)
+            yield from self._share(len(part))
+        if self.version_1_0 or self.api.closing:
+            self.close = True
+        connection = self.connection
+        connection.write(
+            b"%b%b%bContent-Length: %d\r\n%b\r\n"
+            % (
+                STATUS_LINES[200], self.api.date_line(), fields_of(self.api, checksum), size,
+                b"Connection: close\r\n" if self.close else b"",
+            )
+        )  # fmt: skip
+        for part in parts:
+            connection.write(part)
+            yield from self._share(len(part))
+        self.done = True
+        if not connection.advancing:
+            connection.advance()
+
+    # What an operation asks.
+
+    def ask(self, questions: Sequence[Question]) -> Steps[list[bytes | None]]:
+        """Return the values that the node answers with; None for one that is not there.
+
+        Raises ``Failure`` if any question is refused.
+        """
+        payloads = yield from self._wait(questions)
+        return [value_of(payload) for payload in payloads]
+
+    def ask_versions(
+        self, questions: Sequence[Question]
+    ) -> Steps[tuple[list[bytes], list[bytes | None]]]:
+        """Return contexts, which tell versions of a value apart, and the values as ``ask`` does."""
+        payloads = yield from self._wait(questions)
+        values = [value_of(payload) for payload in payloads]
+        return [context_of(payload) for payload in payloads], values
+
+    def try_all(self, questions: Sequence[Question]) -> Steps[list[bytes | Failure | None]]:
+        """Return what ``ask`` does, with the failure of each refused question in its place."""
+        payloads = yield from self._wait(questions)
+        found: list[bytes | Failure | None] = []
+        for payload in payloads:
+            if self._handled > LARGE:
+                yield from self.pause(0)
+            self._handled += len(payload)
+            try:
+                found.append(value_of(payload))
+            except Failure as failure:
+                found.append(failure)
+        return found
+
+    def get(self, table: bytes, key: tuple[bytes, bytes]) -> Question:
+        """Return the question for a value."""
+        partition_key, sort_key = key
+        return lambda number: get_frame(number, 0, table, partition_key, sort_key, 0, DEFAULT)
+
+    def slice(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> Question:
+        """Return the question for the next records between two engine keys of one partition."""
+        return lambda number: get_frame(number, SLICE, table, start, end, reverse, DEFAULT)
+
+    def change(
+        self, table: bytes, key: tuple[bytes, bytes], function: bytes, argument: bytes,
+        put_id: bytes = b"", age: int = 0,
+    ) -> Question:  # fmt: skip
+        """Return the question that has the leader change a value by one of its functions.
+
+        With a ``next_put_id``, the change is made once, however often a client repeats its call.
+        Without one it must be harmless to make it again.
+
+        Leaders remember put ids for a limited time, and reject puts that are too old to be
+        recognized. So a change that must happen only once has to pass the ``age`` of its call.
+        """
+        put_id = put_id or self.new_put_id()
+        sent = self.connection.turns.node.handshakes.steady - age
+        partition_key, sort_key = key
+        return lambda number: put_frame(
+            number, TOMBSTONE | CHANGE, table, partition_key, sort_key, b"", argument, function,
+            put_id[:8], int.from_bytes(put_id[8:], "little"), sent, 0, 0, DEFAULT, DEFAULT, 0,
+            AGAIN if self.is_repeated else 0,
+        )  # fmt: skip
+
+    @property
+    def host(self) -> str:
+        """The address that the client has asked."""
+        return self._headers.get(b"host", b"").decode("latin-1")
+
+    @property
+    def asked_for(self) -> str:
+        """The name of the operation, as the client gives it."""
+        return self._headers.get(b"x-amz-target", b"").partition(b".")[2].decode("latin-1")
+
+    @property
+    def is_repeated(self) -> bool:
+        """Whether the client has sent the same call before."""
+        attempt = self._headers.get(b"amz-sdk-request", FIRST_ATTEMPT)
+        return attempt.partition(b";")[0] != FIRST_ATTEMPT
+
+    @property
+    def region(self) -> str:
+        """The region that the client believes to be in."""
+        found = _REGION.search(self._headers.get(b"authorization", b""))
+        return found[1].decode() if found is not None else "us-east-1"
+
+    def new_put_id(self) -> bytes:
+        """Return an id for a write that is harmless to make again."""
+        return self.connection.turns.env.entropy(PUT_ID_BYTES)
+
+    def next_put_id(self) -> bytes:
+        """Return an id for a write, which is the same if the client repeats its call.
+
+        Ids are counted. So only those writes may take one that every copy of the call makes, and
+        not what depends on others, such as locks that it meets.
+        """
+        call_id = self._headers.get(b"amz-sdk-invocation-id")
+        if not call_id:
+            return self.new_put_id()
+        self._writes += 1
+        if self._writes == 1:
+            hashing = blake2b(call_id, digest_size=PUT_ID_BYTES)
+            # Who uses an id for two calls has made two calls.
+            hashing.update(xxh3_128_digest(self.body))
+            self._call_id = hashing.digest()
+            return self._call_id
+        return blake2b(self._call_id, digest_size=PUT_ID_BYTES, key=b"%d" % self._writes).digest()
+
+    def tell(self, message: Any) -> Steps[Any]:
+        """Return the node's answer to a control message. Raises ``Failure`` if it refuses."""
+
+        def question(number: int) -> bytes:
+            message.request = number
+            return encode(message)
+
+        (answer,) = yield from self._wait([question])
+        if isinstance(answer, ControlRefused):
+            raise refusal_of(answer.code, answer.text)
+        return answer
+
+
+def internal_connection(api: "DynamoApi") -> HttpConnection:
+    """Return a connection without a socket, which receives answers of the node and never closes."""
+    connection = HttpConnection(api)
+    # The limit protects against a peer that does not read, and there is no peer here.
+    connection.output_bytes_max = sys.maxsize
+    return connection
+
+
+def unpacked(encoding: bytes, body: bytes) -> bytes:
+    """Return a body that was sent compressed. Raises ``Failure`` or ``HttpProblem``."""
+    if encoding != b"gzip":
+        raise Failure("SerializationException", "The only Content-Encoding is gzip")
+    packer = zlib.decompressobj(GZIP_WINDOW)
+    try:
+        found = packer.decompress(body, BODY_BYTES_MAX + 1)
+    except zlib.error as error:
+        raise Failure("SerializationException", f"The body is not valid gzip: {error}") from None
+    if len(found) > BODY_BYTES_MAX:
+        raise HttpProblem("too_large", f"unpacked, the body has more than {BODY_BYTES_MAX} bytes")
+    if not packer.eof:
+        raise Failure("SerializationException", "The body is cut short")
+    return found
+
+
+def value_of(payload: bytes) -> bytes | None:
+    """Return the value in an answer of the node. Raises ``Failure`` for a refusal."""
+    if payload[0] == GET_OK:
+        _, _, count, _, _, replicas, context = unpack_get_ok(payload, 0)
+        if not count:
+            return None
+        value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
+        return None if value.tombstone else value.data
+    text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
+    if payload[0] == REFUSED:
+        if payload[1] in (CONFLICT, BAD_CONTEXT):  # A function of the leader has refused it.
+            name, message, fields = msgspec.json.decode(text)
+            raise Failure(name, message, **fields)
+        raise refusal_of(payload[1], text.decode("utf-8", "replace"))
+    raise Failure("InternalServerError", text.decode("utf-8", "replace"))
+
+
+def context_of(payload: bytes) -> bytes:
+    """Return the context in the answer to a get."""
+    _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
+    start = GET_OK_HEAD_BYTES + 2 * replicas
+    return payload[start : start + context]
+
+
+def refusal_of(code: int, text: str) -> Failure:
+    """Return what a client is told when the node refuses. It tries again later if that may help."""
+    if code == UNKNOWN_TABLE:
+        return Failure(TABLE_GONE, "Requested resource not found")
+    if code == THROTTLED:
+        return Failure("ThrottlingException", "Rate of requests exceeds the allowed throughput.")
+    if code == OVERLOADED:
+        return Failure("ServiceUnavailable", text)
+    return Failure("InternalServerError", text)
+
+
+def answer_of(api: "DynamoApi", status: int, body: bytes) -> Answer:
+    """Return an answer with the headers that SDKs check."""
+    return Answer(status, fields_of(api, zlib.crc32(body)), body)
+
+
+def fields_of(api: "DynamoApi", checksum: int) -> bytes:
+    """Return the headers of an answer whose body has this CRC."""
+    api.answered += 1
+    return (
+        b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n"
+        % (api.answered, checksum, api.page_fields, JSON_TYPE)
+    )  # fmt: skip
+
+
+def failure_of(api: "DynamoApi", failure: Failure, status: int = 0) -> Answer:
+    """Return the answer that tells of a failure, with its own HTTP status or another one."""
+    return answer_of(api, status or failure.status, msgspec.json.encode(failure.document()))

@@ -1,0 +1,1 @@
+"""Parses and evaluates DynamoDB's condition, update and projection expressions."""

@@ -1,0 +1,113 @@
+"""Document paths: where a value stands in an item, such as ``("cart", 0, "price")``."""
+
+from collections.abc import Iterable
+from typing import Any, TypeAlias
+
+from kvorum.dynamodb.expressions.parser import ExpressionInvalid, Path, read_projection
+from kvorum.dynamodb.expressions.placeholders import Places, invalid_expression
+from kvorum.dynamodb.schema.attribute_values import Item, Value
+
+# Of names and indexes. A path ends in an empty tree.
+Tree: TypeAlias = dict[str | int, Any]
+
+
+def found(item: Item, path: Path) -> Value | None:
+    """Return the value at a path, if there is one."""
+    value = member({"M": item}, path[0])
+    for part in path[1:]:
+        if value is None:
+            return None
+        value = member(value, part)
+    return value
+
+
+def member(value: Value, part: str | int) -> Value | None:
+    """Return a member of a map or an element of a list, if there is one."""
+    if isinstance(part, str):
+        members: Item = value.get("M", {})
+        return members.get(part)
+    elements: list[Value] = value.get("L", [])
+    return elements[part] if part < len(elements) else None
+
+
+def shown(path: Path) -> str:
+    """Return a path as the service writes it into errors: ``[cart, [0], price]``."""
+    return f"[{', '.join(part if isinstance(part, str) else f'[{part}]' for part in path)}]"
+
+
+def tree_of(paths: Iterable[Path]) -> Tree:
+    """Return the paths as a tree. Raises ``ExpressionInvalid`` if one contradicts another one."""
+    tree: Tree = {}
+    earlier: list[Path] = []
+    conflict: ExpressionInvalid | None = None
+    for path in paths:
+        node = tree
+        for place, part in enumerate(path):
+            below = node.get(part)
+            if below is None:
+                if place and node and type(next(iter(node))) is not type(part) and not conflict:
+                    # One path takes for a list what the other one takes for a map.
+                    other = next(
+                        each
+                        for each in earlier
+                        if each[:place] == path[:place] and type(each[place]) is not type(part)
+                    )
+                    conflict = _contradiction("conflict", other, path)
+                below = node[part] = {}
+            elif not below or place == len(path) - 1:
+                other = next(
+                    each
+                    for each in earlier
+                    if all(a == b for a, b in zip(each, path, strict=False))
+                )
+                raise _contradiction("overlap", other, path)
+            node = below
+        earlier.append(path)
+    if conflict:
+        raise conflict
+    return tree
+
+
+def _contradiction(kind: str, one: Path, two: Path) -> ExpressionInvalid:
+    return ExpressionInvalid(
+        f"Two document paths {kind} with each other; must remove or rewrite one of these paths;"
+        f" path one: {shown(one)}, path two: {shown(two)}"
+    )
+
+
+class Projection:
+    """Some parts of items."""
+
+    __slots__ = ("attributes", "tree")
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        self.tree = tree_of(paths)
+        self.attributes = list(self.tree)  # the names of the attributes that it has parts of
+
+    def of(self, item: Item) -> Item:
+        """Return the parts that an item has, in maps and lists like those around them."""
+        part = _part({"M": item}, self.tree) if self.tree else None
+        members: Item = part["M"] if part else {}
+        return members
+
+
+def _part(value: Value, tree: Tree) -> Value | None:
+    if not tree:
+        return value
+    found = {}
+    for step in sorted(tree) if "L" in value else tree:
+        below = member(value, step)
+        part = None if below is None else _part(below, tree[step])
+        if part is not None:
+            found[step] = part
+    if not found:
+        return None
+    return {"L": list(found.values())} if "L" in value else {"M": found}
+
+
+def parse_projection(text: str, places: Places) -> Projection:
+    """Return what a ProjectionExpression chooses. Raises ``Failure``."""
+    try:
+        return Projection([places.path(path) for path in read_projection(text)])
+    except ExpressionInvalid as error:
+        raise invalid_expression("ProjectionExpression", error) from error

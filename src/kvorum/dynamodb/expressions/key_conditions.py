@@ -1,0 +1,195 @@
+"""Which part of a table a Query reads: one partition, and a range of its sort keys."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from kvorum.dynamodb.errors import invalid, invalid_parameter
+from kvorum.dynamodb.expressions.conditions import bound_condition, meets
+from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, read_condition
+from kvorum.dynamodb.expressions.placeholders import Places, invalid_expression
+from kvorum.dynamodb.schema.attribute_values import Item, Value, type_of
+from kvorum.dynamodb.schema.key_encoding import KeySchema, key_bytes
+from kvorum.dynamodb.store.index_maintenance import END, KEPT_MAX, escaped
+
+_MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+
+
+class KeyRange(NamedTuple):
+    """The items to read. Bounds that are None are open; ``prefix`` is what sort keys begin with.
+
+    That is about the attribute of the sort key behind those that have the values in ``equal``.
+    """
+
+    partition: list[Value]
+    low: Value | None = None
+    low_included: bool = True
+    high: Value | None = None
+    high_included: bool = True
+    prefix: Value | None = None
+    equal: Sequence[Value] = ()
+
+    def sort_keys(self, schema: KeySchema) -> tuple[bytes, bytes | None]:
+        """Return the sort keys of a table between which the items are; None: the end of all."""
+        return self._bounds(schema.ranges[0].name) if schema.ranges else (b"", None)
+
+    def entries(self, schema: KeySchema) -> tuple[bytes, bytes | None]:
+        """Return the sort keys of an index's entries between which the items are; None: the end.
+
+        They have the beginning of long sort keys alone, so there may be others between these two.
+        """
+        if len(schema.ranges) == len(self.equal):
+            return b"", None
+        parts = zip(schema.ranges, self.equal, strict=False)
+        before = b"".join([escaped(key_bytes(each.name, value)) + END for each, value in parts])
+        first, end = self._bounds(schema.ranges[len(self.equal)].name)
+        low = before + escaped(first)
+        high = end_of_prefix(before) if end is None else before + escaped(end)
+        if high is not None and len(high) > KEPT_MAX:
+            high = end_of_prefix(high[:KEPT_MAX])
+        return low[:KEPT_MAX], high
+
+    def _bounds(self, name: str) -> tuple[bytes, bytes | None]:
+        if self.prefix is not None:
+            first = key_bytes(name, self.prefix)
+            return first, end_of_prefix(first)
+        first, end = b"", None
+        if self.low is not None:
+            first = key_bytes(name, self.low) + (b"" if self.low_included else b"\0")
+        if self.high is not None:
+            end = key_bytes(name, self.high) + (b"\0" if self.high_included else b"")
+        return first, end
+
+
+def end_of_prefix(prefix: bytes) -> bytes | None:
+    """Return the first key behind all that begin with ``prefix``; None if there is none."""
+    kept = prefix.rstrip(b"\xff")
+    return kept[:-1] + bytes((kept[-1] + 1,)) if kept else None
+
+
+class KeyTest(NamedTuple):
+    """A comparison of one key: an operator, or ``begins_with``, and its values."""
+
+    operator: str
+    values: list[Value]
+
+
+class KeyCondition:
+    """The conditions of a Query on keys, by attribute."""
+
+    __slots__ = ("tests",)
+
+    def __init__(self, tests: dict[str, KeyTest]) -> None:
+        self.tests = tests
+
+    def range(self, schema: KeySchema) -> KeyRange:
+        """Return what to read of a table or index. Raises ``Failure`` if the keys don't fit."""
+        keys, hashes = schema.names, len(schema.hashes)
+        if not self.tests:
+            raise invalid("Conditions can be of length 1 or 2 only")
+        if len(self.tests) > len(keys):
+            raise invalid(
+                f"The number of query conditions ({len(self.tests)}) exceeds the number of key"
+                f" attributes defined in the schema ({len(keys)})"
+            )
+        self._check_ranges(schema)
+        for key in keys[: max(hashes, len(self.tests))]:
+            if key not in self.tests:
+                raise invalid(f"Query condition missed key schema element: {key}")
+        tests = [self.tests[key] for key in keys[: len(self.tests)]]
+        for attribute, test in zip(schema.attributes, tests, strict=False):
+            if any(type_of(value) != attribute.kind for value in test.values):
+                raise invalid_parameter("Condition parameter type does not match schema type")
+        if any(test.operator != "=" for test in (*tests[:hashes], *tests[:-1])):
+            raise invalid("Query key condition not supported")
+        partition = [test.values[0] for test in tests[:hashes]]
+        if len(tests) == hashes:
+            return KeyRange(partition)
+        equal = tuple([test.values[0] for test in tests[hashes:-1]])
+        operator, values = tests[-1]
+        value = values[0]
+        if operator == "begins_with":
+            return KeyRange(partition, prefix=value, equal=equal)
+        if operator in ("=", "BETWEEN"):
+            return KeyRange(partition, low=value, high=values[-1], equal=equal)
+        if operator in ("<", "<="):
+            included = operator == "<="
+            return KeyRange(partition, high=value, high_included=included, equal=equal)
+        return KeyRange(partition, low=value, low_included=operator == ">=", equal=equal)
+
+    def _check_ranges(self, schema: KeySchema) -> None:
+        """Refuse a condition on a part of a sort key if the parts before it may have any value."""
+        names = [each.name for each in schema.ranges]
+        last = max([place for place, name in enumerate(names) if name in self.tests], default=0)
+        equal = [name for name, test in self.tests.items() if test.operator == "="]
+        if missing := [name for name in names[:last] if name not in equal]:
+            raise invalid(
+                f"RANGE key attributes {', '.join(missing)} must have equality conditions specified"
+                f" in the query because a condition is present on key attribute {names[last]}"
+            )
+
+    def holds(self, item: Item, keys: Iterable[str]) -> bool:
+        """Return whether an item meets the conditions on these keys."""
+        tests = [(item.get(key), self.tests[key]) for key in keys if key in self.tests]
+        return all(meets(test.operator, [value, *test.values]) for value, test in tests)
+
+
+def joined_by(operator: str, test: Operand) -> list[Call]:
+    """Return the conditions that an operator joins; a single one if there is none."""
+    assert isinstance(test, Call)
+    if test.name != operator:
+        return [test]
+    return [each for operand in test.operands for each in joined_by(operator, operand)]
+
+
+def parse_key_condition(text: str, places: Places) -> Call:
+    """Return the root of a KeyConditionExpression. Raises ``Failure``."""
+    try:
+        # The fault that is told is the first one in the text.
+        parts = joined_by("AND", read_condition(text))
+        tests = [bound_condition(part, places)[0] for part in parts]
+        return tests[0] if len(tests) == 1 else Call("AND", tuple(tests))
+    except ExpressionInvalid as error:
+        raise invalid_expression("KeyConditionExpression", error) from error
+
+
+def key_condition(root: Call) -> KeyCondition:
+    """Return the conditions that an expression puts on keys. Raises ``Failure``."""
+    tests: dict[str, KeyTest] = {}
+    try:
+        for call in joined_by("AND", root):
+            name, test = _test(call)
+            if name in tests:
+                raise ExpressionInvalid(
+                    "KeyConditionExpressions must only contain one condition per key"
+                )
+            tests[name] = test
+    except ExpressionInvalid as error:
+        raise invalid_expression("KeyConditionExpression", error) from error
+    return KeyCondition(tests)
+
+
+def _test(call: Call) -> tuple[str, KeyTest]:
+    """Return which attribute a comparison is about, and the comparison."""
+    if call.name not in _MIRRORED and call.name not in ("BETWEEN", "begins_with"):
+        raise invalid(f"Invalid operator used in KeyConditionExpression: {call.name}")
+    paths = [operand for operand in call.operands if isinstance(operand, tuple)]
+    if any(len(path) > 1 for path in paths):
+        raise ExpressionInvalid(
+            "KeyConditionExpressions cannot have conditions on nested attributes"
+        )
+    if any(isinstance(operand, Call) for operand in call.operands):
+        raise ExpressionInvalid("KeyConditionExpressions cannot contain nested operations")
+    if len(paths) != 1:
+        fault = (
+            "Multiple attribute names used in one condition"
+            if paths
+            else "No key attribute specified"
+        )
+        raise invalid(f"Invalid condition in KeyConditionExpression: {fault}")
+    operator = call.name
+    if call.operands[0] is not paths[0]:
+        if operator not in _MIRRORED:
+            raise invalid("Invalid condition in KeyConditionExpression: No key attribute specified")
+        operator = _MIRRORED[operator]
+    values = [operand for operand in call.operands if isinstance(operand, dict)]
+    return str(paths[0][0]), KeyTest(operator, values)

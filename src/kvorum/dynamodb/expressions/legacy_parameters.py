@@ -1,0 +1,161 @@
+"""The parameters that expressions have replaced, for programs that still send them.
+
+They become the same conditions, updates and projections. All functions take a parameter as the JSON
+of the API has it, and raise ``Failure`` if it is wrong.
+"""
+
+from typing import Any, Final
+
+from kvorum.dynamodb.errors import INVALID_PARAMETER, Failure, invalid, invalid_parameter, malformed
+from kvorum.dynamodb.expressions.conditions import Condition
+from kvorum.dynamodb.expressions.document_paths import Projection
+from kvorum.dynamodb.expressions.key_conditions import KeyCondition, KeyTest
+from kvorum.dynamodb.expressions.parser import Call
+from kvorum.dynamodb.expressions.updates import Change, Update
+from kvorum.dynamodb.schema import comparisons
+from kvorum.dynamodb.schema.attribute_values import SETS, Value, check_name, checked, type_of
+
+_MEANINGS: Final = {
+    "EQ": "=", "NE": "<>", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "BETWEEN": "BETWEEN",
+    "IN": "IN", "NULL": "attribute_not_exists", "NOT_NULL": "attribute_exists",
+    "CONTAINS": "contains", "NOT_CONTAINS": "contains", "BEGINS_WITH": "begins_with",
+}  # fmt: skip
+_COUNTS: Final = {"NULL": 0, "NOT_NULL": 0, "BETWEEN": 2}
+_OF_KEYS: Final = ("EQ", "LE", "LT", "GE", "GT", "BEGINS_WITH", "BETWEEN")
+
+
+def _malformed_parameter(message: str) -> Failure:
+    return malformed(f"{INVALID_PARAMETER}{message}")
+
+
+def filter_condition(conditions: dict[str, Any], operator: str | None) -> Condition:
+    """Return the condition of a QueryFilter or ScanFilter with its ConditionalOperator."""
+    return _joined([_test(name, each) for name, each in conditions.items()], operator)
+
+
+def expected_condition(expected: dict[str, Any], operator: str | None) -> Condition:
+    """Return the condition of Expected with its ConditionalOperator."""
+    return _joined([_expected_test(name, each) for name, each in expected.items()], operator)
+
+
+def _joined(tests: list[Call], operator: str | None) -> Condition:
+    if operator and len(tests) < 2:
+        raise malformed(
+            "ConditionalOperator can only be used when Filter or Expected has two or more elements"
+            if tests
+            else "ConditionalOperator cannot be used without Filter or Expected"
+        )
+    inner = [each for test in tests for each in test.operands if isinstance(each, Call)]
+    return Condition(Call(operator or "AND", tuple(tests)), [*tests, *inner])
+
+
+def _expected_test(name: str, expected: dict[str, Any]) -> Call:
+    """Return what is expected of an attribute: an older form has Value and Exists alone."""
+    check_name(name)
+    comparison, values = expected.get("ComparisonOperator"), expected.get("AttributeValueList")
+    value, exists = expected.get("Value"), expected.get("Exists")
+    if values is not None and value is not None:
+        fault = "Value and AttributeValueList cannot be used together"
+    elif comparison is not None and exists is not None:
+        fault = "Exists and ComparisonOperator cannot be used together"
+    elif comparison is not None:
+        if values is None and value is None and _COUNTS.get(comparison, 1):
+            fault = (
+                f"Value or AttributeValueList must be used with ComparisonOperator: {comparison}"
+            )
+        else:
+            given = values if value is None else [value]
+            return _test(
+                name, {"ComparisonOperator": comparison, "AttributeValueList": given or []}
+            )
+    elif values is not None:
+        fault = "AttributeValueList can only be used with a ComparisonOperator"
+    elif exists is False:
+        if value is None:
+            return Call("attribute_not_exists", ((name,),))
+        fault = "Value cannot be used when Exists is false"
+    elif value is not None:
+        return Call("=", ((name,), checked(value)))
+    else:
+        fault = f"Value must be provided when Exists is {'true' if exists else 'null'}"
+    raise _malformed_parameter(f"{fault} for Attribute: {name}")
+
+
+def _test(name: str, condition: dict[str, Any]) -> Call:
+    """Return the comparison of one attribute."""
+    check_name(name)
+    operator, values = _checked_condition(condition)
+    test = Call(_MEANINGS[operator], ((name,), *values))
+    if operator != "NOT_CONTAINS":
+        return test
+    return Call("AND", (Call("attribute_exists", ((name,),)), Call("NOT", (test,))))
+
+
+def _checked_condition(condition: dict[str, Any]) -> tuple[str, list[Value]]:
+    operator: str = condition["ComparisonOperator"]
+    values = [checked(value) for value in condition.get("AttributeValueList") or []]
+    if len(values) != _COUNTS.get(operator, 1) and (operator != "IN" or not values):
+        raise _malformed_parameter(
+            f"Invalid number of argument(s) for the {operator} ComparisonOperator"
+        )
+    kinds = [type_of(value) for value in values]
+    if len(set(kinds)) > 1:
+        raise _malformed_parameter("AttributeValues inside AttributeValueList must be of same type")
+    allowed = ("S", "B") if operator == "BEGINS_WITH" else comparisons.ORDERED
+    if operator not in ("EQ", "NE") and kinds and kinds[0] not in allowed:
+        raise _malformed_parameter(
+            f"ComparisonOperator {operator} is not valid for {kinds[0]} AttributeValue type"
+        )
+    if operator == "BETWEEN" and comparisons.less(values[1], values[0]):
+        raise malformed(
+            "The BETWEEN condition was provided a range where the lower bound is greater than the"
+            " upper bound"
+        )
+    return operator, values
+
+
+def key_condition(conditions: dict[str, Any]) -> KeyCondition:
+    """Return the conditions of KeyConditions."""
+    tests = {}
+    for name, condition in conditions.items():
+        operator, values = _checked_condition(condition)
+        if operator not in _OF_KEYS:
+            raise invalid("Attempted conditional constraint is not an indexable operation")
+        tests[name] = KeyTest(_MEANINGS[operator], values)
+    return KeyCondition(tests)
+
+
+def attribute_updates(updates: dict[str, Any]) -> Update:
+    """Return what AttributeUpdates change."""
+    return Update(
+        [_change(name, update) for name, update in updates.items()],
+        mismatch="Type mismatch for attribute to update",
+    )
+
+
+def _change(name: str, update: dict[str, Any]) -> Change:
+    check_name(name)
+    action, value = update.get("Action") or "PUT", update.get("Value")
+    if value is None:
+        if action != "DELETE":
+            raise invalid_parameter(
+                "Only DELETE action is allowed when no attribute value is specified"
+            )
+        return Change("REMOVE", (name,), None)
+    kind = type_of(checked(value))
+    if action == "DELETE" and kind not in SETS:
+        raise invalid_parameter(f"DELETE action with value is not supported for the type {kind}")
+    if action == "ADD" and kind not in (*SETS, "N", "L"):
+        raise invalid_parameter(f"ADD action is not supported for the type {kind}")
+    return Change("SET" if action == "PUT" else action, (name,), value)
+
+
+def attributes_to_get(names: list[str]) -> Projection:
+    """Return what AttributesToGet chooses."""
+    once: dict[str, None] = {}
+    for name in names:
+        check_name(name)
+        if name in once:
+            raise invalid_parameter(f"Duplicate value in attribute name: {name}")
+        once[name] = None
+    return Projection((name,) for name in names)

@@ -1,0 +1,182 @@
+"""Placeholders: what ``#name`` and ``:value`` stand for in the expressions of one request."""
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from kvorum.dynamodb.errors import Failure, invalid, malformed
+from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path
+from kvorum.dynamodb.schema.attribute_values import Value, check_name, checked, size_of
+
+_NAME: Final = re.compile(r"#[A-Za-z0-9_]+")
+_VALUE: Final = re.compile(r":[A-Za-z0-9_]+")
+PLACEHOLDER_BYTES_MAX: Final = 255
+VALUES_BYTES_MAX: Final = 2 << 20  # of all values together
+
+# How many operands the functions take.
+_COUNTS: Final = {
+    "attribute_exists": 1, "attribute_not_exists": 1, "size": 1, "attribute_type": 2,
+    "begins_with": 2, "contains": 2, "if_not_exists": 2, "list_append": 2,
+}  # fmt: skip
+_OF_PATHS: Final = ("attribute_exists", "attribute_not_exists", "attribute_type", "if_not_exists")
+
+
+class Places:
+    """The names and values of one request, and which of them its expressions have used."""
+
+    __slots__ = ("names", "nested", "unused_names", "unused_values", "values")
+
+    def __init__(self, names: dict[str, str] | None, values: dict[str, Value] | None) -> None:
+        self.names = names or {}
+        self.values = values or {}
+        self.unused_names = dict.fromkeys(self.names)
+        self.unused_values = dict.fromkeys(self.values)
+        self.nested: set[str] = set()  # attributes of which the expressions name parts
+
+    def path(self, path: Path) -> Path:
+        """Return a path with names in place of placeholders. Raises ``ExpressionInvalid``."""
+        if any(type(part) is str and part[0] == "#" for part in path):
+            path = tuple(
+                self._name(part) if type(part) is str and part[0] == "#" else part for part in path
+            )
+        if len(path) > 1:
+            self.nested.add(str(path[0]))
+        return path
+
+    def _name(self, placeholder: str) -> str:
+        name = self.names.get(placeholder)
+        if name is None:
+            raise ExpressionInvalid(
+                "An expression attribute name used in the document path is not defined; attribute"
+                f" name: {placeholder}"
+            )
+        self.unused_names.pop(placeholder, None)
+        return name
+
+    def operand(self, operand: Operand, calls: list[Call]) -> Operand:
+        """Return an operand with names and values in place of placeholders.
+
+        Operators and functions in it are added to ``calls``. Raises ``ExpressionInvalid``.
+        """
+        if isinstance(operand, tuple):
+            return self.path(operand)
+        if isinstance(operand, str):
+            value = self.values.get(operand)
+            if value is None:
+                raise ExpressionInvalid(
+                    "An expression attribute value used in expression is not defined; attribute"
+                    f" value: {operand}"
+                )
+            self.unused_values.pop(operand, None)
+            return value
+        if isinstance(operand, Call):
+            operands = []
+            for each in operand.operands:
+                operands.append(self.operand(each, calls))
+            operand = Call(operand.name, tuple(operands))
+            calls.append(operand)
+        return operand
+
+    def check_all_used(self) -> None:
+        """Refuse the request if no expression has used one of its placeholders."""
+        for kind, unused in (("Names", self.unused_names), ("Values", self.unused_values)):
+            if unused:
+                raise malformed(
+                    f"Value provided in ExpressionAttribute{kind} unused in expressions: keys:"
+                    f" {{{', '.join(unused)}}}"
+                )
+
+
+def check_places(names: dict[str, str] | None, values: dict[str, Value] | None) -> None:
+    """Check the names and values that a client has sent, and bring the values into normal form."""
+    if names is not None:
+        _check_placeholders("ExpressionAttributeNames", names, _NAME)
+        for placeholder, name in names.items():
+            if not name:
+                raise malformed(
+                    "ExpressionAttributeNames contains invalid value: Empty attribute name for key"
+                    f" {placeholder}"
+                )
+            check_name(name)
+    if values is not None:
+        _check_placeholders("ExpressionAttributeValues", values, _VALUE)
+        for placeholder, value in values.items():
+            try:
+                checked(value)
+            except Failure as failure:
+                kind = malformed if failure.is_malformed else invalid
+                raise kind(
+                    f"ExpressionAttributeValues contains invalid value: {failure.message} for key"
+                    f" {placeholder}"
+                ) from failure
+        if size_of(values, VALUES_BYTES_MAX) > VALUES_BYTES_MAX:
+            raise malformed("ExpressionAttributeValues exceeds max size")
+
+
+def _check_placeholders(parameter: str, given: Iterable[str], form: re.Pattern[str]) -> None:
+    if not given:
+        raise malformed(f"{parameter} must not be empty")
+    for placeholder in given:
+        if len(placeholder) > PLACEHOLDER_BYTES_MAX:
+            raise malformed(
+                f"{parameter} contains invalid key: The expression attribute map contains a key"
+                " that is too long"
+            )
+        if form.fullmatch(placeholder) is None:
+            raise malformed(f'{parameter} contains invalid key: Syntax error; key: "{placeholder}"')
+
+
+def check_parameters(
+    request: Mapping[str, Any], expressions: Iterable[str], others: Iterable[str]
+) -> None:
+    """Refuse expressions beside the older parameters, and placeholders without expressions.
+
+    ``expressions`` and ``others`` name the parameters of both kinds that the operation has.
+    """
+    given = [name for name in expressions if request.get(name) is not None]
+    older = [name for name in others if request.get(name) is not None]
+    if "KeyConditions" in older and "KeyConditionExpression" not in given:
+        older.remove("KeyConditions")  # A FilterExpression may stand beside them.
+    if given and older:
+        raise malformed(
+            "Can not use both expression and non-expression parameters in the same request:"
+            f" Non-expression parameters: {{{', '.join(older)}}}"
+            f" Expression parameters: {{{', '.join(given)}}}"
+        )
+    if request.get("ExpressionAttributeNames") is not None and not given:
+        raise malformed("ExpressionAttributeNames can only be specified when using expressions")
+    with_values = [name for name in expressions if name != "ProjectionExpression"]
+    if request.get("ExpressionAttributeValues") is not None and not set(given) & set(with_values):
+        missing = f": {' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
+        raise malformed(
+            "ExpressionAttributeValues can only be specified when using expressions"
+            f"{missing if 'ProjectionExpression' in expressions else ''}"  # in reads
+        )
+
+
+def check_counts(calls: Iterable[Call]) -> None:
+    """Refuse functions with too few or too many operands. Raises ``ExpressionInvalid``."""
+    for call in calls:
+        if len(call.operands) != _COUNTS.get(call.name, len(call.operands)):
+            raise ExpressionInvalid(
+                "Incorrect number of operands for operator or function; operator or function:"
+                f" {call.name}, number of operands: {len(call.operands)}"
+            )
+    for call in calls:
+        if call.name in _OF_PATHS and not isinstance(call.operands[0], tuple):
+            raise ExpressionInvalid(
+                f"Operator or function requires a document path; operator or function: {call.name}"
+            )
+
+
+def wrong_type(function: str, kind: str) -> ExpressionInvalid:
+    """Return the error that an operator or function doesn't take a value of this type."""
+    return ExpressionInvalid(
+        "Incorrect operand type for operator or function; operator or function:"
+        f" {function}, operand type: {kind}"
+    )
+
+
+def invalid_expression(parameter: str, error: ExpressionInvalid) -> Failure:
+    """Return the answer to a request with a wrong expression in this parameter."""
+    return malformed(f"Invalid {parameter}: {error}")

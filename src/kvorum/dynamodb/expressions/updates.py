@@ -1,0 +1,271 @@
+"""Changes of an item: what an UpdateExpression does, and the actions behind it.
+
+All values are taken from the item as it was. Then the actions take place: first those that write,
+in the order of their paths, so that elements beyond the end of a list are added in order. Elements
+that are removed leave their lists last, so that no index moves before.
+"""
+
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.expressions.document_paths import Projection, Tree, found, member
+from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path, read_update
+from kvorum.dynamodb.expressions.placeholders import (
+    Places,
+    check_counts,
+    invalid_expression,
+    wrong_type,
+)
+from kvorum.dynamodb.schema import numbers
+from kvorum.dynamodb.schema.attribute_values import (
+    ITEM_BYTES_MAX,
+    SETS,
+    Item,
+    Value,
+    check_depth,
+    in_order,
+    size_of,
+    size_of_value,
+    type_of,
+)
+
+_LONG_NAMES: Final = {
+    "S": "STRING", "N": "NUMBER", "B": "BINARY", "SS": "STRING_SET", "NS": "NUMBER_SET",
+    "BS": "BINARY_SET", "M": "MAP", "L": "LIST", "BOOL": "BOOLEAN", "NULL": "NULL",
+}  # fmt: skip
+
+
+WRONG_OPERAND: Final = "An operand in the update expression has an incorrect data type"
+
+
+class Change(NamedTuple):
+    """One action of an update, whose names and values are known. REMOVE has no operand."""
+
+    clause: str
+    path: Path
+    operand: Operand | None
+
+
+class Update:
+    """The changes that a request makes to an item.
+
+    ``mismatch`` is the error if ADD or DELETE meets a value of another type.
+    """
+
+    __slots__ = ("changes", "mismatch", "parts", "touched")
+
+    def __init__(self, changes: list[Change], mismatch: str = WRONG_OPERAND) -> None:
+        self.changes = changes
+        self.parts = 1 + len(changes)  # No more values go into an item, with all old ones as one.
+        self.mismatch = mismatch
+        self.touched = Projection(change.path for change in changes)
+
+    def known_values(self) -> Item:
+        """Return attributes whose type is known without the item, with a value of that type."""
+        known: Item = {}
+        for change in self.changes:
+            operand = change.operand
+            if isinstance(operand, Call) and operand.name != "if_not_exists":
+                operand = {"L": []} if operand.name == "list_append" else {"N": "0"}
+            if len(change.path) == 1 and change.clause != "DELETE" and isinstance(operand, dict):
+                known[str(change.path[0])] = operand
+        return known
+
+    def old_parts(self, item: Item) -> Item:
+        """Return what UPDATED_OLD shows of the item as it was."""
+        return self.touched.of(item)
+
+    def new_parts(self, item: Item) -> Item:
+        """Return what UPDATED_NEW shows of the changed item.
+
+        That may be an element which has moved to the place of a removed one.
+        """
+        return self.touched.of(item)
+
+    def apply(self, item: Item, size: int = ITEM_BYTES_MAX) -> Item:
+        """Return the changed item; the given one stays as it is. Raises ``Failure``.
+
+        ``size`` is that of JSON which has both the item and all new values.
+        """
+        written: list[tuple[Path, Value]] = []
+        removed = []
+        for clause, path, operand in self.changes:
+            value = None if operand is None else _value(operand, item)
+            if clause in ("ADD", "DELETE") and value is not None:
+                value = self._combined(clause, found(item, path), value)
+            if value is None:
+                removed.append(path)
+            else:
+                written.append((path, value))
+        changed = _copied({"M": item}, self.touched.tree)
+        for path, value in sorted(written, key=itemgetter(0)):
+            _write(changed, path, value)
+        _remove(changed, removed)
+        result: Item = changed["M"]
+        # A few words may ask for many copies of a large value, so its size comes first.
+        most = size * self.parts
+        if most > ITEM_BYTES_MAX:
+            calls = [each.operand for each in self.changes if isinstance(each.operand, Call)]
+            is_large = size_of(result, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
+            if is_large or any(map(_has_large_value, calls)):
+                raise _too_large()
+        for path, value in written:
+            if len(path) > 1:
+                check_depth(value, len(path))
+        return result
+
+    def _combined(self, clause: str, present: Value | None, value: Value) -> Value | None:
+        """Return an attribute after ADD or DELETE; None if nothing is left of it."""
+        if present is None:
+            return value if clause == "ADD" else None
+        kind = type_of(value)
+        if kind not in present:
+            raise invalid(self.mismatch)
+        if kind == "N":
+            return {"N": numbers.total(present["N"], value["N"])}
+        if kind == "L":
+            return {"L": present["L"] + value["L"]}
+        if clause == "ADD":
+            return {kind: in_order(kind, list({*present[kind], *value[kind]}))}
+        gone = set(value[kind])
+        left = [each for each in present[kind] if each not in gone]
+        return {kind: left} if left else None
+
+
+def _value(operand: Operand, item: Item) -> Value:
+    """Return what an operand stands for in an item. Raises ``Failure``."""
+    if isinstance(operand, dict):
+        return operand
+    if isinstance(operand, tuple):
+        value = found(item, operand)
+        if value is None:
+            raise invalid(
+                "The provided expression refers to an attribute that does not exist in the item"
+            )
+        return value
+    assert isinstance(operand, Call)
+    first, second = operand.operands
+    if operand.name == "if_not_exists":
+        assert isinstance(first, tuple)
+        present = found(item, first)
+        return present if present is not None else _value(second, item)
+    one, other = _value(first, item), _value(second, item)
+    kind = "L" if operand.name == "list_append" else "N"
+    if kind not in one or kind not in other:
+        raise invalid(WRONG_OPERAND)
+    if kind == "L":
+        if len(one["L"]) + len(other["L"]) > ITEM_BYTES_MAX:
+            raise _too_large()
+        return {"L": one["L"] + other["L"]}
+    return {"N": numbers.total(one["N"], other["N"], minus=operand.name == "-")}
+
+
+def _has_large_value(call: Call) -> bool:
+    """Return whether an operand has a value that no item can have, needed or not."""
+    return any(
+        _has_large_value(each)
+        if isinstance(each, Call)
+        else isinstance(each, dict) and size_of_value(each, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
+        for each in call.operands
+    )
+
+
+def _copied(value: Value, tree: Tree) -> Value:
+    """Return a value whose parts along the paths of a tree are copies, which may be changed."""
+    parts: Any
+    if "M" in value:
+        parts = dict(value["M"])
+        known = [name for name in tree if name in parts]
+    elif "L" in value:
+        parts = list(value["L"])
+        known = [index for index in tree if isinstance(index, int) and index < len(parts)]
+    else:
+        return value
+    for part in known:
+        if tree[part]:
+            parts[part] = _copied(parts[part], tree[part])
+    return {type_of(value): parts}
+
+
+def _container(item: Value, path: Path) -> Any:
+    """Return the map or list that the last part of a path is in. Raises ``Failure``."""
+    value: Value | None = item
+    for part in path[:-1]:
+        value = None if value is None else member(value, part)
+    kind = "M" if isinstance(path[-1], str) else "L"
+    if value is None or kind not in value:
+        raise invalid("The document path provided in the update expression is invalid for update")
+    return value[kind]
+
+
+def _write(item: Value, path: Path, value: Value) -> None:
+    parts, last = _container(item, path), path[-1]
+    if isinstance(last, int) and last >= len(parts):
+        parts.append(value)
+    else:
+        parts[last] = value
+
+
+def _remove(item: Value, paths: list[Path]) -> None:
+    """Remove what stands at these paths. Elements leave each list in one go: it may be long."""
+    lists: dict[Path, list[Value | None]] = {}
+    for path in paths:
+        parts, last = _container(item, path), path[-1]
+        if isinstance(last, str):
+            parts.pop(last, None)
+        elif last < len(parts):
+            parts[last] = None
+            lists[path[:-1]] = parts
+    for elements in lists.values():
+        elements[:] = [element for element in elements if element is not None]
+
+
+def _too_large() -> Failure:
+    return invalid("Item size to update has exceeded the maximum allowed size")
+
+
+def parse_update(text: str, places: Places) -> Update:
+    """Return what an UpdateExpression does. Raises ``Failure``."""
+    calls: list[Call] = []
+    try:
+        update = Update(
+            [
+                Change(
+                    action.clause,
+                    places.path(action.path),
+                    None if action.value is None else places.operand(action.value, calls),
+                )
+                for action in read_update(text)
+            ]
+        )
+        update.parts += len(calls)
+        check_counts(calls)
+        for call in calls:
+            _check_types(call)
+        for change in update.changes:
+            _check_change(change)
+        return update
+    except ExpressionInvalid as error:
+        raise invalid_expression("UpdateExpression", error) from error
+
+
+def _check_types(call: Call) -> None:
+    if call.name == "if_not_exists":
+        return
+    wanted = "L" if call.name == "list_append" else "N"
+    for operand in call.operands:
+        if isinstance(operand, dict) and wanted not in operand:
+            raise wrong_type(call.name, type_of(operand))
+
+
+def _check_change(change: Change) -> None:
+    if change.clause not in ("ADD", "DELETE") or not isinstance(change.operand, dict):
+        return
+    kind = type_of(change.operand)
+    if kind not in SETS and (kind != "N" or change.clause == "DELETE"):
+        raise ExpressionInvalid(
+            "Incorrect operand type for operator or function; operator:"
+            f" {change.clause}, operand type: {_LONG_NAMES[kind]}, typeSet:"
+            f" ALLOWED_FOR_{change.clause}_OPERAND"
+        )

@@ -1,0 +1,1 @@
+"""The operations on items: reads, writes, queries, batches and transactions."""

@@ -1,0 +1,269 @@
+"""BatchGetItem and BatchWriteItem: single operations without conditions, many at a time.
+
+A batch that is wrong anywhere is refused whole. What the node cannot do at the moment comes back as
+unprocessed, and SDKs send it again at once. So a batch that comes too early as a whole is refused,
+for which they pause.
+"""
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from kvorum.dynamodb.api_call import LARGE, Call, Question, Steps
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.expressions.document_paths import Projection
+from kvorum.dynamodb.items.operations import (
+    Wanted,
+    check_kinds,
+    check_read,
+    check_size,
+    read_item,
+    write_of,
+)
+from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.schema.attribute_values import Item, checked_item
+from kvorum.dynamodb.schema.key_encoding import MISMATCH
+from kvorum.dynamodb.schema.request_types import (
+    BatchGetItem,
+    BatchWriteItem,
+    DeleteItem,
+    KeysAndAttributes,
+    PutItem,
+    WriteRequest,
+)
+from kvorum.dynamodb.schema.request_validation import complaint_of, decode
+from kvorum.dynamodb.store.catalog import Table
+from kvorum.dynamodb.store.commit_records import resolved
+from kvorum.dynamodb.store.consumed_capacity import Totals, consumed, read_units
+from kvorum.dynamodb.store.writes import Write, write_all
+from kvorum.model.users import Level
+
+GETS_MAX: Final = 100
+WRITES_MAX: Final = 25
+ANSWER_BYTES_MAX: Final = 16 << 20
+WRITTEN_AT_ONCE: Final = 1 << 20  # bytes
+AT_ONCE: Final = 25  # keys, so that little is read in vain when the answer is full
+DUPLICATES: Final = "Provided list of item keys contains duplicates"
+
+
+class _Get(NamedTuple):
+    """One key of a batch."""
+
+    table: str  # as the request names it
+    key: Item
+    question: Question
+    projection: Projection | None
+    is_consistent: bool
+
+
+def batch_get_item(call: Call) -> Steps[bytes]:
+    """BatchGetItem."""
+    body = call.body
+    request, checked = yield from call.apart(body, partial(_checked_gets, body))
+    gets: list[_Get] = []
+    for name, wanted in request.request_items.items():
+        gets += yield from _gets_of(call, name, wanted, checked[name])
+    found: dict[str, list[msgspec.Raw]] = {name: [] for name in request.request_items}
+    units: dict[str, float] = dict.fromkeys(found, 0.0)
+    missed: dict[str, list[Item]] = {}
+    failures: list[Failure] = []
+    size = 0
+    for start in range(0, len(gets), AT_ONCE):
+        some = gets[start : start + AT_ONCE]
+        answers: list[Any] = [Failure("", "")] * len(some)  # They would bring too much.
+        if size < ANSWER_BYTES_MAX:
+            answers = yield from call.try_all([get.question for get in some])
+            values = [None if isinstance(each, Failure) else each for each in answers]
+            values = yield from resolved(call, values)
+            answers = [
+                each if isinstance(each, Failure) else value
+                for each, value in zip(answers, values, strict=True)
+            ]
+        for get, answer in zip(some, answers, strict=True):
+            name = get.table
+            if not isinstance(answer, Failure) and size + len(answer or b"") > ANSWER_BYTES_MAX:
+                size = ANSWER_BYTES_MAX  # so that no more are asked for
+                answer = Failure("", "")
+            if isinstance(answer, Failure):
+                missed.setdefault(name, []).append(get.key)
+                failures.append(answer)
+                continue
+            is_counted = request.return_consumed_capacity is not None
+            item, counted = yield from read_item(call, answer, get.projection, is_counted)
+            if item is not None:
+                found[name].append(item)
+            size += len(answer or b"")
+            units[name] += read_units(counted, get.is_consistent)
+    _check_some_done(failures, len(gets))
+    unprocessed = {}
+    for name, keys in missed.items():
+        unprocessed[name] = msgspec.structs.replace(request.request_items[name], keys=keys)
+    others = {"UnprocessedKeys": unprocessed} | _capacity(request.return_consumed_capacity, units)
+    if size <= LARGE:
+        return encode({"Responses": found} | others)
+    yield from call.write(_parts_of(found, others))
+    return b""
+
+
+def _check_some_done(failures: list[Failure], count: int) -> None:
+    """Refuse a batch of ``count`` parts if none was done, and a limit is the reason."""
+    early = [each for each in failures if each.name == "ThrottlingException"]
+    if early and len(failures) == count:
+        raise Failure("ProvisionedThroughputExceededException", early[0].message)
+
+
+def _parts_of(found: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> list[bytes]:
+    """Return a long answer in parts: items, and what stands between them."""
+    parts = [b'{"Responses":{']
+    for name, items in found.items():
+        parts.append(encode(name) + b":[")
+        for item in items:
+            parts += [bytes(item), b","]
+        parts[-1] = b"]," if items else parts[-1] + b"],"
+    parts[-1] = parts[-1][:-1] + b"}," + encode(others)[1:]
+    return parts
+
+
+def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, Wanted]]:
+    request = decode(BatchGetItem, body)
+    if not request.request_items:
+        raise complaint_of(
+            [
+                "Value at 'RequestItems' failed to satisfy constraint: Member must have length"
+                " greater than or equal to 1"
+            ]
+        )
+    _check_together(request.request_items.values())
+    if sum([len(each.keys) for each in request.request_items.values()]) > GETS_MAX:
+        raise invalid("Too many items requested for the BatchGetItem call")
+    checked = {name: check_read(each, each.keys) for name, each in request.request_items.items()}
+    for wanted in request.request_items.values():
+        if any(key in wanted.keys[:place] for place, key in enumerate(wanted.keys)):
+            raise invalid(DUPLICATES)
+    return request, checked
+
+
+def _gets_of(
+    call: Call, name: str, wanted: KeysAndAttributes, checked: Wanted
+) -> Steps[list[_Get]]:
+    """Return the gets that are wanted of one table."""
+    projection, nested = checked
+    table = yield from call.api.catalog.find(call, name, Level.READ)
+    places = [table.schema.key_of(key) for key in wanted.keys]
+    table.check_scalars(nested)
+    is_consistent = bool(wanted.consistent_read)
+    return [
+        _Get(name, key, call.get(table.id, place), projection, is_consistent)
+        for key, place in zip(wanted.keys, places, strict=True)
+    ]
+
+
+def _check_together(wanted: Iterable[KeysAndAttributes]) -> None:
+    """Refuse expressions for one table beside older parameters for another one."""
+    merged = KeysAndAttributes(keys=[])
+    for each in wanted:
+        merged.projection_expression = merged.projection_expression or each.projection_expression
+        merged.attributes_to_get = merged.attributes_to_get or each.attributes_to_get
+    check_kinds(merged, ("ProjectionExpression",), ("AttributesToGet",))
+
+
+def batch_write_item(call: Call) -> Steps[bytes]:
+    """BatchWriteItem."""
+    body = call.body
+    request = yield from call.apart(body, partial(_checked_writes, body))
+    totals = Totals(
+        request.request_items, request.return_consumed_capacity,
+        request.return_item_collection_metrics,
+    )  # fmt: skip
+    asked = [(name, write) for name, writes in request.request_items.items() for write in writes]
+    tables = {}
+    for name in request.request_items:
+        tables[name] = yield from call.api.catalog.find(call, name, Level.WRITE)
+
+    def orders() -> list[Write]:
+        return [_order(tables[name], write, totals.options) for name, write in asked]
+
+    ordered = yield from call.apart(body, orders)
+    if len({(each.table.id, each.place) for each in ordered}) < len(ordered):
+        raise invalid(DUPLICATES)
+    answers: list[bytes | Failure] = []
+    while len(answers) < len(ordered):
+        some = _next_writes(ordered[len(answers) :])
+        done = yield from write_all(call, some)
+        answers += done
+        if any(isinstance(each, Failure) and each.status >= 500 for each in done):
+            answers += [Failure("ServiceUnavailable", "")] * (len(ordered) - len(answers))
+    _check_some_done([each for each in answers if isinstance(each, Failure)], len(answers))
+    unprocessed: dict[str, list[WriteRequest]] = {}
+    for (name, write), answer in zip(asked, answers, strict=True):
+        if isinstance(answer, Failure) and answer.name == "ValidationException":
+            raise answer
+        if isinstance(answer, Failure):
+            unprocessed.setdefault(name, []).append(write)
+        else:
+            totals.add(name, answer)
+    answer = encode({"UnprocessedItems": unprocessed} | totals.told())
+
+    def forget() -> None:  # Freeing a million values takes long, too.
+        for held in (unprocessed, ordered, request.request_items):
+            held.clear()
+        while asked:
+            asked.pop()
+
+    yield from call.apart(body, forget)
+    return answer
+
+
+def _next_writes(writes: list[Write]) -> list[Write]:
+    """Return the first writes, as many as may go at once.
+
+    Large ones would hold each other up until all of them run out of time, again and again.
+    """
+    size = 0
+    for number, write in enumerate(writes):
+        size += len(write.argument)
+        if number and size > WRITTEN_AT_ONCE:
+            return writes[:number]
+    return writes
+
+
+def _checked_writes(body: bytes) -> BatchWriteItem:
+    request = decode(BatchWriteItem, body)
+    if not request.request_items:
+        raise invalid("The requestItems parameter is required for BatchWriteItem")
+    if sum([len(each) for each in request.request_items.values()]) > WRITES_MAX:
+        raise invalid("Too many items requested for the BatchWriteItem call")
+    for writes in request.request_items.values():
+        for write in writes:
+            _check_write(write, len(body))
+    return request
+
+
+def _check_write(write: WriteRequest, size: int) -> None:
+    if (write.put_request is None) == (write.delete_request is None):
+        raise invalid(
+            "Supplied WriteRequest must contain exactly one of PutRequest and DeleteRequest"
+        )
+    if write.put_request is not None:
+        check_size(checked_item(write.put_request.item), size)
+    if write.delete_request is not None:
+        checked_item(write.delete_request.key)
+
+
+def _order(table: Table, write: WriteRequest, options: dict[str, Any]) -> Write:
+    """Return what the leader of an item is to do."""
+    if write.delete_request is not None:
+        delete = DeleteItem(table_name=table.name, key=write.delete_request.key, **options)
+        return write_of(table, delete)
+    assert write.put_request is not None
+    item = write.put_request.item
+    if any(kind not in item.get(name, {}) for name, kind in table.schema.attributes):
+        raise invalid(MISMATCH)  # Single writes tell which key is missing or wrong.
+    return write_of(table, PutItem(table_name=table.name, item=item, **options))
+
+
+def _capacity(wanted: str | None, units: dict[str, float]) -> dict[str, Any]:
+    found = [consumed(wanted, name, each) for name, each in units.items()]
+    return {} if wanted in (None, "NONE") else {"ConsumedCapacity": found}

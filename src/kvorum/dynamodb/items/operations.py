@@ -1,0 +1,252 @@
+"""Operations on single items: the node that is asked checks them, and the leader does them."""
+
+from collections.abc import Callable, Collection
+from functools import cache, partial
+from operator import attrgetter
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.errors import Failure, counted, invalid, invalid_parameter, malformed
+from kvorum.dynamodb.expressions import legacy_parameters
+from kvorum.dynamodb.expressions.document_paths import Projection, parse_projection
+from kvorum.dynamodb.expressions.placeholders import Places, check_parameters, check_places
+from kvorum.dynamodb.expressions.updates import Update
+from kvorum.dynamodb.leader_functions import (
+    DELETE_ITEM,
+    PUT_ITEM,
+    REPLACE_ITEM,
+    UPDATE_ITEM,
+    condition_of,
+    decode_item,
+    encode,
+    json_of,
+    update_of,
+)
+from kvorum.dynamodb.schema import request_types
+from kvorum.dynamodb.schema.attribute_values import ITEM_BYTES_MAX, Item, checked_item, size_of
+from kvorum.dynamodb.schema.request_types import Projected, Shape
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store.catalog import Table
+from kvorum.dynamodb.store.commit_records import resolved
+from kvorum.dynamodb.store.consumed_capacity import consumed, read_units
+from kvorum.dynamodb.store.locks import lock_of
+from kvorum.dynamodb.store.writes import Write, write_one
+from kvorum.model.users import Level
+
+OPTIONS: Final = (
+    "condition_expression", "expected", "conditional_operator", "return_values",
+    "return_consumed_capacity", "return_item_collection_metrics",
+)  # fmt: skip
+# Which attributes a read wants, None for all, and of which it names parts.
+Wanted: TypeAlias = tuple[Projection | None, Collection[str]]
+_options_of: Final = attrgetter(*OPTIONS)
+PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
+
+
+@cache
+def _members(
+    kind: type[Shape], names: tuple[str, ...]
+) -> tuple[list[str], Callable[[Shape], tuple[Any, ...]]]:
+    """Return which of these members a request has, and a function that returns what they are."""
+    fields = dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
+    there = [name for name in names if name in fields]
+    return there, attrgetter(*[fields[name] for name in there])
+
+
+def check_kinds(request: Shape, expressions: tuple[str, ...], others: tuple[str, ...]) -> None:
+    """Refuse expressions beside older parameters, and placeholders without expressions."""
+    names, members_of = _members(type(request), expressions + others + PLACEHOLDERS)
+    members = members_of(request)
+    if members.count(None) < len(members):
+        check_parameters(dict(zip(names, members, strict=True)), expressions, others)
+
+
+def places_of(names: dict[str, str] | None, values: Item | None) -> Places:
+    """Return the placeholders of a request. Raises ``Failure`` for one that cannot be."""
+    if names is not None or values is not None:
+        check_places(names, values)
+    return Places(names, values)
+
+
+def projection_of(request: Projected, places: Places) -> Projection | None:
+    """Return which attributes a read wants; None for all. Raises ``Failure``."""
+    if request.projection_expression is not None:
+        return parse_projection(request.projection_expression, places)
+    if request.attributes_to_get is not None:
+        return legacy_parameters.attributes_to_get(request.attributes_to_get)
+    return None
+
+
+def get_item(call: Call) -> Steps[bytes]:
+    """GetItem."""
+    body = call.body
+    request, (projection, nested) = yield from call.apart(body, partial(_checked_get, body))
+    table = yield from call.api.catalog.find(call, request.table_name, Level.READ)
+    place = table.schema.key_of(request.key)
+    table.check_scalars(nested)
+    (found,) = yield from call.ask([call.get(table.id, place)])
+    if lock_of(found) is not None:
+        (found,) = yield from resolved(call, [found])
+    if request.return_consumed_capacity is None and (projection is None or found is None):
+        return b"{}" if found is None else b'{"Item":%b}' % json_of(found)
+    is_counted = request.return_consumed_capacity is not None
+    item, size = yield from read_item(call, found, projection, is_counted)
+    answer: dict[str, Any] = {} if item is None else {"Item": item}
+    units = read_units(size, request.consistent_read)
+    capacity = consumed(request.return_consumed_capacity, request.table_name, units)
+    if capacity is not None:
+        answer["ConsumedCapacity"] = capacity
+    return encode(answer)
+
+
+def _checked_get(body: bytes) -> tuple[request_types.GetItem, Wanted]:
+    request = decode(request_types.GetItem, body)
+    return request, check_read(request, [request.key])
+
+
+def check_read(request: Projected, keys: list[Item]) -> Wanted:
+    """Check all of a read that does not depend on its table; return what it wants to see."""
+    check_kinds(request, ("ProjectionExpression",), ("AttributesToGet",))
+    for key in keys:
+        checked_item(key)
+    if request.projection_expression is None and request.attributes_to_get is None:
+        return None, ()
+    places = places_of(request.expression_attribute_names, None)
+    projection = projection_of(request, places)
+    places.check_all_used()
+    return projection, places.nested
+
+
+def read_item(
+    call: Call, stored: bytes | None, projection: Projection | None, is_counted: bool
+) -> Steps[tuple[msgspec.Raw | None, int]]:
+    """Return what a read shows of a stored item, and its size if that counts."""
+    if stored is None:
+        return None, 0
+    if projection is None and not is_counted:
+        return msgspec.Raw(json_of(stored)), 0
+
+    def read() -> tuple[msgspec.Raw, int]:
+        item = decode_item(stored)
+        size = size_of(item) if is_counted else 0
+        shown = json_of(stored) if projection is None else encode(projection.of(item))
+        return msgspec.Raw(shown), size
+
+    return (yield from call.apart(stored, read))
+
+
+def put_item(call: Call) -> Steps[bytes]:
+    """PutItem."""
+    return _write_counted(call, request_types.PutItem)
+
+
+def delete_item(call: Call) -> Steps[bytes]:
+    """DeleteItem."""
+    return _write_counted(call, request_types.DeleteItem)
+
+
+def update_item(call: Call) -> Steps[bytes]:
+    """UpdateItem."""
+    return _write_counted(call, request_types.UpdateItem)
+
+
+def _write_counted(call: Call, kind: type[request_types.Write]) -> Steps[bytes]:
+    try:
+        return (yield from write_item(call, kind))
+    except Failure as failure:
+        raise counted(failure) from None
+
+
+def write_item(call: Call, kind: type[request_types.Write]) -> Steps[bytes]:
+    """Carry out the write that the body of a call stands for."""
+    body = call.body
+    request, meaning = yield from call.apart(body, partial(_checked, kind, body))
+    table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
+    write = yield from call.apart(body, partial(write_of, table, request, meaning))
+    return (yield from write_one(call, write))
+
+
+def _checked(kind: type[request_types.Write], body: bytes) -> tuple[request_types.Write, "Meaning"]:
+    request = decode(kind, body)
+    return request, check_write(request, len(body))
+
+
+class Meaning(NamedTuple):
+    """The parts of a write's expressions that depend on the keys of its table."""
+
+    update: Update | None = None
+    nested: Collection[str] = ()  # attributes of which they name parts
+
+
+def check_write(request: request_types.Write, size: int) -> Meaning:
+    """Check all of a write that does not depend on its table; return what does.
+
+    ``size`` is that of the request, in bytes.
+    """
+    if isinstance(request, request_types.UpdateItem):
+        check_kinds(
+            request, ("UpdateExpression", "ConditionExpression"), ("AttributeUpdates", "Expected")
+        )
+        checked_item(request.key)
+        places = places_of(request.expression_attribute_names, request.expression_attribute_values)
+        update = update_of(request, places)
+        condition_of(request, places)
+        places.check_all_used()
+        return Meaning(update, places.nested)
+    check_kinds(request, ("ConditionExpression",), ("Expected",))
+    if isinstance(request, request_types.PutItem):
+        checked_item(request.item)
+    elif isinstance(request, request_types.DeleteItem):
+        checked_item(request.key)
+    _check_returned(request)
+    if isinstance(request, request_types.PutItem):
+        check_size(request.item, size)
+    if (
+        request.condition_expression is None
+        and request.expected is None
+        and request.conditional_operator is None
+    ):
+        return Meaning()
+    places = places_of(request.expression_attribute_names, request.expression_attribute_values)
+    condition_of(request, places)
+    places.check_all_used()
+    return Meaning(None, places.nested)
+
+
+def write_of(table: Table, request: request_types.Write, meaning: Meaning | None = None) -> Write:
+    """Return what the leader of the item is to do. Raises ``Failure`` for a wrong key."""
+    update, nested = meaning or Meaning()
+    if isinstance(request, request_types.PutItem):
+        item = request.item
+        place = table.schema.key_in(item)
+        table.check_indexed(item)
+        table.check_scalars(nested)
+        if _options_of(request).count(None) < len(OPTIONS):
+            return Write(table, place, item, PUT_ITEM, encode(request))
+        return Write(table, place, item, REPLACE_ITEM, encode(item))
+    assert isinstance(request, request_types.DeleteItem | request_types.UpdateItem)
+    key = request.key
+    place = table.schema.key_of(key)
+    for name in update.touched.attributes if update is not None else ():
+        if name in key:
+            raise invalid_parameter(
+                f"Cannot update attribute {name}. This attribute is part of the key"
+            )
+    if update is not None and table.indexes:
+        table.check_indexed(update.known_values(), is_update=True)
+    table.check_scalars(nested)
+    function = UPDATE_ITEM if isinstance(request, request_types.UpdateItem) else DELETE_ITEM
+    return Write(table, place, key, function, encode(request))
+
+
+def _check_returned(request: request_types.Write) -> None:
+    if request.return_values not in (None, "NONE", "ALL_OLD"):
+        raise malformed("ReturnValues can only be ALL_OLD or NONE")
+
+
+def check_size(item: Item, most: int) -> None:
+    """Refuse an item that is too large. ``most`` is the size of JSON that has it, which is more."""
+    if most > ITEM_BYTES_MAX and size_of(item, ITEM_BYTES_MAX) > ITEM_BYTES_MAX:
+        raise invalid("Item size has exceeded the maximum allowed size")

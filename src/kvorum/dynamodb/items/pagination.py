@@ -1,0 +1,61 @@
+"""Starting keys: where a page of a Query or Scan goes on, as the last one has told."""
+
+from typing import Final
+
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.expressions.key_conditions import KeyCondition
+from kvorum.dynamodb.schema.attribute_values import Item, checked_item
+from kvorum.dynamodb.schema.key_encoding import MISMATCH, KeySchema
+from kvorum.dynamodb.store.catalog import Index, Table
+from kvorum.dynamodb.store.index_maintenance import Place, digest_of, place_of
+
+START_INVALID: Final = "The provided starting key is invalid"
+
+
+def checked_start(start: Item) -> Item:
+    """Return a starting key in normal form. Raises ``Failure`` if it has no such values."""
+    try:
+        return checked_item(start)
+    except Failure as failure:
+        if failure.message.startswith("Supplied AttributeValue"):  # with no type, or several
+            raise invalid(f"{START_INVALID}: {failure.message}") from None
+        raise
+
+
+def place_of_start(table: Table, index: Index | None, start: Item, is_scan: bool = False) -> Place:
+    """Return where the last item of another page stands. Raises ``Failure``."""
+    schema = table.schema if index is None else index.schema
+    is_plain_scan = is_scan and index is None
+    if len(start) != len(dict.fromkeys(table.schema.names + schema.names)):
+        raise invalid(f"{START_INVALID}: {MISMATCH}" if is_plain_scan else START_INVALID)
+    for name, kind in () if is_plain_scan else schema.attributes:
+        if name not in start:
+            raise invalid(START_INVALID)
+        if not start[name].get(kind):
+            raise invalid(MISMATCH)
+    try:
+        place = table.schema.key_of(
+            {name: start[name] for name in table.schema.names if name in start}
+        )
+    except Failure as failure:
+        raise invalid(f"{START_INVALID}: {failure.message}") from None
+    if index is None:
+        return place
+    own = place_of(schema, start, digest_of(place))
+    if own is None:
+        raise invalid(START_INVALID)
+    return own
+
+
+def check_start(start: Item, schema: KeySchema, condition: KeyCondition) -> None:
+    """Refuse a starting key that a Query with these conditions does not come to."""
+    hashes = schema.names[: len(schema.hashes)]
+    if not condition.holds(start, schema.names[len(hashes) :]):
+        raise invalid("The provided starting key does not match the range key predicate")
+    if condition.holds(start, hashes):
+        return
+    if len(condition.tests) > len(hashes):
+        raise invalid("The query can return at most one row and cannot be restarted")
+    raise invalid(
+        "The provided starting key is outside query boundaries based on provided conditions"
+    )

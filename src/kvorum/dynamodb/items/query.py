@@ -1,0 +1,456 @@
+"""Query and Scan: pages of items in the order of their keys, or of the ring."""
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from kvorum.dynamodb.api_call import Call, Question, Steps
+from kvorum.dynamodb.errors import Failure, counted, invalid, invalid_parameter, malformed
+from kvorum.dynamodb.expressions import legacy_parameters
+from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
+from kvorum.dynamodb.expressions.document_paths import Projection
+from kvorum.dynamodb.expressions.key_conditions import (
+    KeyCondition,
+    key_condition,
+    parse_key_condition,
+)
+from kvorum.dynamodb.expressions.placeholders import Places
+from kvorum.dynamodb.items.operations import check_kinds, places_of, projection_of
+from kvorum.dynamodb.items.pagination import (
+    START_INVALID,
+    check_start,
+    checked_start,
+    place_of_start,
+)
+from kvorum.dynamodb.leader_functions import (
+    RELEASE_ENTRY,
+    decode_entry,
+    decode_item,
+    encode,
+    json_of,
+)
+from kvorum.dynamodb.schema import request_types
+from kvorum.dynamodb.schema.attribute_values import Item, size_of
+from kvorum.dynamodb.schema.key_encoding import HASH_BYTES_MAX, KeySchema, too_long
+from kvorum.dynamodb.schema.request_types import Page, Query, Scan
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store.catalog import Index, Table
+from kvorum.dynamodb.store.commit_records import resolved
+from kvorum.dynamodb.store.consumed_capacity import READ_BYTES, consumed, read_units
+from kvorum.dynamodb.store.index_maintenance import KEPT_MAX, LEFT_AFTER, digest_of, place_of
+from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
+from kvorum.dynamodb.tables.backfill import index_of
+from kvorum.features.atomic.leader_scan import SliceRead, decode_slice_read
+from kvorum.model.key_hashing import SORT_KEY_OFFSET
+from kvorum.model.users import Level
+from kvorum.protocol.requests.range_chunks import end_of_key
+
+PAGE_BYTES_MAX: Final = 1 << 20
+CALLS_AT_ONCE: Final = 2  # operators and functions that take as long as to decode an item
+ITEMS_AT_ONCE: Final = 16  # to which entries of an index lead
+
+
+class _Reader:
+    """One page as it grows: what a Query or Scan has looked at, and what it returns of that."""
+
+    __slots__ = (
+        "count", "fetched", "fetches", "filter", "found", "index", "is_full", "keys", "last",
+        "limit", "looked_at", "projection", "read", "request", "size", "table",
+    )  # fmt: skip
+
+    def __init__(
+        self, request: Page, table: Table, index: Index | None, condition: Condition | None,
+        projection: Projection | None,
+    ) -> None:  # fmt: skip
+        self.request = request
+        self.table = table
+        self.index = index
+        self.filter = condition
+        self.keys: KeyCondition | None = None  # if there may be items that do not meet it
+        self.projection = projection
+        self.limit = request.limit or 0  # 0: as many as the page takes
+        self.found: list[msgspec.Raw] = []  # JSON, so that large pages are quick to answer
+        self.count = 0
+        self.looked_at = 0
+        self.size = 0  # of what the table or index has of the items looked at
+        self.read = 0  # bytes, with what was fetched from the table for an index
+        self.fetched = 0.0  # units for that
+        self.fetches = _fetches(request, index, condition, projection)
+        self.last: Item | None = None  # the last one of them
+        self.is_full = False
+
+    @property
+    def room(self) -> int:
+        """The number of items that may be fetched at once for the entries of an index."""
+        return min(ITEMS_AT_ONCE, self.limit - self.looked_at) if self.limit else ITEMS_AT_ONCE
+
+    def read_items(self, values: Iterable[bytes]) -> bool:
+        """Look at items until the page is full; return whether it is."""
+        own = None if self.index is None else self.index.attributes
+        for value in values:
+            item = decode_item(value)
+            if self.keys is not None and not self.keys.holds(item, self.keys.tests):
+                continue
+            self.last = item
+            self.looked_at += 1
+            entry = item
+            if own is not None:
+                entry = {name: each for name, each in item.items() if name in own}
+            size = size_of(entry)
+            self.size += size
+            self.read += size
+            if self.fetches:
+                size = size_of(item)
+                self.fetched += read_units(size, self.request.consistent_read)
+                self.read += -(-size // READ_BYTES) * READ_BYTES  # as the service counts these
+            if self.filter is None or self.filter.holds(item):
+                self.count += 1
+                if self.request.select != "COUNT":
+                    self.found.append(self._shown(value, item, entry))
+            if self.looked_at == self.limit or self.read >= PAGE_BYTES_MAX:
+                self.is_full = True
+                break
+        return self.is_full
+
+    def _shown(self, value: bytes, item: Item, entry: Item) -> msgspec.Raw:
+        """Return what the page has of an item, of which the index has an entry."""
+        if self.projection is not None:
+            return msgspec.Raw(encode(self.projection.of(item)))
+        if entry is item or self.request.select == "ALL_ATTRIBUTES":
+            return msgspec.Raw(json_of(value))
+        return msgspec.Raw(encode(entry))
+
+    def answer(self) -> bytes:
+        """Return the answer, with the key to go on from if there may be more."""
+        table, index = self.table, self.index
+        answer: dict[str, Any] = {"Count": self.count, "ScannedCount": self.looked_at}
+        if self.request.select != "COUNT":
+            answer["Items"] = self.found
+        if self.is_full and self.last is not None:
+            key = table.schema.only(self.last)
+            answer["LastEvaluatedKey"] = key | (index.schema.only(self.last) if index else {})
+        units = read_units(self.size, self.request.consistent_read)
+        wanted = self.request.return_consumed_capacity
+        if index is None:
+            capacity = consumed(wanted, self.request.table_name, units)
+        else:
+            own = {index.name: (index.is_global, units)}
+            capacity = consumed(wanted, self.request.table_name, self.fetched, own)
+        if capacity is not None:
+            answer["ConsumedCapacity"] = capacity
+        return encode(answer)
+
+
+def _fetches(
+    request: Page, index: Index | None, condition: Condition | None, projection: Projection | None
+) -> bool:
+    """Return whether a request wants what a local index lacks, so that its table is read, too."""
+    if index is None or index.attributes is None or index.is_global:
+        return False
+    names = [name for part in (condition, projection) if part for name in part.attributes]
+    return request.select == "ALL_ATTRIBUTES" or any(each not in index.attributes for each in names)
+
+
+def _check_select(request: Page, projection: Projection | None) -> None:
+    """Refuse a Select that does not fit the other parameters."""
+    select = request.select
+    if select == "ALL_PROJECTED_ATTRIBUTES" and request.index_name is None:
+        raise malformed(
+            "ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName"
+        )
+    if projection is None:
+        if select == "SPECIFIC_ATTRIBUTES":
+            raise malformed(
+                "Must specify the AttributesToGet or ProjectionExpression when choosing to get"
+                " SPECIFIC_ATTRIBUTES"
+            )
+        return
+    kind = "AttributesToGet" if request.projection_expression is None else "ProjectionExpression"
+    if select not in (None, "SPECIFIC_ATTRIBUTES"):
+        wanted = "only the Count" if select == "COUNT" else select
+        raise malformed(f"Cannot specify the {kind} when choosing to get {wanted}")
+
+
+def _filter_of(
+    request: Page, places: Places, older: dict[str, request_types.Condition] | None
+) -> Condition | None:
+    if request.filter_expression is not None:
+        return parse_condition(request.filter_expression, places, "FilterExpression")
+    if older is not None or request.conditional_operator is not None:
+        return legacy_parameters.filter_condition(
+            msgspec.to_builtins(older or {}), request.conditional_operator
+        )
+    return None
+
+
+def _index_of(call: Call, request: Page, table: Table) -> Steps[Index | None]:
+    """Return the index that a request names, if it can be read that way. Raises ``Failure``."""
+    if request.index_name is None:
+        return None
+    index = yield from index_of(call, table, request.index_name)
+    if index.is_global and request.consistent_read:
+        raise invalid("Consistent reads are not supported on global secondary indexes")
+    return index
+
+
+def _check_projected(
+    request: Page, index: Index | None, wanted: Condition | None, projection: Projection | None
+) -> None:
+    """Refuse what a global index does not have."""
+    if index is None or not index.is_global or index.attributes is None:
+        return
+    if request.select == "ALL_ATTRIBUTES":
+        raise invalid_parameter(
+            f"Select type ALL_ATTRIBUTES is not supported for global secondary index {index.name}"
+            " because its projection type is not ALL"
+        )
+    for attributes, text in (
+        (projection.attributes if projection is not None else [], ""),
+        (wanted.attributes if wanted is not None else [], "one or more filter attributes: "),
+    ):
+        missing = [str(name) for name in attributes if name not in index.attributes]
+        if missing:
+            raise invalid_parameter(
+                f"Global secondary index {index.name} does not project {text}[{', '.join(missing)}]"
+            )
+
+
+def _take(call: Call, page: _Reader, read: SliceRead, partition_key: bytes = b"") -> Steps[bool]:
+    """Have a page look at the items of a slice; return whether it is full.
+
+    An index leads to its items by entries. Claims that were left behind are released where the
+    partition key is known.
+    """
+    table, index = page.table, page.index
+    if index is None:
+        values = yield from resolved(call, [value for _, value in read.rows])
+        return (yield from _look_at(call, page, values))
+    wall = call.connection.turns.env.wall
+    locator = call.connection.turns.node.requests.locator
+    rows, left = read.rows, list[Question]()
+    while rows and not page.is_full:
+        some, rows = rows[: page.room], rows[page.room :]
+        entries = [decode_entry(value) for _, value in some]
+        places = [table.schema.key_of(entry.key) for entry in entries]
+        values = yield from call.ask([call.get(table.id, place) for place in places])
+        values = yield from resolved(call, values)
+        keys = yield from _keys_of(call, index, values)
+        found: list[bytes | None] = []
+        for (key, _), entry, place, value, item in zip(
+            some, entries, places, values, keys, strict=True
+        ):
+            own = place_of(index.schema, item, digest_of(place))
+            if own is not None and locator.engine_key(index.id, *own) == key:
+                found.append(value)
+            elif partition_key and all(at < wall - LEFT_AFTER for at in entry.claims.values()):
+                position = partition_key, key[SORT_KEY_OFFSET:]
+                tokens = encode(list(entry.claims))
+                left.append(call.change(index.id, position, RELEASE_ENTRY, tokens))
+        yield from _look_at(call, page, found)
+    yield from call.try_all(left)
+    return page.is_full
+
+
+def _keys_of(call: Call, index: Index, values: list[bytes | None]) -> Steps[list[Item]]:
+    """Return what stored items have of an index's keys."""
+    names = index.schema.names
+
+    def decoded() -> list[Item]:
+        items = [decode_item(value) if value else {} for value in values]
+        return [{name: item[name] for name in names if name in item} for item in items]
+
+    return (yield from call.apart(b"".join([value or b"" for value in values]), decoded))
+
+
+def _look_at(call: Call, page: _Reader, values: list[bytes | None]) -> Steps[bool]:
+    items = [value for value in values if value is not None]
+    times = 1 if page.filter is None else 1 + len(page.filter.calls) // CALLS_AT_ONCE
+    return (yield from call.apart(b"".join(items), partial(page.read_items, items), times))
+
+
+# Query.
+
+
+class _Checked(NamedTuple):
+    """The parts of a Query or Scan that do not depend on its table."""
+
+    start: Item | None
+    places: Places
+    keys: KeyCondition | None
+    filter: Condition | None
+    projection: Projection | None
+
+
+def query(call: Call) -> Steps[bytes]:
+    """Query."""
+    request, checked = yield from call.apart(call.body, lambda: _checked_query(call.body))
+    start, places, condition, wanted, projection = checked
+    assert condition is not None
+    table = yield from call.api.catalog.find(
+        call, request.table_name, Level.READ, request.index_name
+    )
+    index = yield from _index_of(call, request, table)
+    schema = table.schema if index is None else index.schema
+    place = None if start is None else place_of_start(table, index, start)
+    key_range = condition.range(schema)
+    if start is not None:
+        check_start(start, schema, condition)
+    _check_filter(request, wanted, schema)
+    _check_projected(request, index, wanted, projection)
+    table.check_scalars(places.nested)
+    partition_key = schema.partition_key(key_range.partition)
+    if len(partition_key) > HASH_BYTES_MAX:
+        raise too_long(is_range=False)
+    source = table.id if index is None else index.id
+    prefix = call.connection.turns.node.requests.locator.engine_key(source, partition_key, b"")
+    first, end = key_range.sort_keys(schema) if index is None else key_range.entries(schema)
+    low, high = prefix + first, end_of_key(prefix) if end is None else prefix + end
+    reverse = request.scan_index_forward is False
+    if place is not None:
+        key = prefix + place[1]
+        low, high = (low, key) if reverse else (key + b"\0", high)
+    page = _Reader(request, table, index, wanted, projection)
+    if max(len(first), len(end or b"")) >= KEPT_MAX:
+        page.keys = condition
+    while low < high and not page.is_full:
+        (found,) = yield from call.ask([call.slice(source, low, high, reverse)])
+        assert found is not None
+        read = decode_slice_read(found)
+        low, high = (low, read.start) if reverse else (read.end, high)
+        yield from _take(call, page, read, partition_key)
+        if low < high and not page.is_full:
+            yield from call.pause(0)  # Others go first.
+    return page.answer()
+
+
+def _checked_query(body: bytes) -> tuple[Query, _Checked]:
+    request = decode(Query, body)
+    check_kinds(
+        request, ("ProjectionExpression", "FilterExpression", "KeyConditionExpression"),
+        ("AttributesToGet", "QueryFilter", "ConditionalOperator", "KeyConditions"),
+    )  # fmt: skip
+    start, places = _start_and_places(request)
+    keys = request.key_condition_expression
+    if keys is None and request.key_conditions is None:
+        raise invalid(
+            "Either the KeyConditions or KeyConditionExpression parameter must be specified in the"
+            " request."
+        )
+    root = None if keys is None else parse_key_condition(keys, places)
+    wanted = _filter_of(request, places, request.query_filter)
+    projection = projection_of(request, places)
+    places.check_all_used()
+    if root is not None:
+        condition = key_condition(root)
+    else:
+        condition = legacy_parameters.key_condition(msgspec.to_builtins(request.key_conditions))
+    try:
+        _check_select(request, projection)
+    except Failure as failure:
+        raise counted(failure) from None
+    return request, _Checked(start, places, condition, wanted, projection)
+
+
+def _start_and_places(request: Page) -> tuple[Item | None, Places]:
+    start = None
+    if request.exclusive_start_key is not None:
+        start = checked_start(request.exclusive_start_key)
+    names, values = request.expression_attribute_names, request.expression_attribute_values
+    return start, places_of(names, values)
+
+
+def _check_filter(request: Query, condition: Condition | None, schema: KeySchema) -> None:
+    """Refuse a filter on a key: the key condition is there for that."""
+    filtered = () if condition is None else condition.attributes
+    for name in schema.names:
+        if name in filtered:
+            kind = "Filter Expression" if request.filter_expression is not None else "QueryFilter"
+            raise invalid(
+                f"{kind} can only contain non-primary key attributes: Primary key attribute: {name}"
+            )
+
+
+# Scan.
+
+
+def scan(call: Call) -> Steps[bytes]:
+    """Scan."""
+    request, checked = yield from call.apart(call.body, lambda: _checked_scan(call.body))
+    start, places, _, wanted, projection = checked
+    low, high = _segment(request)
+    table = yield from call.api.catalog.find(
+        call, request.table_name, Level.READ, request.index_name
+    )
+    index = yield from _index_of(call, request, table)
+    _check_projected(request, index, wanted, projection)
+    table.check_scalars(places.nested)
+    if start is not None:
+        low = _scan_after(call, table, index, request, start, low, high)
+    page = _Reader(request, table, index, wanted, projection)
+    yield from _read_ring(call, page, low, high)
+    return page.answer()
+
+
+def _checked_scan(body: bytes) -> tuple[Scan, _Checked]:
+    request = decode(Scan, body)
+    check_kinds(
+        request, ("ProjectionExpression", "FilterExpression"),
+        ("AttributesToGet", "ScanFilter", "ConditionalOperator"),
+    )  # fmt: skip
+    start, places = _start_and_places(request)
+    wanted = _filter_of(request, places, request.scan_filter)
+    projection = projection_of(request, places)
+    places.check_all_used()
+    _check_select(request, projection)
+    return request, _Checked(start, places, None, wanted, projection)
+
+
+def _segment(request: Scan) -> tuple[bytes, bytes]:
+    """Return the engine keys between which a segment of the ring is."""
+    total, segment = request.total_segments, request.segment
+    if total is None and segment is None:
+        total, segment = 1, 0
+    if segment is None:
+        raise invalid(
+            "The Segment parameter is required but was not present in the request when parameter"
+            " TotalSegments is present"
+        )
+    if total is None:
+        raise invalid(
+            "The TotalSegments parameter is required but was not present in the request when"
+            " Segment parameter is present"
+        )
+    if segment >= total:
+        raise invalid(
+            "The Segment parameter is zero-based and must be less than parameter TotalSegments:"
+            f" Segment: {segment} is not less than TotalSegments: {total}"
+        )
+    return place_on_ring(segment, total), place_on_ring(segment + 1, total)
+
+
+def _scan_after(
+    call: Call, table: Table, index: Index | None, request: Scan, start: Item, low: bytes,
+    high: bytes,
+) -> bytes:  # fmt: skip
+    """Return the engine key behind the last item of another page."""
+    source = table.id if index is None else index.id
+    place = place_of_start(table, index, start, is_scan=True)
+    key = call.connection.turns.node.requests.locator.engine_key(source, *place)
+    if not low <= key < high:
+        raise invalid(
+            f"{START_INVALID}: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct"
+            f" Segment. TotalSegments: {request.total_segments} Segment: {request.segment}"
+        )
+    return key + b"\0"
+
+
+def _read_ring(call: Call, page: _Reader, low: bytes, high: bytes) -> Steps[None]:
+    """Read the items between two engine keys, in the order of the ring."""
+
+    def take(read: SliceRead) -> Steps[bool]:
+        return (yield from _take(call, page, read))
+
+    source = page.table.id if page.index is None else page.index.id
+    yield from walk_ring(call, source, low, high, take)

@@ -1,0 +1,377 @@
+"""TransactWriteItems and TransactGetItems: up to a hundred items, all or none, in one moment.
+
+``dynamodb/store/locks.py`` describes how writes do that. Reads take no locks: they read all items twice, and
+again until nothing has changed in between.
+
+Copies of a request with the same token share one decision record and the put ids of their locks.
+A copy that finds no decision locks the items, and leaders recognize the put ids if another copy got
+there first. Leaders forget put ids after twice the retry window. So the locks and the commit carry
+the time at which the request arrived, and leaders reject them once it is more than one retry window
+ago: a node that was frozen cannot apply a transaction that a retry has applied meanwhile.
+"""
+
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.dynamodb.api_call import Call, Question, Steps
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.expressions.document_paths import Projection
+from kvorum.dynamodb.items.operations import (
+    Meaning,
+    check_kinds,
+    check_write,
+    places_of,
+    projection_of,
+    read_item,
+    write_of,
+)
+from kvorum.dynamodb.leader_functions import (
+    CHECK_ITEM,
+    DECIDE,
+    FORGET,
+    UNLOCK_ITEM,
+    decode_item,
+    encode,
+    encode_in_order,
+)
+from kvorum.dynamodb.schema import request_types
+from kvorum.dynamodb.schema.attribute_values import checked_item, size_of
+from kvorum.dynamodb.schema.key_encoding import digest
+from kvorum.dynamodb.schema.numbers import normal
+from kvorum.dynamodb.schema.request_types import (
+    TransactGetItems,
+    TransactWriteItem,
+    TransactWriteItems,
+)
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store.commit_records import is_committed, place_of_decision, resolved
+from kvorum.dynamodb.store.consumed_capacity import Totals, consumed, read_units
+from kvorum.dynamodb.store.index_maintenance import Place
+from kvorum.dynamodb.store.locks import ABORTED, COMMITTED
+from kvorum.dynamodb.store.writes import OpenWrite, Write, carry_out, release_claims
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.model.users import Level
+
+FACTOR: Final = 2  # what transactions cost, compared to other reads and writes
+BYTES_MAX: Final = 4 << 20
+TWICE: Final = "Transaction request cannot include multiple operations on one item"
+DELAYED: Final = "The node was stalled for so long that the outcome of the transaction is unknown"
+KEPT: Final = 600_000_000  # microseconds for which a token can be repeated
+ATTEMPTS_MAX: Final = 1000  # with one token
+ROUNDS_MAX: Final = 20  # of reads, in which others may write the items
+
+Checked = tuple[request_types.Write, Meaning, bool]  # the last: it only checks a condition
+
+
+# Writes.
+
+
+def transact_write_items(call: Call) -> Steps[bytes]:
+    """TransactWriteItems."""
+    request, checked, contents = yield from call.apart(call.body, lambda: _checked(call.body))
+    totals = Totals(
+        [each.table_name for each, _, _ in checked], request.return_consumed_capacity,
+        request.return_item_collection_metrics,
+    )  # fmt: skip
+    writes = yield from _writes(call, checked, totals.options)
+    token = request.client_request_token
+    name = digest(token.encode()) if token is not None else call.next_put_id()
+    table = yield from call.api.catalog.table_of_all(call)
+    decision, state = b"", None
+    for attempt in range(ATTEMPTS_MAX):
+        decision = digest(name, b"%d" % attempt)
+        (state,) = yield from call.ask([call.get(table, place_of_decision(decision))])
+        if state != ABORTED:
+            break
+    if state is not None:
+        if state != COMMITTED + contents and state != (yield from _earlier_form(call, request)):
+            raise Failure(
+                "IdempotentParameterMismatchException",
+                "The request uses the same client token as a previous, but non-identical request",
+            )
+        return (yield from _repeated_answer(call, request, writes))
+    lock = decision, call.connection.turns.env.wall
+    opened = [
+        OpenWrite(write, digest(decision, b"%d" % number), lock)
+        for number, write in enumerate(writes)
+    ]
+    try:
+        yield from carry_out(call, opened)
+    except Failure:
+        yield from _conclude(call, opened, table, decision, ABORTED)
+        raise
+    failures = [each.answer if isinstance(each.answer, Failure) else None for each in opened]
+    wanted = ABORTED if any(failures) else COMMITTED + contents
+    node = call.connection.turns.node
+    seats = node.part(AtomicTables).seats
+    if not any(failures) and not seats.take_any_row(list(node.ring.member_ids)):
+        wanted = yield from _earlier_form(call, request)  # Some members are of an older version.
+    if (yield from _conclude(call, opened, table, decision, wanted)):
+        for each in opened:
+            if isinstance(each.answer, bytes):  # Not if the same call has come twice, and won.
+                totals.add(each.write.table.name, each.answer)
+        return encode(totals.told("Write", FACTOR))
+    for failure in failures:
+        if failure is not None and failure.status >= 500:
+            raise failure
+    raise _cancelled(failures)
+
+
+def _conclude(
+    call: Call, opened: list[OpenWrite], table: bytes, decision: bytes, wanted: bytes
+) -> Steps[bool]:
+    """Propose a decision, unlock the items, and return whether the transaction is committed.
+
+    Raises ``Failure`` with status 500 if the client has to retry.
+    """
+    place = place_of_decision(decision)
+    state: bytes | Failure | None = None
+    if wanted != ABORTED:
+        commit = call.change(table, place, DECIDE, wanted, age=call.age)
+        (state,) = yield from call.try_all([commit])
+    commit_failure = state if isinstance(state, Failure) else None
+    if not isinstance(state, bytes):
+        # The first decision stands, so this also reveals whether a failed commit took effect.
+        (state,) = yield from call.ask([call.change(table, place, DECIDE, ABORTED)])
+    committed = is_committed(state)
+    # After this time, a retry at another node may have committed and its decision expired.
+    may_have_expired = not committed and call.age >= KEPT
+    if committed or may_have_expired:
+        # All copies of a call claim index entries with the same tokens. A copy that failed must
+        # not release the claims that a successful copy relies on.
+        for each in opened:
+            each.claimed = []
+    yield from _unlock(call, opened, table, decision, committed)
+    if may_have_expired:
+        raise Failure("InternalServerError", DELAYED)
+    if commit_failure is not None and not committed:
+        raise commit_failure
+    return committed
+
+
+def _checked(body: bytes) -> tuple[TransactWriteItems, list[Checked], bytes]:
+    """Return a request, its writes, and what tells it from others with the same token."""
+    request = decode(TransactWriteItems, body)
+    checked = [_check(each, len(body)) for each in request.transact_items]
+    if len(body) > BYTES_MAX:
+        _check_payload(sum([_size_of(write) for write, _, _ in checked]))
+    return request, checked, _contents(encode_in_order(request.transact_items))
+
+
+def _contents(items: bytes) -> bytes:
+    return b" " + digest(items).hex().encode()
+
+
+def _earlier_form(call: Call, request: TransactWriteItems) -> Steps[bytes]:
+    """Return what older versions store of a committed transaction: all members as they came."""
+
+    def state() -> bytes:
+        given = msgspec.to_builtins(decode(TransactWriteItems, call.body).transact_items)
+        found = msgspec.to_builtins(request.transact_items)
+        return COMMITTED + _contents(encode(_with_given_sets(found, given)))
+
+    return (yield from call.apart(call.body, state))
+
+
+def _with_given_sets(found: Any, given: Any) -> Any:
+    """Return the normal form of a part of a request, but for the order of sets."""
+    if isinstance(found, dict):
+        return {name: _with_given_sets(each, given[name]) for name, each in found.items()}
+    if not isinstance(found, list):
+        return found
+    if found and isinstance(found[0], str):  # a set
+        return given if set(given) == set(found) else [normal(each) for each in given]
+    return [_with_given_sets(*both) for both in zip(found, given, strict=True)]
+
+
+def _check_payload(size: int) -> None:
+    """Refuse a transaction with items that are too large together."""
+    if size > BYTES_MAX:
+        raise invalid(f"Transaction payload size cannot exceed 4MB. Payload Size: {size}")
+
+
+def _size_of(write: request_types.Write) -> int:
+    """Return how many bytes a write counts for the limit of a transaction."""
+    values = size_of(write.expression_attribute_values or {})
+    if isinstance(write, request_types.PutItem):
+        return size_of(write.item) + values
+    assert isinstance(write, request_types.DeleteItem | request_types.UpdateItem)
+    return size_of(write.key) + values
+
+
+def _check(item: TransactWriteItem, size: int) -> Checked:
+    given = [item.condition_check, item.put, item.delete, item.update]
+    wanted = [each for each in given if each is not None]
+    if not wanted:
+        raise invalid(
+            "Invalid Request: TransactWriteRequest should contain Delete or Put or Update request"
+        )
+    if len(wanted) > 1:
+        raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
+    write = wanted[0]
+    if item.update is None and write.condition_expression is None:
+        # Placeholders may be there for nothing here, but have to be right.
+        places_of(write.expression_attribute_names, write.expression_attribute_values)
+        write = msgspec.structs.replace(
+            write, expression_attribute_names=None, expression_attribute_values=None
+        )
+    return write, check_write(write, size), item.condition_check is not None
+
+
+def _writes(call: Call, checked: list[Checked], options: dict[str, str]) -> Steps[list[Write]]:
+    """Return what the leaders are to do. Raises ``Failure`` if two writes are of one item."""
+    writes: list[Write] = []
+    failures: list[Failure | None] = []
+    places: set[tuple[bytes, bytes, bytes]] = set()
+    for request, meaning, only_checks in checked:
+        table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
+        asked = msgspec.structs.replace(request, **options) if options else request
+        try:
+            write = write_of(table, asked, meaning)
+        except Failure as failure:
+            failures.append(_reason(failure))
+            continue
+        failures.append(None)
+        if only_checks:
+            write = write._replace(function=CHECK_ITEM)
+        if (table.id, *write.place) in places:
+            raise invalid(TWICE)
+        places.add((table.id, *write.place))
+        writes.append(write)
+    if any(failures):
+        raise _cancelled(failures)
+    return writes
+
+
+def _unlock(
+    call: Call, opened: list[OpenWrite], table: bytes, decision: bytes, committed: bool
+) -> Steps[None]:
+    """Store all items as it was decided. What cannot be reached now, others will store."""
+    argument = msgspec.msgpack.encode([decision, committed])
+    questions = [
+        call.change(each.write.table.id, each.write.place, UNLOCK_ITEM, argument) for each in opened
+    ]
+    answers = yield from call.try_all(questions)
+    if not committed:
+        for each in opened:
+            each.answer = Failure("TransactionCanceledException", "")
+    yield from release_claims(call, opened)
+    if any(isinstance(each, Failure) and each.status >= 500 for each in answers):
+        return
+    until = encode(call.connection.turns.env.wall + KEPT)
+    yield from call.try_all([call.change(table, place_of_decision(decision), FORGET, until)])
+
+
+def _reason(failure: Failure) -> Failure:
+    """Return the failure of an item that does not fit its table, if it cancels a transaction."""
+    if "cannot contain an empty" in failure.message:
+        raise failure  # This refuses the request.
+    return failure
+
+
+def _cancelled(failures: list[Failure | None]) -> Failure:
+    """Return the failure that tells for each item whether it was the reason."""
+    reasons: list[dict[str, Any]] = []
+    for failure in failures:
+        if failure is None:
+            reasons.append({"Code": "None"})
+            continue
+        reasons.append({"Code": failure.code, "Message": failure.message, **failure.fields})
+    return cancelled(reasons)
+
+
+def cancelled(reasons: list[dict[str, Any]]) -> Failure:
+    """Return the failure of a transaction, with a reason for each item."""
+    shown = ", ".join([reason["Code"] for reason in reasons])
+    return Failure(
+        "TransactionCanceledException",
+        f"Transaction cancelled, please refer cancellation reasons for specific reasons [{shown}]",
+        CancellationReasons=reasons,
+    )
+
+
+def _repeated_answer(call: Call, request: TransactWriteItems, writes: list[Write]) -> Steps[bytes]:
+    """Return the answer to a transaction that was committed before: it counts as a read."""
+    wanted = request.return_consumed_capacity
+    if wanted in (None, "NONE"):
+        return b"{}"
+    stored = yield from call.ask([call.get(each.table.id, each.place) for each in writes])
+    values = yield from resolved(call, stored)
+    units: dict[str, float] = {}
+    for write, value in zip(writes, values, strict=True):
+        size = 0 if value is None else size_of(decode_item(value))
+        name = write.table.name
+        units[name] = units.get(name, 0.0) + FACTOR * read_units(size, True)
+    return encode({"ConsumedCapacity": _read_capacity(wanted, units)})
+
+
+def _read_capacity(wanted: str | None, units: dict[str, float]) -> list[dict[str, Any] | None]:
+    return [consumed(wanted, name, each, kind="Read") for name, each in units.items()]
+
+
+# Reads.
+
+
+def transact_get_items(call: Call) -> Steps[bytes]:
+    """TransactGetItems."""
+    request = decode(TransactGetItems, call.body)
+    projections: list[Projection | None] = []
+    questions: list[Question] = []
+    names: list[str] = []
+    places_read: list[tuple[bytes, Place]] = []
+    failures: list[Failure | None] = []
+    for each in request.transact_items:
+        get = each.get
+        if get.projection_expression is not None:
+            check_kinds(get, ("ProjectionExpression",), ("AttributesToGet",))
+        key = checked_item(get.key)
+        places = places_of(get.expression_attribute_names, None)
+        projections.append(projection_of(get, places))
+        if get.projection_expression is not None:
+            places.check_all_used()
+        table = yield from call.api.catalog.find(call, get.table_name, Level.READ)
+        try:
+            place = table.schema.key_of(key)
+        except Failure as failure:
+            failures.append(_reason(failure))
+            continue
+        failures.append(None)
+        table.check_scalars(places.nested)
+        if (table.id, place) in places_read:
+            raise invalid(TWICE)
+        places_read.append((table.id, place))
+        questions.append(call.get(table.id, place))
+        names.append(table.name)
+    if any(failures):
+        raise _cancelled(failures)
+    values = yield from _snapshot(call, questions)
+    wanted = request.return_consumed_capacity
+    is_counted = wanted not in (None, "NONE")
+    is_large = sum([len(value or b"") for value in values]) > BYTES_MAX
+    payload = 0
+    responses: list[dict[str, Any]] = []
+    units: dict[str, float] = {}
+    for name, projection, value in zip(names, projections, values, strict=True):
+        item, size = yield from read_item(call, value, projection, is_counted or is_large)
+        payload += size
+        responses.append({} if item is None else {"Item": item})
+        units[name] = units.get(name, 0.0) + FACTOR * read_units(size, True)
+    _check_payload(payload)
+    told: dict[str, Any] = {"Responses": responses}
+    if is_counted:
+        told["ConsumedCapacity"] = _read_capacity(wanted, units)
+    return encode(told)
+
+
+def _snapshot(call: Call, questions: list[Question]) -> Steps[list[bytes | None]]:
+    """Return what several items were at one moment."""
+    before: Any = None
+    for _ in range(ROUNDS_MAX):
+        versions, stored = yield from call.ask_versions(questions)
+        values = yield from resolved(call, stored)
+        if (versions, values) == before:
+            return values
+        before = versions, values
+    conflict = Failure("TransactionConflictException", "Transaction is ongoing for the item")
+    raise _cancelled([conflict for _ in questions])

@@ -1,0 +1,430 @@
+"""What leaders do for the API: changes of items and of descriptions of tables, each in one step.
+
+Every node registers these functions, whether it has a port for the API or not. A function gives the
+same answer for the same value and argument, so that a repeated call is answered as the first one.
+
+An item may have a hundred thousand values, and looking through them would hold the leader's loop
+up. So a leader refuses such work with ``LONG``. The node that was asked calls the function in a
+thread, and the leader stores the outcome if the value is still there. If not, it tells the value.
+"""
+
+import re
+from base64 import b64decode
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
+
+import msgspec
+from xxhash import xxh3_128_digest
+
+from kvorum.dynamodb.errors import Failure, condition_failed, invalid
+from kvorum.dynamodb.expressions import legacy_parameters
+from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
+from kvorum.dynamodb.expressions.placeholders import Places
+from kvorum.dynamodb.expressions.updates import Update, parse_update
+from kvorum.dynamodb.schema.attribute_values import Item, has_many_values, size_of
+from kvorum.dynamodb.schema.incremental_json import decode_item as decode_json
+from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem, Write
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store import locks
+from kvorum.dynamodb.store.consumed_capacity import consumed, write_units
+from kvorum.dynamodb.store.index_maintenance import (
+    ITEM_END,
+    MISSING,
+    Entry,
+    IndexedWrite,
+    IndexKeys,
+    Tokens,
+    check_keys,
+    check_total,
+    claim,
+    expiry_of,
+    expiry_of_entry,
+    follow,
+    release,
+)
+from kvorum.dynamodb.store.locks import LOCKED, Lock, LockWish, lock_of, locked, unlocked
+from kvorum.errors import BAD_CONTEXT, CONFLICT
+from kvorum.features.atomic.mutations import FUNCTIONS, Changed, Function
+from kvorum.protocol.replicas.version_writer import NotWritten
+
+REPLACE_ITEM: Final = b"dynamodb.replace"
+PUT_ITEM: Final = b"dynamodb.put"
+DELETE_ITEM: Final = b"dynamodb.delete"
+UPDATE_ITEM: Final = b"dynamodb.update"
+CHANGE_TABLE: Final = b"dynamodb.table"
+TOUCH_ITEM: Final = b"dynamodb.touch"
+WRITE_INDEXED: Final = b"dynamodb.indexed"
+CLAIM_ENTRY: Final = b"dynamodb.claim"
+RELEASE_ENTRY: Final = b"dynamodb.release"
+CHECK_ITEM: Final = b"dynamodb.check"
+LOCK_ITEM: Final = b"dynamodb.lock"
+UNLOCK_ITEM: Final = b"dynamodb.unlock"
+STORE_OUTCOME: Final = b"dynamodb.outcome"
+DECIDE: Final = b"dynamodb.decide"
+FORGET: Final = b"dynamodb.forget"
+TABLE_CHANGED: Final = "ResourceInUseException"
+UNSUPPORTED_KEY: Final = (
+    "The update expression attempted to update the secondary index key to unsupported type"
+)
+REMOVING: Final = ("REMOVE", "DELETE")  # clauses that make no item where there is none
+LONG: Final = "LongWork"
+LOOKED_AT_MAX: Final = 4 << 20  # bytes
+COMPARED_AT_ONCE: Final = 5  # comparisons that take as long as one copy
+_EXPRESSION: Final = re.compile(rb'"(Condition|Update)Expression":"([^"]*)')
+NO_OUTCOME: Final = msgspec.msgpack.encode([b"", None, None])  # It fits no value.
+# What may be refused with it.
+_LOOKING_THROUGH: Final = (
+    PUT_ITEM, DELETE_ITEM, UPDATE_ITEM, CHECK_ITEM, WRITE_INDEXED, LOCK_ITEM,
+)  # fmt: skip
+
+encode: Final = msgspec.json.Encoder().encode
+# The same for equal documents, in whatever order their members come: some SDKs shuffle them.
+encode_in_order: Final = msgspec.json.Encoder(order="deterministic").encode
+_decode_tokens: Final = msgspec.json.Decoder(Tokens).decode
+decode_entry: Final = msgspec.json.Decoder(Entry).decode
+_functions: Final[dict[bytes, Function]] = {}
+Own = TypeVar("Own", bound=Callable[..., Changed])
+
+
+def json_of(value: bytes) -> bytes:
+    """Return the JSON of the item in a stored value."""
+    return value.partition(ITEM_END)[0]
+
+
+def decode_item(value: bytes) -> Item:
+    """Return the item in a stored value."""
+    return decode_json(json_of(value))
+
+
+def tokens_of(value: bytes) -> Tokens:
+    """Return the tokens of an item's entries in indexes, which are stored with it."""
+    tokens = value.partition(ITEM_END)[2]
+    return _decode_tokens(tokens) if tokens else {}
+
+
+def register_functions() -> None:
+    """Let this process's nodes call the functions of this module."""
+    FUNCTIONS.update(_functions)
+    FUNCTIONS.update({name: _unless_long(_functions[name]) for name in _LOOKING_THROUGH})
+
+
+def _unless_long(function: Function) -> Function:
+    def called(value: bytes | None, argument: bytes) -> Changed:
+        times = _times(argument)
+        for json in (argument, value or b""):
+            if times * len(json) > LOOKED_AT_MAX or has_many_values(json, times):
+                raise _refusal(Failure(LONG, ""))
+        return function(value, argument)
+
+    return called
+
+
+def _times(argument: bytes) -> int:
+    """Return how often the expressions of a write may copy a value, or look through all of it."""
+    times = 1
+    for kind, text in _EXPRESSION.findall(argument):
+        if kind == b"Update":
+            times += text.count(b"=") + text.count(b"list_append")
+        else:
+            times += max(text.count(b":"), text.count(b"=")) // COMPARED_AT_ONCE
+    return times
+
+
+def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
+    """Return what a function makes of a value, which is in Base64, for ``store_outcome``."""
+    value = None if binary is None else b64decode(binary)
+    changed, refusal = None, None
+    try:
+        changed = _functions[name](value, argument)
+    except NotWritten as refused:
+        refusal = refused.code, refused.text
+    return msgspec.msgpack.encode([xxh3_128_digest(value or b""), changed, refusal])
+
+
+def by_leader(name: bytes, meets_locks: bool = False) -> Callable[[Own], Own]:
+    """Register a function of leaders. What it raises as ``Failure`` reaches the client."""
+
+    def register(function: Own) -> Own:
+        def called(value: bytes | None, argument: bytes) -> Changed:
+            try:
+                lock = None if meets_locks else lock_of(value)
+                if lock is not None:
+                    raise Failure(LOCKED, "", **locks.told(lock))
+                return function(value, argument)
+            except Failure as failure:
+                raise _refusal(failure) from None
+
+        _functions[name] = called
+        return function
+
+    return register
+
+
+def _refusal(failure: Failure) -> NotWritten:
+    told: list[Any] = [failure.name, failure.message, failure.fields]
+    # Whoever has asked does something about these, and then the same put comes again.
+    code = BAD_CONTEXT if failure.name in (MISSING, LOCKED, LONG) else CONFLICT
+    return NotWritten(code, encode(told).decode())
+
+
+# What a write says, for the node that checks it and for the leader that does it.
+
+
+def condition_of(write: Write, places: Places) -> Condition | None:
+    """Return the condition of a write, if it has one. Raises ``Failure``."""
+    if write.condition_expression is not None:
+        return parse_condition(write.condition_expression, places)
+    if write.expected is not None or write.conditional_operator is not None:
+        expected = msgspec.to_builtins(write.expected or {})
+        return legacy_parameters.expected_condition(expected, write.conditional_operator)
+    return None
+
+
+def update_of(update: UpdateItem, places: Places) -> Update | None:
+    """Return what an UpdateItem changes, if anything. Raises ``Failure``."""
+    if update.update_expression is not None:
+        return parse_update(update.update_expression, places)
+    if update.attribute_updates is not None:
+        return legacy_parameters.attribute_updates(msgspec.to_builtins(update.attribute_updates))
+    return None
+
+
+class _Change:
+    """One write at the leader: the item as it is, and what the write says."""
+
+    __slots__ = ("indexes", "old", "places", "write")
+
+    def __init__(self, write: Write, value: bytes | None, indexes: Sequence[IndexKeys]) -> None:
+        self.write = write
+        self.indexes = indexes
+        self.old = None if value is None else decode_item(value)
+        self.places = Places(write.expression_attribute_names, write.expression_attribute_values)
+
+    def check(self) -> None:
+        """Raise ``Failure`` unless the item meets the condition of the write."""
+        condition = condition_of(self.write, self.places)
+        if condition is None:
+            return
+        if not condition.holds(self.old or {}):
+            tells = self.write.return_values_on_condition_check_failure == "ALL_OLD"
+            raise condition_failed(self.old if tells else None)
+
+    def answer(self, new: Item | None, attributes: Item | None) -> bytes:
+        """Return the answer to the write."""
+        answer: dict[str, Any] = {}
+        if attributes:
+            answer["Attributes"] = attributes
+        wanted = self.write.return_consumed_capacity
+        if wanted is not None:
+            size = max([size_of(item) for item in (self.old, new) if item] or [0])
+            units = {
+                each.name: (each.is_global, self._units_in(each, new)) for each in self.indexes
+            }
+            changed = {name: each for name, each in units.items() if each[1]}
+            capacity = consumed(wanted, self.write.table_name, write_units(size), changed)
+            if capacity is not None:
+                answer["ConsumedCapacity"] = capacity
+        if self.write.return_item_collection_metrics == "SIZE":
+            answer |= self._metrics()
+        return encode(answer)
+
+    def _metrics(self) -> dict[str, Any]:
+        """Return what is told of the items with the same partition key, if there are local indexes.
+
+        Nobody keeps their size, so it may be anything up to that of the table.
+        """
+        for index in self.indexes:
+            if not index.is_global:
+                write = self.write
+                assert isinstance(write, PutItem | DeleteItem | UpdateItem)
+                item = write.item if isinstance(write, PutItem) else write.key
+                name = index.schema.names[0]
+                size = [0.0, float(index.gigabytes)]
+                metrics = {"ItemCollectionKey": {name: item[name]}, "SizeEstimateRangeGB": size}
+                return {"ItemCollectionMetrics": metrics}
+        return {}
+
+    def _units_in(self, index: IndexKeys, new: Item | None) -> float:
+        """Return the units that the change of an index takes."""
+        before, after = index.shown_of(self.old), index.shown_of(new)
+        if before == after:
+            return 0.0
+        units = [write_units(size_of(each)) for each in (before, after) if each is not None]
+        if before and after and all(before[name] == after[name] for name in index.schema.names):
+            return max(units)
+        return sum(units)  # Another place in the index needs a delete and a put.
+
+
+@by_leader(REPLACE_ITEM)
+def replace_item(
+    value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()
+) -> Changed:
+    """Put an item in place of whatever is there."""
+    return Changed(argument, b"{}")
+
+
+@by_leader(PUT_ITEM)
+def put_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
+    """Do a PutItem."""
+    put = decode(PutItem, argument)
+    change = _Change(put, value, indexes)
+    change.check()
+    attributes = change.old if put.return_values == "ALL_OLD" else None
+    return Changed(encode(put.item), change.answer(put.item, attributes))
+
+
+@by_leader(DELETE_ITEM)
+def delete_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
+    """Do a DeleteItem."""
+    delete = decode(DeleteItem, argument)
+    change = _Change(delete, value, indexes)
+    change.check()
+    attributes = change.old if delete.return_values == "ALL_OLD" else None
+    return Changed(None, change.answer(None, attributes))
+
+
+@by_leader(UPDATE_ITEM)
+def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
+    """Do an UpdateItem."""
+    request = decode(UpdateItem, argument)
+    change = _Change(request, value, indexes)
+    change.check()
+    old = change.old
+    update = update_of(request, change.places)
+    if update is None or not update.changes:
+        new = old or request.key
+    elif old is None and all(each.clause in REMOVING for each in update.changes):
+        return Changed(None, change.answer(None, None))
+    else:
+        new = update.apply(old or request.key, len(value or b"") + len(argument))
+    attributes: Item | None = None
+    match request.return_values:
+        case "ALL_OLD":
+            attributes = old
+        case "ALL_NEW":
+            attributes = new
+        case "UPDATED_OLD" if old is not None and update is not None:
+            attributes = update.old_parts(old)
+        case "UPDATED_NEW" if update is not None:
+            attributes = update.new_parts(new)
+    return Changed(encode(new), change.answer(new, attributes))
+
+
+@by_leader(TOUCH_ITEM)
+def touch_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
+    """Leave an item as it is, so that it gets the entries of a new index."""
+    return Changed(value, b"{}")
+
+
+@by_leader(CHECK_ITEM)
+def check_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
+    """Check the condition of a write, and leave the item as it is."""
+    change = _Change(decode(DeleteItem, argument), value, indexes)
+    change.check()
+    return Changed(value, change.answer(change.old, None))
+
+
+_PLAIN: Final = {
+    REPLACE_ITEM: replace_item, PUT_ITEM: put_item, DELETE_ITEM: delete_item,
+    UPDATE_ITEM: update_item, TOUCH_ITEM: touch_item, CHECK_ITEM: check_item,
+}  # fmt: skip
+
+
+@by_leader(WRITE_INDEXED)
+def write_indexed(value: bytes | None, argument: bytes) -> Changed:
+    """Write an item whose table has indexes; the answer ends with the claims to be released."""
+    write = msgspec.msgpack.decode(argument, type=IndexedWrite)
+    old, tokens = json_of(value or b""), tokens_of(value or b"")
+    new, answer, _ = _PLAIN[write.function](old or None, write.argument, write.indexes)
+    item = decode_json(new) if new else None
+    if item is not None and write.function != TOUCH_ITEM:
+        for index in write.indexes:
+            if write.function == UPDATE_ITEM and index.schema.has_other_types(item):
+                raise invalid(UNSUPPORTED_KEY)  # Values of the request itself were checked before.
+            check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
+        check_total(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
+    kept, released = follow(write, decode_json(old) if old else None, tokens, item)
+    if new is not None and kept:
+        new += ITEM_END + encode(kept)
+    if released:
+        answer += ITEM_END + encode(released)
+    return Changed(new, answer, expiry_of(item, write.expiry, write.at))
+
+
+@by_leader(LOCK_ITEM, meets_locks=True)
+def lock_item(value: bytes | None, argument: bytes) -> Changed:
+    """Lock an item, with what a write makes of it."""
+    wish = msgspec.msgpack.decode(argument, type=LockWish)
+    held = lock_of(value)
+    if held is not None and held.decision == wish.decision:
+        return Changed(value, held.answer)
+    if held is not None:
+        raise Failure(LOCKED, "", **locks.told(held))
+    old_expiry = 0
+    if wish.function == WRITE_INDEXED:
+        write = msgspec.msgpack.decode(wish.argument, type=IndexedWrite)
+        if value is not None:
+            old_expiry = expiry_of(decode_item(value), write.expiry, write.at)
+        new, answer, new_expiry = write_indexed(value, wish.argument)
+    else:
+        new, answer, new_expiry = _PLAIN[wish.function](value, wish.argument)
+    lock = Lock(wish.decision, wish.at, new, answer, new_expiry, old_expiry)
+    return Changed(locked(value, lock), answer)
+
+
+@by_leader(UNLOCK_ITEM, meets_locks=True)
+def unlock_item(value: bytes | None, argument: bytes) -> Changed:
+    """Store an item as its transaction was decided; return the answer of the write."""
+    decision, is_committed = msgspec.msgpack.decode(argument)
+    lock = lock_of(value)
+    if value is None or lock is None or lock.decision != decision:
+        raise Failure(LOCKED, "")  # Somebody else has done it.
+    expiry = lock.new_expiry if is_committed else lock.old_expiry
+    return Changed(unlocked(value, is_committed), lock.answer, expiry)
+
+
+@by_leader(STORE_OUTCOME, meets_locks=True)
+def store_outcome(value: bytes | None, argument: bytes) -> Changed:
+    """Do what ``outcome_of`` has found, if the value is still the same."""
+    known, changed, refusal = msgspec.msgpack.decode(argument)
+    if not known or known != xxh3_128_digest(value or b""):
+        raise Failure(LONG, "", Value=value)
+    if refusal is not None:
+        raise NotWritten(*refusal)
+    return Changed(*changed)
+
+
+@by_leader(DECIDE)
+def decide(value: bytes | None, argument: bytes) -> Changed:
+    """Decide a transaction, unless that is done; return the decision."""
+    return Changed(value or argument, value or argument)
+
+
+@by_leader(FORGET)
+def forget_decision(value: bytes | None, argument: bytes) -> Changed:
+    """Let a decision expire: nobody can meet a lock of the transaction any more."""
+    return Changed(value, b"", msgspec.json.decode(argument))
+
+
+@by_leader(CLAIM_ENTRY)
+def claim_entry(value: bytes | None, argument: bytes) -> Changed:
+    """Claim an entry of an index, which may be there already."""
+    key, token, at = msgspec.json.decode(argument)
+    entry = claim(decode_entry(value) if value else None, key, token, at)
+    return Changed(encode(entry), expiry=expiry_of_entry(entry))
+
+
+@by_leader(RELEASE_ENTRY)
+def release_entry(value: bytes | None, argument: bytes) -> Changed:
+    """Release claims of an entry, which goes with the last one."""
+    left = release(decode_entry(value) if value else None, msgspec.json.decode(argument))
+    return Changed(None) if left is None else Changed(encode(left), expiry=expiry_of_entry(left))
+
+
+@by_leader(CHANGE_TABLE)
+def change_table(value: bytes | None, argument: bytes) -> Changed:
+    """Replace the description of a table, if it still is what the caller has read."""
+    expected, wanted = msgspec.msgpack.decode(argument)
+    if value != expected:
+        raise Failure(TABLE_CHANGED, "The table has been changed meanwhile")
+    return Changed(wanted)

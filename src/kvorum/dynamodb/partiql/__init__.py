@@ -1,0 +1,1 @@
+"""PartiQL statements, which are translated to the operations on items."""

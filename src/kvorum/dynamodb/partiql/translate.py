@@ -1,0 +1,159 @@
+"""PartiQL: statements in the style of SQL, which become conditions and expressions of the API.
+
+A statement reads one table or index, or writes one item whose whole key its WHERE names.
+"""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from kvorum.dynamodb.errors import invalid
+from kvorum.dynamodb.expressions.conditions import Condition
+from kvorum.dynamodb.expressions.document_paths import found
+from kvorum.dynamodb.expressions.key_conditions import joined_by
+from kvorum.dynamodb.expressions.parser import Call, Operand, Path
+from kvorum.dynamodb.expressions.updates import Change
+from kvorum.dynamodb.schema.attribute_values import Item, Value
+
+PARTITIONS_MAX: Final = 50
+
+
+class Statement(NamedTuple):
+    """The parts of a statement; ``kind`` is its first word."""
+
+    kind: str
+    table: str
+    index_name: str = ""
+    columns: tuple[Path, ...] = ()  # Empty for all.
+    where: Condition | None = None
+    order: tuple[tuple[str, bool], ...] = ()  # names of keys, and whether they descend
+    item: Item | None = None
+    changes: tuple[Change, ...] = ()
+    returning: str = "NONE"  # as ReturnValues of UpdateItem
+
+    def row(self, item: Item) -> Item:
+        """Return the columns of an item. A path is named by what follows its last dot."""
+        if not self.columns:
+            return item
+        row = {}
+        for path in self.columns:
+            value = found(item, path)
+            if value is not None:
+                row[_column(path)] = value
+        return row
+
+    def attributes(self, names: Iterable[str]) -> list[str]:
+        """Return the names of the attributes that are read; ``names`` are those of a whole row."""
+        columns = [str(path[0]) for path in self.columns] or names
+        return list(dict.fromkeys([*columns, *(self.where.attributes if self.where else ())]))
+
+    def key(self, names: list[str]) -> Item:
+        """Return the key of the one item that WHERE allows. Raises ``Failure``."""
+        equal: Item = {}
+        for test in self._tests():
+            path, value = test.operands[0], test.operands[-1]
+            if test.name == "=" and isinstance(path, tuple) and isinstance(value, dict):
+                equal[str(path[0]) if len(path) == 1 else ""] = value
+        if not all(name in equal for name in names):
+            raise invalid(
+                "Where clause does not contain a mandatory equality on all key attributes"
+            )
+        return {name: equal[name] for name in names}
+
+    def partitions(self, partition_key: str, sort_key: str | None) -> list[Call] | None:
+        """Return a condition on the keys for each partition that WHERE allows; None for all.
+
+        What these find must still be compared with WHERE.
+        """
+        tests = self._tests()
+        values = next(filter(None, (_values_of(partition_key, test) for test in tests)), None)
+        if values is None:
+            return None
+        narrower = [test for test in tests if _is_range_of(sort_key, test)][:1]
+        return [Call("AND", (Call("=", ((partition_key,), value)), *narrower)) for value in values]
+
+    def _tests(self) -> list[Call]:
+        return [] if self.where is None else joined_by("AND", self.where.root)
+
+
+class Expressions:
+    """Writes conditions and changes as the expressions of a request, with its placeholders."""
+
+    def __init__(self) -> None:
+        self.names: dict[str, str] = {}
+        self.values: dict[str, Value] = {}
+        self._known: dict[str, str] = {}
+
+    def update(self, changes: Iterable[Change]) -> str:
+        """Return an UpdateExpression."""
+        clauses: dict[str, list[str]] = {}
+        for clause, path, operand in changes:
+            text = self.text(path)
+            if operand is not None:
+                text += (" = " if clause == "SET" else " ") + self.text(operand)
+            clauses.setdefault(clause, []).append(text)
+        return " ".join(f"{clause} {', '.join(texts)}" for clause, texts in clauses.items())
+
+    def text(self, operand: Operand) -> str:
+        """Return a path, a value or a condition."""
+        if isinstance(operand, tuple):
+            parts = [f"[{part}]" if isinstance(part, int) else self._name(part) for part in operand]
+            return ".".join(parts).replace(".[", "[")
+        if isinstance(operand, dict):
+            placeholder = f":{len(self.values)}"
+            self.values[placeholder] = operand
+            return placeholder
+        assert isinstance(operand, Call)
+        name, operands = operand.name, operand.operands
+        if len(operands) == 1 and name in ("AND", "OR"):
+            return self.text(operands[0])
+        texts = [self._inner(each, name) for each in operands]
+        if name == "NOT":
+            return f"NOT {texts[0]}"
+        if name == "BETWEEN":
+            return f"{texts[0]} BETWEEN {texts[1]} AND {texts[2]}"
+        if name == "IN":
+            return f"{texts[0]} IN ({', '.join(texts[1:])})"
+        return f" {name} ".join(texts) if not name[0].islower() else f"{name}({', '.join(texts)})"
+
+    def _inner(self, operand: Operand, around: str) -> str:
+        """Return an operand, in parentheses where it would not bind tightly enough without."""
+        text = self.text(operand)
+        looser = ("OR",) if around == "AND" else ("AND", "OR") if around == "NOT" else ()
+        return f"({text})" if isinstance(operand, Call) and operand.name in looser else text
+
+    def _name(self, name: str) -> str:
+        placeholder = self._known.get(name)
+        if placeholder is None:
+            placeholder = self._known[name] = f"#{len(self.names)}"
+            self.names[placeholder] = name
+        return placeholder
+
+
+def _column(path: Path) -> str:
+    last = max(place for place, part in enumerate(path) if isinstance(part, str))
+    return str(path[last]) + "".join(f"[{index}]" for index in path[last + 1 :])
+
+
+def _values_of(name: str, test: Call) -> list[Value]:
+    """Return the values that an attribute may have; none if the condition allows others."""
+    values: list[Value] = []
+    for each in joined_by("OR", test):
+        if each.name not in ("=", "IN") or each.operands[0] != (name,):
+            return []
+        for value in each.operands[1:]:
+            if not isinstance(value, dict):
+                return []
+            if value not in values:
+                values.append(value)
+            if len(values) > PARTITIONS_MAX:
+                raise invalid(f"A statement can name at most {PARTITIONS_MAX} partition keys")
+    return values
+
+
+def _is_range_of(name: str | None, test: Call) -> bool:
+    """Return whether a condition confines a sort key to a range."""
+    return (
+        test.operands[0] == (name,)
+        and test.name in ("=", "<", "<=", ">", ">=", "BETWEEN", "begins_with")
+        and all(isinstance(value, dict) for value in test.operands[1:])
+    )

@@ -1,0 +1,1 @@
+"""DynamoDB's data types and request types, with their validation and encoding."""

@@ -1,0 +1,290 @@
+"""Attribute values: JSON objects with one member, which names the type of its content.
+
+``{"S": "text"}``, ``{"N": "12.5"}``, ``{"L": [{"BOOL": true}]}``. Items are stored as this JSON,
+in the normal form that ``checked`` returns. Binary content stays in Base64.
+"""
+
+import re
+import sys
+from base64 import b64decode, b64encode
+from typing import Any, Final, TypeAlias
+
+from kvorum.dynamodb.errors import INVALID_PARAMETER, Failure, invalid, malformed
+from kvorum.dynamodb.schema import numbers
+
+Value: TypeAlias = dict[str, Any]
+Item: TypeAlias = dict[str, Value]
+
+DEPTH_MAX: Final = 32
+ITEM_BYTES_MAX: Final = 400 * 1024
+NAME_BYTES_MAX: Final = 65535
+# In JSON that is looked through on the loop; each value has two at least.
+QUOTES_MAX: Final = 10_000
+TYPES: Final = ("S", "N", "B", "SS", "NS", "BS", "M", "L", "NULL", "BOOL")
+_NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=]|=[^=]")
+_NULL_MEMBERS: Final = {
+    "SS": "An string set may not have a null string as a member",
+    "NS": "Numeric sets may not contain null",
+    "BS": "Binary sets may not contain null or empty values",
+}
+# What the service calls scalars of the wrong type.
+_SCALARS: Final[dict[type, str]] = {
+    str: "STRING_VALUE", int: "NUMBER_VALUE", float: "DECIMAL_VALUE", bool: "TRUE_VALUE"
+}  # fmt: skip
+# The members of each kind of set; the order of a set has no meaning.
+SETS: Final = {"SS": "S", "NS": "N", "BS": "B"}
+
+
+def typed(value: Any, depth: int = 1, name: str | None = None) -> Value:
+    """Return a value from any JSON without the members that the service ignores.
+
+    Raises ``Failure`` if the JSON has another type somewhere than the service expects.
+    """
+    if depth > DEPTH_MAX:
+        raise too_deep()
+    if value is None:
+        shown = "" if name is None else f": {name} is null"
+        raise invalid(f"The supplied Item contains a null AttributeValue{shown}")
+    found: Value = {}
+    for kind, content in expect(value, dict, "structure").items():
+        if kind not in TYPES or content is None:
+            continue
+        if kind == "M":
+            members = expect(content, dict, "map").items()
+            found[kind] = {name: typed(each, depth + 1, name) for name, each in members}
+        elif kind == "L":
+            found[kind] = [typed(each, depth + 1) for each in expect(content, list, "list")]
+        elif kind in SETS:
+            member = _binary if kind == "BS" else _text
+            if None in expect(content, list, "list"):
+                raise invalid(f"{INVALID_PARAMETER}{_NULL_MEMBERS[kind]}")
+            found[kind] = [member(each) for each in content]
+        elif kind in ("NULL", "BOOL"):
+            found[kind] = expect(content, bool, "Boolean")
+        else:
+            found[kind] = _binary(content) if kind == "B" else _text(content)
+    return found
+
+
+def _text(content: Any) -> str:
+    text: str = expect(content, str, "String")
+    return text
+
+
+def _binary(content: Any) -> str:
+    text: str = expect(content, str, "ByteBuffer")
+    _check_binary(text)
+    return text
+
+
+def expect(content: Any, expected: type, name: str) -> Any:
+    """Return JSON that has the expected type; ``name`` is what the service calls it."""
+    if type(content) is expected:
+        return content
+    if isinstance(content, dict):
+        raise unserializable("Start of structure or map found where not expected")
+    if isinstance(content, list):
+        if name in ("structure", "map"):
+            raise unserializable("Start of list found where not expected")
+        package = "java.nio" if name == "ByteBuffer" else "java.lang"
+        raise unserializable(f"Unrecognized collection type class {package}.{name}")
+    if name in ("map", "list"):
+        raise unserializable("Unexpected field type")
+    if name == "structure":
+        raise unserializable("Unexpected value type in payload")
+    if name == "ByteBuffer":
+        raise unserializable("only base-64-encoded strings are convertible to bytes")
+    if name == "Boolean" and isinstance(content, str):
+        raise unserializable("Unexpected token received from parser")
+    found = _SCALARS[type(content)]
+    if isinstance(content, bool):
+        found = "TRUE_VALUE" if content else "FALSE_VALUE"
+    raise unserializable(f"{found} cannot be converted to {name}")
+
+
+def unserializable(message: str) -> Failure:
+    """Return the failure of a request whose JSON has the wrong types."""
+    return Failure("SerializationException", message)
+
+
+def too_deep() -> Failure:
+    """Return the failure of a request whose values are nested too deeply."""
+    return invalid(
+        "Nesting Levels have exceeded supported limits: Attributes in the item have nested levels"
+        " beyond supported limit"
+    )
+
+
+def decoded(binary: str) -> bytes:
+    """Return the bytes that Base64 stands for. Raises ``Failure``."""
+    try:
+        return b64decode(binary, validate=True)
+    except ValueError as error:
+        raise _not_binary(binary) from error
+
+
+def _check_binary(binary: str) -> None:
+    """Refuse Base64 that is malformed, or not the only one for its bytes."""
+    if b64encode(decoded(binary)).decode() != binary:
+        raise _not_binary(binary)
+
+
+def _not_binary(binary: str) -> Failure:
+    odd = _NOT_BASE64.search(binary)
+    if len(binary) % 4:
+        fault = f"Base64 encoded length is expected a multiple of 4 bytes but found: {len(binary)}"
+    elif odd:
+        fault = f"Invalid Base64 character: '{odd[0][0]}'"
+    else:
+        fault = "Invalid last non-pad Base64 character dectected"
+    return unserializable(fault)
+
+
+def has_many_values(json: bytes, times: int = 1) -> bool:
+    """Return whether looking through JSON so many times would hold the loop up."""
+    return times * json.count(b'"') > QUOTES_MAX
+
+
+def checked_item(item: Item) -> Item:
+    """Return an item in normal form. Raises ``Failure`` if one of its values is wrong."""
+    if "" in item or sum(map(len, item)) > NAME_BYTES_MAX // 4:
+        for name in item:
+            check_name(name)
+    for value in item.values():
+        if len(value) != 1 or "S" not in value:  # Every text is right.
+            checked(value)
+    return item
+
+
+def check_name(name: str) -> None:
+    """Refuse the name of an attribute that is empty or too long. Raises ``Failure``."""
+    if not name:
+        raise malformed("Empty attribute name")
+    if len(name.encode()) > NAME_BYTES_MAX:
+        raise malformed("Attribute name is too large, must be less than 65536 bytes")
+
+
+def checked(value: Value, depth: int = 1) -> Value:
+    """Return a value in normal form, which replaces the given one.
+
+    Raises ``Failure`` if there is no such value, or if it is nested too deeply.
+    """
+    if depth > DEPTH_MAX:
+        raise too_deep()
+    if not value:
+        raise invalid(
+            "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes"
+        )
+    for kind, content in value.items():
+        if kind == "N":
+            value[kind] = numbers.normal(content)
+        elif kind == "M":
+            for name, member in content.items():
+                check_name(name)
+                checked(member, depth + 1)
+        elif kind == "L":
+            for member in content:
+                if depth == DEPTH_MAX or len(member) != 1 or "S" not in member:
+                    checked(member, depth + 1)
+        elif kind in SETS:
+            value[kind] = _checked_set(kind, content)
+        elif kind == "NULL" and not content:
+            raise malformed(
+                f"{INVALID_PARAMETER}Null attribute value types must have the value of true"
+            )
+        elif kind == "B":
+            _check_binary(content)
+    if len(value) > 1:
+        raise invalid(
+            "Supplied AttributeValue has more than one datatypes set, must contain exactly one of"
+            " the supported datatypes"
+        )
+    return value
+
+
+def _checked_set(kind: str, members: list[str]) -> list[str]:
+    if not members:
+        fault = f"An {'string' if kind == 'SS' else 'number'} set  may not be empty"
+        raise malformed(
+            f"{INVALID_PARAMETER}{'Binary sets should not be empty' if kind == 'BS' else fault}"
+        )
+    if kind == "NS":
+        members = [numbers.normal(each) for each in members]
+        if len(set(members)) < len(members):
+            raise malformed("Input collection contains duplicates")
+    elif kind == "BS":
+        for member in members:
+            _check_binary(member)
+    if len(set(members)) < len(members):
+        shown = f"[{', '.join(members)}]{'of type BS' if kind == 'BS' else ''}"
+        raise malformed(f"{INVALID_PARAMETER}Input collection {shown} contains duplicates.")
+    return in_order(kind, members)
+
+
+def in_order(kind: str, members: list[str]) -> list[str]:
+    """Return the members of a set by value, as the service does, so that equal sets are the same.
+
+    Older versions keep members as they come.
+    """
+    keys = {"SS": None, "NS": numbers.sortable, "BS": b64decode}
+    return sorted(members, key=keys[kind])
+
+
+def check_depth(value: Value, depth: int) -> None:
+    """Refuse a value that is nested too deeply, if it stands at this depth."""
+    if depth > DEPTH_MAX:
+        raise too_deep()
+    members = value["M"].values() if "M" in value else value.get("L", ())
+    for member in members:
+        if "M" in member or "L" in member or depth == DEPTH_MAX:
+            check_depth(member, depth + 1)
+
+
+def size_of(item: Item, most: int = sys.maxsize) -> int:
+    """Return the size of an item in bytes, as the service counts it for limits and capacity.
+
+    Counting ends when the size is more than ``most``.
+    """
+    size = 0
+    for name, value in item.items():
+        size += _text_size(name) + size_of_value(value, most - size)
+        if size > most:
+            break
+    return size
+
+
+def size_of_value(value: Value, most: int = sys.maxsize) -> int:
+    """Return the size of a value without its name; counting ends as in ``size_of``."""
+    ((kind, content),) = value.items()
+    if kind == "S":
+        return _text_size(content)
+    if kind == "N":
+        return numbers.size(content)
+    if kind == "M":
+        size = 3 + len(content)
+        return size + size_of(content, most - size)
+    if kind == "L":
+        size = 3 + len(content)
+        for member in content:
+            size += size_of_value(member, most - size)
+            if size > most:
+                break
+        return size
+    if kind in SETS:
+        member_size = {"SS": _text_size, "NS": numbers.size, "BS": binary_size}[kind]
+        return sum(map(member_size, content))
+    return binary_size(content) if kind == "B" else 1
+
+
+def binary_size(binary: str) -> int:
+    """Return how many bytes Base64 stands for."""
+    return len(binary) // 4 * 3 - binary.endswith("=") - binary.endswith("==")
+
+
+def _text_size(text: str) -> int:
+    return len(text) if text.isascii() else len(text.encode())
+
+
+def type_of(value: Value) -> str:
+    """Return the name of a value's type, such as "S"."""
+    return next(iter(value))

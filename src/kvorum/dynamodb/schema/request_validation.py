@@ -1,0 +1,285 @@
+"""Reads requests, and says what is wrong with them in the words of the service.
+
+First come the types of the JSON: the first wrong one ends the request. Then come lengths, ranges
+and enumerations: all that are wrong are told together. Both follow from ``request_types.py``.
+"""
+
+import re
+from functools import cache
+from types import UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+import msgspec
+from msgspec import Meta
+
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.schema import incremental_json
+from kvorum.dynamodb.schema.attribute_values import expect, too_deep, typed
+from kvorum.dynamodb.schema.request_types import (
+    NEWER,
+    AttributeValue,
+    BatchWriteItem,
+    KeysAndAttributes,
+    Name,
+    PutItem,
+    Shape,
+    UpdateItem,
+)
+
+T = TypeVar("T", bound=Shape)
+COMPLAINTS_MAX: Final = 10
+SHOWN_MAX: Final = 2000  # characters of a value
+ELEMENTS_SHOWN_MAX: Final = 200  # of a list; most have more than ten characters
+ARN: Final = "arn:aws:dynamodb:"  # which may stand for the name of a table
+ENUM: Final = "enum value set"
+RETURNED: Final = ("ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW", "NONE")
+_NAMES: Final[dict[type, str]] = {str: "String", int: "Integer", bool: "Boolean", float: "Double"}
+
+
+@cache
+def _decoder(kind: type[T]) -> msgspec.json.Decoder[T]:
+    return msgspec.json.Decoder(kind)
+
+
+@cache
+def _fields_of(kind: type[Shape]) -> list[tuple[msgspec.structs.FieldInfo, Any]]:
+    """Return the members of a structure with their types and limits."""
+    hints = get_type_hints(kind, include_extras=True)
+    return [(field, hints[field.name]) for field in msgspec.structs.fields(kind)]
+
+
+def decode(kind: type[T], body: bytes) -> T:
+    """Return the request that a body stands for. Raises ``Failure``."""
+    is_long = incremental_json.is_long(body)
+    if not is_long:
+        try:
+            request: T = _decoder(kind).decode(body or b"{}")
+            return request
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            pass  # It may be right all the same, as nulls are ignored.
+    complaints: list[str] = []
+    try:
+        given = incremental_json.read(body) if is_long else msgspec.json.decode(body)
+        request = _Walk(complaints).read(kind, given, "")
+    except (msgspec.DecodeError, ValueError):
+        raise Failure("SerializationException", "The body is not valid JSON") from None
+    except RecursionError:
+        raise too_deep() from None
+    if complaints:
+        raise complaint_of(_told(kind, given, complaints))
+    return request
+
+
+def _told(kind: type[Shape], given: dict[str, Any], complaints: list[str]) -> list[str]:
+    """Return those faults that the service tells: some checks end at the first one."""
+    if kind is BatchWriteItem:
+        return [each for each in complaints if ENUM in each] or complaints
+    if kind not in (PutItem, UpdateItem):
+        return complaints
+    if given.get("TableName") == "":
+        fault = "failed to satisfy constraint: Member must have length greater than or equal to 1"
+        if kind is PutItem or given.get("Key") is not None:
+            return [f"Value at 'TableName' {fault}"]
+        others = [each for each in complaints if not each.startswith("Value '' at 'tableName'")]
+        return [f"Value '' at 'tableName' {fault}", *others]
+    if given.get("ReturnValues", "NONE") not in (None, *RETURNED):
+        allowed = ", ".join(RETURNED)
+        return [f"Failed to satisfy constraint: Member must satisfy {ENUM}: [{allowed}]"]
+    return complaints
+
+
+def refuse(kind: Any, content: str, path: str) -> None:
+    """Refuse a text that does not keep to the limits of its type."""
+    complaints: list[str] = []
+    _Walk(complaints).read(kind, content, path)
+    if complaints:
+        raise complaint_of(complaints)
+
+
+def complaint_of(complaints: list[str]) -> Failure:
+    """Return the failure that tells of all members that do not keep to their limits."""
+    count = len(complaints)
+    return invalid(
+        f"{count} validation error{'s' if count > 1 else ''} detected: "
+        + "; ".join(complaints[:COMPLAINTS_MAX])
+    )
+
+
+class _Walk:
+    """Goes through a request and its type side by side."""
+
+    def __init__(self, complaints: list[str]) -> None:
+        self._complaints = complaints
+
+    def read(self, kind: Any, content: Any, path: str) -> Any:
+        """Return what a member means. Raises ``Failure`` if it has another type in the JSON."""
+        limits: Meta | None = None
+        while get_origin(kind) in (Union, UnionType, Annotated):
+            if get_origin(kind) is Annotated:
+                kind, limits = get_args(kind)[:2]
+            else:
+                kind = get_args(kind)[0]  # The other is None.
+        if kind is AttributeValue:
+            return typed(content)
+        if content is None:  # in a list
+            return self._miss(path)
+        if get_origin(kind) is Literal:
+            text = expect(content, str, "String")
+            if text not in get_args(kind):
+                self._complain(text, path, f"satisfy {ENUM}: [{', '.join(get_args(kind))}]")
+            return text
+        found: Any
+        if get_origin(kind) is dict:
+            found = self._read_map(kind, expect(content, dict, "map"), path)
+        elif get_origin(kind) is list:
+            members = expect(content, list, "list")
+            found = [
+                self.read(get_args(kind)[0], each, f"{path}.{place}.member")
+                for place, each in enumerate(members, 1)
+            ]
+        elif isinstance(kind, type) and issubclass(kind, Shape):
+            name = "structure" if path.endswith(".member") else "map"
+            return self._read_structure(kind, expect(content, dict, name), path)
+        elif kind is int and isinstance(content, float):
+            found = int(content)  # as the service reads it
+        else:
+            content = float(content) if kind is float and type(content) is int else content
+            found = expect(content, kind, _NAMES[kind])
+        if limits is not None:
+            found = self._check(limits, found, path)
+        return found
+
+    def _read_map(self, kind: Any, content: dict[str, Any], path: str) -> dict[str, Any]:
+        names, values = get_args(kind)
+        if values is AttributeValue:
+            return {name: typed(each, name=name) for name, each in content.items()}
+        content = {name: each for name, each in content.items() if each is not None}
+        keys = map(table_named, content) if names == Name else content
+        for part, limits, found in (("keys", names, keys), ("value", values, content.values())):
+            if not _is_limited(limits):
+                continue
+            meta = get_args(limits)[1]
+            if any(_problems(meta, each) for each in found if isinstance(each, str | list)):
+                every = ", ".join([f"Member must {text}" for text in _limits(meta)])
+                is_get = values is KeysAndAttributes
+                shown = msgspec.json.encode(content).decode() if is_get else _shown(content)
+                self._complaints.append(
+                    f"Value '{shown[:SHOWN_MAX]}' at '{path}' failed to satisfy constraint: "
+                    f"Map {part} must satisfy constraint: [{every}]"
+                )
+                return content
+        return {
+            name: self.read(values, each, f"{path}.{name}.member") for name, each in content.items()
+        }
+
+    def _read_structure(self, kind: type[Shape], content: dict[str, Any], path: str) -> Any:
+        found: dict[str, Any] = {}
+        is_whole = True
+        for field, hint in _fields_of(kind):
+            name = field.encode_name
+            at = f"{path}.{_lower(name)}" if path else _lower(name)
+            value = content.get(name)
+            if value is not None:
+                found[field.name] = self.read(hint, value, at)
+            elif field.required:
+                is_whole = False
+                self._miss(at)
+        return kind(**found) if is_whole else None
+
+    def _check(self, limits: Meta, content: Any, path: str) -> Any:
+        for problem in _problems(limits, table_named(content) if limits.pattern else content):
+            if any(word in problem for word in (limits.extra or {}).get(NEWER, ())):
+                first, dot, last = path.rpartition(".")
+                path = f"{first[:1].upper()}{first[1:]}{dot}{last[:1].upper()}{last[1:]}"
+                self._complain(None, path, problem)
+            else:
+                self._complain(content, path, problem)
+        return content
+
+    def _miss(self, path: str) -> None:
+        self._complaints.append(
+            f"Value null at '{path}' failed to satisfy constraint: Member must not be null"
+        )
+
+    def _complain(self, content: Any, path: str, problem: str) -> None:
+        shown = "" if content is None else f" '{_shown(content)}'"
+        self._complaints.append(
+            f"Value{shown} at '{path}' failed to satisfy constraint: Member must {problem}"
+        )
+
+
+def _is_limited(kind: Any) -> bool:
+    """Return whether a type is of texts or lists that have limits."""
+    return get_origin(kind) is Annotated and (get_args(kind)[0] is str or _is_list(kind))
+
+
+def _is_list(kind: Any) -> bool:
+    return get_origin(get_args(kind)[0]) is list
+
+
+def table_named(name: str) -> str:
+    """Return the name of a table that may be given by its ARN."""
+    return name.rpartition(":table/")[2] if name.startswith(ARN) else name
+
+
+def _limits(limits: Meta) -> list[str]:
+    """Return what the service says of each limit."""
+    found = []
+    if limits.max_length is not None:
+        found.append(f"have length less than or equal to {limits.max_length}")
+    if limits.min_length is not None:
+        found.append(f"have length greater than or equal to {limits.min_length}")
+    if limits.pattern is not None:
+        found.append(f"satisfy regular expression pattern: {limits.pattern.strip('^$')}")
+    return found
+
+
+def _problems(limits: Meta, content: Any) -> list[str]:
+    """Return which limits a text, number, list or map does not keep to."""
+    if isinstance(content, int):
+        if limits.le is not None and content > limits.le:
+            return [f"have value less than or equal to {limits.le}"]
+        if limits.ge is not None and content < limits.ge:
+            return [f"have value greater than or equal to {limits.ge}"]
+        return []
+    kept = []
+    if limits.max_length is not None:
+        kept.append(len(content) <= limits.max_length)
+    if limits.min_length is not None:
+        kept.append(len(content) >= limits.min_length)
+    if limits.pattern is not None:
+        kept.append(re.search(limits.pattern, content) is not None)
+    return [text for text, is_kept in zip(_limits(limits), kept, strict=True) if not is_kept]
+
+
+def _lower(name: str) -> str:
+    return name[:1].lower() + name[1:]
+
+
+def _shown(content: Any) -> str:
+    """Return a value as the service shows it."""
+    if isinstance(content, Shape):
+        members = zip(content.__struct_encode_fields__, content.__struct_fields__, strict=True)
+        shown = [f"{_lower(name)}={_shown(getattr(content, field))}" for name, field in members]
+        text = f"{type(content).__name__}({', '.join(shown)})"
+    elif isinstance(content, dict):
+        text = "{" + ", ".join([f"{name}={_shown(each)}" for name, each in content.items()]) + "}"
+    elif isinstance(content, list):
+        text = "[" + ", ".join([_shown(each) for each in content[:ELEMENTS_SHOWN_MAX]]) + "]"
+    elif isinstance(content, bool):
+        text = "true" if content else "false"
+    elif content is None:
+        text = "null"
+    else:
+        text = str(content)
+    return text[:SHOWN_MAX]

@@ -1,0 +1,111 @@
+"""Capacity units: what the service charges for reads and writes, for programs that watch them."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from msgspec.json import decode
+
+from kvorum.dynamodb.schema.request_validation import table_named
+
+READ_BYTES: Final = 4096
+WRITE_BYTES: Final = 1024
+_GLOBAL: Final = "GlobalSecondaryIndexes"
+_LOCAL: Final = "LocalSecondaryIndexes"
+
+
+def read_units(size: int, consistent: bool | None) -> float:
+    """Return the units of a read of so many bytes; a read that finds nothing costs one step."""
+    steps = max(1, -(-size // READ_BYTES))
+    return float(steps) if consistent else steps / 2
+
+
+def write_units(size: int) -> float:
+    """Return the units of a write; ``size`` is that of the old or new item, whichever is larger."""
+    return float(max(1, -(-size // WRITE_BYTES)))
+
+
+def consumed(
+    wanted: str | None, table: str, units: float, indexes: Mapping[str, tuple[bool, float]] = {},
+    kind: str = "",
+) -> dict[str, Any] | None:  # fmt: skip
+    """Return the ConsumedCapacity of an answer; None if the request does not want it.
+
+    ``indexes`` tells of each index whether it is global, and its units. In transactions, ``kind``
+    says that they are "Read" or "Write" units.
+    """
+    if wanted in (None, "NONE"):
+        return None
+
+    def told(units: float) -> dict[str, Any]:
+        return {f"{each}CapacityUnits": units for each in dict.fromkeys(("", kind))}
+
+    found = {"TableName": table} | told(units + sum([own for _, own in indexes.values()]))
+    if wanted == "INDEXES":
+        found["Table"] = told(units)
+        for name, (is_global, own) in indexes.items():
+            found.setdefault(_GLOBAL if is_global else _LOCAL, {})[name] = told(own)
+    return found
+
+
+class Totals:
+    """Sums of what several writes have taken, by table, with the item collections they changed.
+
+    The writes are asked for it with ``options``.
+    """
+
+    __slots__ = ("_collections", "_given", "_indexes", "_tables", "_wanted", "options")
+
+    def __init__(self, tables: Iterable[str], wanted: str | None, metrics: str | None) -> None:
+        self._wanted = wanted
+        self._given = {table_named(each): each for each in tables}  # Some may be ARNs.
+        self._tables = dict.fromkeys(self._given, 0.0)
+        self._indexes: dict[str, dict[str, tuple[bool, float]]] = {
+            name: {} for name in self._tables
+        }
+        self._collections: dict[str, list[Any]] = {}
+        self.options: dict[str, str] = {}
+        if wanted not in (None, "NONE"):
+            self.options["return_consumed_capacity"] = "INDEXES"
+        if metrics == "SIZE":
+            self.options["return_item_collection_metrics"] = metrics
+
+    def add(self, table: str, answer: bytes | dict[str, Any]) -> None:
+        """Add the answer to one write."""
+        if not self.options:
+            return
+        table = table_named(table)
+        told = decode(answer) if isinstance(answer, bytes) else answer
+        capacity = told.get("ConsumedCapacity", {})
+        self._tables[table] += capacity.get("Table", {}).get("CapacityUnits", 0.0)
+        indexes = self._indexes[table]
+        for kind in (_GLOBAL, _LOCAL):
+            for name, each in capacity.get(kind, {}).items():
+                units = each["CapacityUnits"] + indexes.get(name, (False, 0.0))[1]
+                indexes[name] = (kind == _GLOBAL, units)
+        collection = told.get("ItemCollectionMetrics")
+        if collection is not None and collection not in self._collections.get(table, ()):
+            self._collections.setdefault(table, []).append(collection)
+
+    def told(self, kind: str = "", factor: int = 1) -> dict[str, Any]:
+        """Return the members of an answer.
+
+        ``factor`` is what a unit costs of a table, and of its local indexes. In global indexes,
+        which follow the table, a unit costs 1.
+        """
+        found: dict[str, Any] = {}
+        if self._collections:
+            found["ItemCollectionMetrics"] = {
+                self._given[name]: each for name, each in self._collections.items()
+            }
+        capacity = []
+        for name, units in self._tables.items():
+            indexes = {
+                index: (is_global, own if is_global else factor * own)
+                for index, (is_global, own) in self._indexes[name].items()
+            }
+            if units:
+                given = self._given[name]
+                capacity.append(consumed(self._wanted, given, factor * units, indexes, kind))
+        if capacity:
+            found["ConsumedCapacity"] = capacity
+        return found

@@ -1,0 +1,67 @@
+"""Detects that a table has been through a restore or a failover.
+
+An item and its index entries are in different partitions. Backups copy one partition after another,
+and each partition replicates to other regions independently. So after a restore or a failover, an
+index may lack entries for items that survived. Each table description records the lineage under
+which its indexes were last known to be complete. A node that reads a description from another
+lineage treats the indexes as incomplete, without any message from the restore or the failover.
+"""
+
+from typing import Final
+
+import msgspec
+
+from kvorum.features.rebalancing.transitions import RECOVERED
+from kvorum.model.cluster.regions import home_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.tables import TableSettings
+
+# Seconds by which the first description may be older than the catalog table that was made for it.
+CATALOG_CREATION_SECONDS: Final = 10
+
+
+class Lineage(msgspec.Struct, frozen=True):
+    """Identifies a period in which atomic tables have lost no acknowledged write."""
+
+    # The id of the table of descriptions, in hex. A restore creates all tables with new ids.
+    catalog: str
+    # The number of regions that have been declared lost.
+    removals: int
+    # Changes whenever the primary region does, even if the role returns to a region of that name.
+    primary: str
+    # How often ``kvorum topology recover`` has run. It follows the loss of most voters, for example
+    # when the primary region comes back with empty disks and is refilled from another region.
+    recoveries: int = 0
+
+    def precedes(self, other: "Lineage") -> bool:
+        """Return whether ``other`` comes from a newer topology of the same cluster."""
+        is_behind = self.removals < other.removals or self.recoveries < other.recoveries
+        return self.catalog == other.catalog and is_behind
+
+
+def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
+    """Return the current lineage of a cluster whose descriptions are in the table ``catalog``."""
+    region = home_of(topology.members, topology.voters)
+    moved_in = 0 if topology.home_change is None else topology.home_change.epoch
+    primary = f"{region}/{moved_in}/{topology.removals.count(region)}"
+    return Lineage(catalog.id.hex(), len(topology.removals), primary, topology.epoch // RECOVERED)
+
+
+def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
+    """Return whether a restore or a failover may lie between two lineages.
+
+    Neither a planned move of the primary region nor the loss of another region loses writes.
+    """
+    if before.catalog != now.catalog or before.recoveries < now.recoveries:
+        return True
+    return before.removals < now.removals and before.primary != now.primary
+
+
+def may_have_lost_writes_since(created: float, now: Lineage, catalog: TableSettings) -> bool:
+    """Return whether a table without a lineage, from an earlier release, may have lost writes.
+
+    ``created`` is the table's creation time in seconds since 1970. If the table is older than the
+    settings of the catalog table, a restore has created the catalog table.
+    """
+    is_restored = catalog.version[0] / 1_000_000 > created + CATALOG_CREATION_SECONDS
+    return is_restored or now.removals > 0 or now.recoveries > 0

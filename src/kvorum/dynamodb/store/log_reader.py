@@ -1,0 +1,106 @@
+"""Reads rows of the change logs of partitions."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvorum.dynamodb.api_call import Call, Question, Steps
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.leader_scan import SliceRead, decode_slice_read
+from kvorum.features.atomic.raft.entry import log_key, place_of_row
+from kvorum.wire.client_frames import DEFAULT, SLICE, get_frame
+
+LOGS_AT_ONCE: Final = 128  # that are read while their rows are small
+FEW_LOGS: Final = 16  # else, as one may bring a megabyte
+ANSWER_BYTES_MAX: Final = 1 << 20
+LAST_ROW: Final = (1 << 63) - 1  # No log comes so far.
+
+Span = tuple[int, int, int]  # a partition, the first row in its log, and the one behind the last
+
+
+class RowReader:
+    """Reads the rows that change one of kvorum's tables."""
+
+    __slots__ = ("_call", "_table", "at_once")
+
+    def __init__(self, call: Call, table: bytes, at_once: int = FEW_LOGS) -> None:
+        self._call = call
+        self._table = table
+        self.at_once = at_once  # logs that should be asked for together
+
+    def read(self, asked: Sequence[Span]) -> Steps[list[SliceRead]]:
+        """Return the next rows of spans of logs."""
+        answers = yield from self._call.ask([log_question(self._table, *span) for span in asked])
+        found = [answer for answer in answers if answer is not None]
+        is_small = sum(map(len, found)) < ANSWER_BYTES_MAX
+        self.at_once = min(2 * self.at_once, LOGS_AT_ONCE) if is_small else FEW_LOGS
+        reads = [decode_slice_read(answer) for answer in found]
+        lacking = [place for place, read in enumerate(reads) if start_of(read) > asked[place][1]]
+        if lacking:
+            others = yield from self._read_from_owners([asked[place] for place in lacking])
+            for place, read in zip(lacking, others, strict=True):
+                reads[place] = read
+        return reads
+
+    def _read_from_owners(self, asked: Sequence[Span]) -> Steps[list[SliceRead]]:
+        """Return for each span the rows of the owner that has most: a leader may lack old ones.
+
+        Raises ``Failure`` if an owner that may have more rows does not answer.
+        """
+        home = self._call.connection.turns.node.part(AtomicTables).seats.home
+        owners = [range(1, 1 + len(home.owners(partition))) for partition, _, _ in asked]
+        questions = [
+            log_question(self._table, *span, owner)
+            for span, own in zip(asked, owners, strict=True)
+            for owner in own
+        ]
+        answers = iter((yield from self._call.try_all(questions)))
+        best = []
+        for (_, row, _), own in zip(asked, owners, strict=True):
+            found = [next(answers) for _ in own]
+            reads = [decode_slice_read(each) for each in found if isinstance(each, bytes)]
+            # Others have yet to come so far. To go on from where they are would tell changes again.
+            reads = [read for read in reads if end_of(read) > row]
+            read = min(reads, key=start_of, default=None)
+            if read is None or start_of(read) > row:
+                for each in found:
+                    if isinstance(each, Failure):
+                        raise each
+            if read is None:
+                raise Failure("InternalServerError", "No owner of a partition has its next changes")
+            best.append(read)
+        return best
+
+
+def start_of(read: SliceRead) -> int:
+    """Return the first row of what was read."""
+    return place_of_row(read.start)[1]
+
+
+def end_of(read: SliceRead) -> int:
+    """Return the row behind what was read."""
+    return place_of_row(read.end)[1]
+
+
+def log_question(table: bytes, partition: int, first: int, end: int, owner: int = 0) -> Question:
+    """Return the question for rows of a log with changes of a table, up to ``end``, excluded.
+
+    The leader answers, or the owner that has this place on the partition's list, from 1 on.
+    """
+    low, high = log_key(partition, first), log_key(partition, end)
+    return lambda number: get_frame(number, SLICE, table, low, high, owner, DEFAULT)
+
+
+def log_ends(call: Call, partitions: Sequence[int] = ()) -> Steps[list[int]]:
+    """Return the number that the next row will have, of some partitions or of each."""
+    table = yield from call.api.catalog.table_of_all(call)
+    partitions = partitions or range(call.connection.turns.node.ring.partitions)
+    ends: list[int] = []
+    while partitions:
+        asked, partitions = partitions[:PARTITIONS_AT_ONCE], partitions[PARTITIONS_AT_ONCE:]
+        questions = [log_question(table, each, LAST_ROW - 1, LAST_ROW) for each in asked]
+        for answer in (yield from call.ask(questions)):
+            assert answer is not None
+            ends.append(place_of_row(decode_slice_read(answer).end)[1])
+    return ends

@@ -1,0 +1,1 @@
+"""DynamoDB Streams, which are read from the Raft logs of a table."""

@@ -1,0 +1,311 @@
+"""DynamoDB Streams: the changes of tables, for programs that follow them.
+
+The logs of many partitions are one shard, as programs expect of a small table:
+``shard_reader.py``.
+"""
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from binascii import Error as Base64Error
+from collections.abc import Iterable
+from operator import itemgetter
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from kvorum.dynamodb.api_call import TABLE_GONE, Call, Operation, Steps
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.schema.request_types import Name, Shape
+from kvorum.dynamodb.schema.request_validation import decode, table_named
+from kvorum.dynamodb.store.catalog import StreamRecord, Table, TableRecord
+from kvorum.dynamodb.store.log_reader import FEW_LOGS, LAST_ROW, LOGS_AT_ONCE
+from kvorum.dynamodb.streams.records import FIRST_RUN, PAGE_DIGITS, sequence_number
+from kvorum.dynamodb.streams.shard_order import order_of, partitions_of, shards_of
+from kvorum.dynamodb.streams.shard_reader import RECORDS_MAX, ShardReader
+from kvorum.dynamodb.tables.deleted_tables import records_of, table_with
+from kvorum.dynamodb.tables.index_definitions import described_keys
+from kvorum.dynamodb.tables.operations import arn_of
+from kvorum.dynamodb.tables.stream_specification import readable_streams
+from kvorum.model.users import Level
+
+LISTED_MAX: Final = 100  # streams or shards
+TABLES_READ: Final = 100  # at a time
+ITERATOR_SECONDS: Final = 900  # for which an iterator can be used
+LAST_NUMBER: Final = sequence_number(10**PAGE_DIGITS - 1, FIRST_RUN, 0)  # No record comes so far.
+
+Arn = Annotated[str, Meta(min_length=37, max_length=1024)]
+ShardId = Annotated[str, Meta(min_length=28, max_length=65)]
+ShardIteratorType = Literal[
+    "TRIM_HORIZON", "LATEST", "AT_SEQUENCE_NUMBER", "AFTER_SEQUENCE_NUMBER", "AT_TIMESTAMP"
+]
+
+
+class ListStreams(Shape):
+    table_name: Name | None = None
+    limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] | None = None
+    exclusive_start_stream_arn: Arn | None = None
+
+
+class ShardFilter(Shape):
+    type: Literal["CHILD_SHARDS"] | None = None
+    shard_id: ShardId | None = None
+
+
+class DescribeStream(Shape):
+    stream_arn: Arn
+    limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] | None = None
+    exclusive_start_shard_id: ShardId | None = None
+    shard_filter: ShardFilter | None = None
+
+
+class GetShardIterator(Shape):
+    stream_arn: Arn
+    shard_id: ShardId
+    shard_iterator_type: ShardIteratorType
+    sequence_number: Annotated[str, Meta(min_length=21, max_length=40)] | None = None
+    timestamp: float | None = None
+
+
+class GetRecords(Shape):
+    shard_iterator: Annotated[str, Meta(min_length=1, max_length=20480)]
+    limit: Annotated[int, Meta(ge=1, le=RECORDS_MAX)] | None = None
+
+
+class Iterator(msgspec.Struct, array_like=True):
+    """A place in a shard, as a shard iterator has it."""
+
+    table: str
+    label: str
+    shard: Annotated[int, Meta(ge=0)]
+    created: int  # in seconds since 1970
+    # Rows of each log, since the stream began.
+    passed: list[Annotated[int, Meta(ge=0, le=LAST_ROW // 2)]]
+    page: int = -1  # row of the last page that is told; -1: an earlier release knew no pages
+    is_fresh: bool = False
+    at_once: Annotated[int, Meta(ge=1, le=LOGS_AT_ONCE)] = FEW_LOGS
+    cluster: bytes = b""  # whose logs these are; a restored stream has others
+
+
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack: Final = msgspec.msgpack.Decoder(Iterator).decode
+
+
+def _decoded(text: str) -> Iterator:
+    try:
+        return _unpack(urlsafe_b64decode(text.rpartition("|")[2]))
+    except (Base64Error, ValueError):  # msgspec's errors are of the latter.
+        raise invalid("Invalid ShardIterator") from None
+
+
+# Streams and their shards.
+
+
+def _gone(why: str) -> Failure:
+    return Failure(TABLE_GONE, f"Requested resource not found: {why}")
+
+
+def _find(call: Call, name: str, label: str) -> Steps[tuple[Table, StreamRecord]]:
+    """Return a stream with its table. Raises ``Failure``."""
+    try:
+        table = yield from call.api.catalog.find(call, name, Level.READ, stream=label)
+        for stream in readable_streams(table.streams, call.connection.turns.env.wall):
+            if stream.label == label:
+                return table, stream
+    except Failure as failure:
+        if failure.name != TABLE_GONE:
+            raise
+    deleted = yield from table_with(call, name, label)
+    if deleted is not None:
+        return deleted, deleted.streams[0]
+    raise _gone(f"Stream: {arn_of(call, name)}/stream/{label} not found")
+
+
+def _names_in(arn: str) -> tuple[str, str]:
+    """Return the names of a table and of its stream. Raises ``Failure``."""
+    name, _, label = arn.rpartition(":table/")[2].partition("/stream/")
+    if not label:
+        raise invalid(f"Invalid StreamArn: {arn}")
+    return name, label
+
+
+def _shard_id(stream: StreamRecord, shard: int) -> str:
+    return f"shardId-{int(stream.created * 1000):020}-{shard:08x}"
+
+
+def _shard_named(stream: StreamRecord, name: str) -> int:
+    """Return the number of a shard. Raises ``Failure``."""
+    for shard in shards_of(stream):
+        if _shard_id(stream, shard) == name:
+            return shard
+    raise _gone("Shard does not exist")
+
+
+def _first_number(stream: StreamRecord, shard: int) -> str:
+    """Return a sequence number that is not higher than those of a shard's records."""
+    return sequence_number(int(stream.created * 1_000_000), partitions_of(stream, shard)[0], 0)
+
+
+def _described_shard(stream: StreamRecord, shard: int) -> dict[str, Any]:
+    numbers = {"StartingSequenceNumber": _first_number(stream, shard)}
+    if stream.ends:
+        numbers["EndingSequenceNumber"] = LAST_NUMBER
+    return {"ShardId": _shard_id(stream, shard), "SequenceNumberRange": numbers}
+
+
+def describe_stream(call: Call) -> Steps[bytes]:
+    """DescribeStream."""
+    request = decode(DescribeStream, call.body)
+    name, label = _names_in(request.stream_arn)
+    table, stream = yield from _find(call, name, label)
+    shards = shards_of(stream)
+    if request.exclusive_start_shard_id is not None:
+        names = [_shard_id(stream, each) for each in shards]
+        is_known = request.exclusive_start_shard_id in names
+        shards = (
+            shards[names.index(request.exclusive_start_shard_id) + 1 :] if is_known else shards[:0]
+        )
+    if request.shard_filter is not None:
+        shards = shards[:0]  # No shard has children.
+    told = shards[: request.limit or LISTED_MAX]
+    found: dict[str, Any] = {
+        "StreamArn": f"{arn_of(call, name)}/stream/{label}",
+        "StreamLabel": label,
+        "StreamStatus": "DISABLED" if stream.ended else "ENABLED",
+        "StreamViewType": stream.view,
+        "CreationRequestDateTime": stream.created,
+        "TableName": table.name,
+        "KeySchema": described_keys(table.schema.names),
+        "Shards": [_described_shard(stream, each) for each in told],
+    }
+    if len(told) < len(shards):
+        found["LastEvaluatedShardId"] = _shard_id(stream, told[-1])
+    return encode({"StreamDescription": found})
+
+
+def list_streams(call: Call) -> Steps[bytes]:
+    """ListStreams."""
+    request = decode(ListStreams, call.body)
+    limit = request.limit or LISTED_MAX
+    start = request.exclusive_start_stream_arn
+    after = ("", "") if start is None else _names_in(start)
+    catalog = call.api.catalog
+    records: list[TableRecord] = []
+    wanted = None if request.table_name is None else table_named(request.table_name)
+    if wanted or after[0]:  # The latter may have more streams.
+        _, record = yield from catalog.read(call, wanted or after[0], Level.READ)
+        records = [] if record is None else [record]
+    found = _listed(call, records, after)
+    name = after[0]
+    while wanted is None and len(found) <= limit:
+        records = yield from catalog.records(call, name, TABLES_READ)
+        if not records:
+            break
+        found += _listed(call, records, after)
+        name = records[-1].name
+    deleted = _listed(call, (yield from records_of(call, wanted)), after)
+    found += [each for each in deleted if each not in found]  # A failed delete leaves both.
+    found.sort(key=itemgetter("TableName", "StreamLabel"))
+    answer: dict[str, Any] = {"Streams": found[:limit]}
+    if len(found) > limit:
+        answer["LastEvaluatedStreamArn"] = found[limit - 1]["StreamArn"]
+    return encode(answer)
+
+
+def _listed(
+    call: Call, records: Iterable[TableRecord], after: tuple[str, str]
+) -> list[dict[str, str]]:
+    """Return the streams of some tables that come after one in the list."""
+    return [
+        {
+            "StreamArn": f"{arn_of(call, record.name)}/stream/{stream.label}",
+            "TableName": record.name,
+            "StreamLabel": stream.label,
+        }
+        for record in records
+        for stream in readable_streams(record.streams, call.connection.turns.env.wall)
+        if (record.name, stream.label) > after
+    ]
+
+
+# Places in a shard.
+
+
+def get_shard_iterator(call: Call) -> Steps[bytes]:
+    """GetShardIterator."""
+    request = decode(GetShardIterator, call.body)
+    name, label = _names_in(request.stream_arn)
+    table, stream = yield from _find(call, name, label)
+    shard = _shard_named(stream, request.shard_id)
+    wall = call.connection.turns.env.wall
+    reader = ShardReader(call, table, stream, (yield from order_of(call, table.id, stream, shard)))
+    kind, number = request.shard_iterator_type, request.sequence_number
+    if number is not None and not kind.endswith("SEQUENCE_NUMBER"):
+        raise invalid(f"SequenceNumber does not go with the ShardIteratorType {kind}")
+    if kind == "LATEST" or (stream.ends and number == LAST_NUMBER):
+        yield from reader.go_to_latest()
+    elif kind == "AT_TIMESTAMP":
+        if request.timestamp is None:
+            raise invalid("Timestamp is required for the ShardIteratorType AT_TIMESTAMP")
+        if not 0 <= request.timestamp * 1_000_000 <= wall:
+            raise invalid("Timestamp must not be in the future")
+        yield from reader.go_to_time(int(request.timestamp * 1_000_000))
+    elif kind != "TRIM_HORIZON":
+        if number is None:
+            raise invalid(f"SequenceNumber is required for the ShardIteratorType {kind}")
+        if number != _first_number(stream, shard):
+            try:
+                yield from reader.go_to_number(number, kind == "AFTER_SEQUENCE_NUMBER")
+            except ValueError:
+                raise invalid(f"Invalid SequenceNumber: {number}") from None
+    return encode({"ShardIterator": _iterator_of(call, reader, name, label, shard)})
+
+
+def _iterator_of(call: Call, reader: ShardReader, name: str, label: str, shard: int) -> str:
+    """Return where a reader is. Like the service's, it begins with the ARN of the stream."""
+    turns = call.connection.turns
+    begin = name, label, shard, turns.env.wall // 1_000_000, reader.passed
+    if not reader.has_order:  # Nodes of an earlier release have to read it, too.
+        return urlsafe_b64encode(_pack(begin)).decode()
+    place = reader.page, reader.is_fresh, reader.at_once, turns.node.ring.cluster_id
+    packed = urlsafe_b64encode(_pack(Iterator(*begin, *place))).decode()
+    return f"{arn_of(call, name)}/stream/{label}|1|{packed}"
+
+
+# Records.
+
+
+def get_records(call: Call) -> Steps[bytes]:
+    """GetRecords. The answer has what there is, perhaps nothing."""
+    request = decode(GetRecords, call.body)
+    iterator = _decoded(request.shard_iterator)
+    env = call.connection.turns.env
+    table, stream = yield from _find(call, iterator.table, iterator.label)
+    is_old = iterator.page < 0
+    cluster = call.connection.turns.node.ring.cluster_id
+    is_here = (stream.ordered or not stream.cluster) if is_old else iterator.cluster == cluster
+    if not is_here or env.wall // 1_000_000 > iterator.created + ITERATOR_SECONDS:
+        raise Failure("ExpiredIteratorException", "Shard iterator has expired")
+    partitions = partitions_of(stream, iterator.shard)
+    if not partitions or len(partitions) != len(iterator.passed):
+        raise invalid("Invalid ShardIterator")
+    order = yield from order_of(call, table.id, stream, iterator.shard)
+    place = iterator.passed, max(0, iterator.page), iterator.is_fresh, iterator.at_once
+    reader = ShardReader(call, table, stream, order, *place)
+    if is_old:
+        yield from reader.enter()
+    answer: dict[str, Any] = {
+        "Records": (yield from reader.read_records(request.limit or RECORDS_MAX))
+    }
+    if not reader.is_over:
+        own = iterator.table, iterator.label, iterator.shard
+        answer["NextShardIterator"] = _iterator_of(call, reader, *own)
+    return encode(answer)
+
+
+OPERATIONS: Final[dict[bytes, Operation]] = {
+    b"DescribeStream": describe_stream,
+    b"GetRecords": get_records,
+    b"GetShardIterator": get_shard_iterator,
+    b"ListStreams": list_streams,
+}

@@ -1,0 +1,162 @@
+"""The records of a stream, made from the rows of a partition's change log.
+
+Every write of an item is a row, which also has the value that was there before. So a row becomes a
+record if clients would see another item behind it. A transaction writes its items twice: with a
+lock, which shows nothing, and with what was decided (``dynamodb/store/locks.py``).
+"""
+
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from msgspec import Raw
+
+from kvorum.dynamodb.leader_functions import decode_item, encode
+from kvorum.dynamodb.schema.attribute_values import Item, size_of
+from kvorum.dynamodb.schema.comparisons import equal
+from kvorum.dynamodb.schema.key_encoding import KeySchema
+from kvorum.dynamodb.store.catalog import StreamRecord
+from kvorum.dynamodb.store.locks import Lock, lock_of, unlocked
+from kvorum.features.atomic.raft.entry import (
+    EXPIRED,
+    changes_of,
+    copy_before,
+    place_of_row,
+    term_and_time,
+)
+from kvorum.model.key_hashing import blake2b
+from kvorum.model.records.record import HEAD_BYTES, Value
+from kvorum.model.records.stored_record import record_of
+
+NEW_IMAGES: Final = ("NEW_IMAGE", "NEW_AND_OLD_IMAGES")
+OLD_IMAGES: Final = ("OLD_IMAGE", "NEW_AND_OLD_IMAGES")
+BY_EXPIRY: Final = {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
+EVENT_ID_BYTES: Final = 16
+# Of a sequence number, which has 40 at most.
+PAGE_DIGITS: Final = 16  # says which page tells the change (``shard_order.py``)
+RUN_DIGITS: Final = 5
+ROW_DIGITS: Final = 19
+# Earlier releases had the time of a change and its partition in the places of page and run.
+FIRST_RUN: Final = 70_000  # is higher than any partition
+
+
+class Locked(NamedTuple):
+    """An item that a transaction is about to change."""
+
+    row: int
+    time: int  # of the row, in microseconds since 1970
+    key: Item
+    lock: Lock
+
+
+class Row(NamedTuple):
+    """A row of a log."""
+
+    time: int  # not before that of the row before it
+    place: bytes  # its engine key
+    content: bytes
+
+    @property
+    def partition(self) -> int:
+        return place_of_row(self.place)[0]
+
+    @property
+    def number(self) -> int:
+        return place_of_row(self.place)[1]
+
+
+def sequence_number(page: int, run: int, row: int) -> str:
+    """Return the sequence number of a record."""
+    return f"{page:0{PAGE_DIGITS}}{run:0{RUN_DIGITS}}{row:0{ROW_DIGITS}}"
+
+
+def place_of_number(number: str) -> tuple[int, int, int]:
+    """Return the page, run and row in a sequence number. Raises ``ValueError``."""
+    if not (number.isascii() and number.isdigit()):
+        raise ValueError(number)
+    behind_page = RUN_DIGITS + ROW_DIGITS
+    return (
+        int(number[:-behind_page]), int(number[-behind_page:-ROW_DIGITS]),
+        int(number[-ROW_DIGITS:]),
+    )  # fmt: skip
+
+
+def locked_in(rows: Iterable[Row], schema: KeySchema) -> list[Locked]:
+    """Return the items that these rows of a log leave locked for a change, in their order."""
+    locked: dict[bytes, Locked] = {}
+    for row in rows:
+        for key, copy in changes_of(row.content):
+            locked.pop(key, None)
+            value = value_in(copy)
+            lock = lock_of(value)
+            if lock is None or value is None:
+                continue
+            old, coming = _shown(value), _shown(unlocked(value, True))
+            if _differ(old, coming):
+                item = schema.only(coming or old or {})
+                locked[key] = Locked(row.number, row.time, item, lock)
+    return list(locked.values())
+
+
+def may_tell(row: bytes) -> bool:
+    """Return whether a row can have something to tell, as refusals and mere locks have not."""
+    return any(lock_of(value_in(copy)) is None for _, copy in changes_of(row))
+
+
+def records_of(
+    rows: Iterable[tuple[str, Row]], stream: StreamRecord, schema: KeySchema, region: str
+) -> list[Raw]:
+    """Return what clients are told of rows, which come with their sequence numbers."""
+    records = []
+    for number, (_, place, row) in rows:
+        old = _shown(value_in(copy_before(row)))
+        for key, copy in changes_of(row):
+            new = _shown(value_in(copy))
+            if not _differ(old, new):
+                continue
+            told = _told(stream.view, schema, old, new)
+            told["SequenceNumber"] = number
+            told["ApproximateCreationDateTime"] = term_and_time(row)[1] // 1_000_000
+            record = {
+                "eventID": blake2b(key + place, digest_size=EVENT_ID_BYTES).hexdigest(),
+                "eventName": "INSERT" if old is None else "REMOVE" if new is None else "MODIFY",
+                "eventVersion": "1.1",
+                "eventSource": "aws:dynamodb",
+                "awsRegion": region,
+                "dynamodb": told,
+            }
+            if row[1] & EXPIRED:
+                record["userIdentity"] = BY_EXPIRY
+            records.append(Raw(encode(record)))
+    return records
+
+
+def value_in(copy: bytes) -> bytes | None:
+    """Return the value of a copy; None if there is none."""
+    if not copy:
+        return None
+    value = Value(record_of(copy)[HEAD_BYTES:])
+    return None if value.tombstone else value.data
+
+
+def _shown(value: bytes | None) -> Item | None:
+    """Return the item that clients see; None if there is none."""
+    if value is not None and lock_of(value) is not None:
+        value = unlocked(value, False)
+    return decode_item(value) if value else None
+
+
+def _differ(old: Item | None, new: Item | None) -> bool:
+    if old is None or new is None:
+        return old is not new
+    return not equal({"M": old}, {"M": new})
+
+
+def _told(view: str, schema: KeySchema, old: Item | None, new: Item | None) -> dict[str, Any]:
+    """Return what a stream with this view tells of a change."""
+    shown = {"Keys": schema.only(new or old or {})}
+    if new is not None and view in NEW_IMAGES:
+        shown["NewImage"] = new
+    if old is not None and view in OLD_IMAGES:
+        shown["OldImage"] = old
+    size = sum([size_of(item) for item in shown.values()])
+    return shown | {"SizeBytes": size, "StreamViewType": view}

@@ -1,0 +1,1 @@
+"""The operations on tables, and the background work that they start."""

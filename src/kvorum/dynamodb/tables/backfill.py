@@ -1,0 +1,302 @@
+"""The backfill: a pass over all items that gives them their index entries and expiry times.
+
+A table needs a backfill when it gets an index, when time to live is enabled or disabled, and after
+a restore or a failover (``dynamodb/store/lineage.py``). Writes keep up to date the items that they change, so one
+pass is enough. It runs in steps, each of which saves its position in the table's description, so
+that any node can continue it. ``maintenance.py`` runs the steps in the background. Requests about a
+small table run them too, so that the table is ready when a test or a deployment tool asks.
+
+Nodes cache descriptions, so for a few seconds after a change another node may still write items
+without the new index or expiry. A pass counts only if it starts after the change has *settled*.
+Until then, a request that needs the result makes a complete pass of its own and saves nothing.
+
+A repair ends with a *cleanup*, once the claims from before it are old enough to be released. The
+cleanup checks all items once more, because anti-entropy may have brought some from a third region,
+and then removes orphaned entries. Reads do not wait for it, because they ignore orphaned entries.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
+from kvorum.dynamodb.store.catalog import FRESH, Index, Table, TableRecord, not_found
+from kvorum.dynamodb.store.commit_records import unlock
+from kvorum.dynamodb.store.index_maintenance import LEFT_AFTER, Place, digest_of, place_of
+from kvorum.dynamodb.store.locks import Lock, lock_of, unlocked
+from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
+from kvorum.dynamodb.store.writes import Write, write_all
+from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
+from kvorum.features.atomic.leader_scan import SliceRead
+from kvorum.model.users import Level
+
+SHARE: Final = 2_000_000  # Microseconds that one step takes.
+PATIENCE: Final = 20_000_000  # Microseconds that a read waits for an incomplete index.
+SMALL: Final = 1_000  # Items up to which a request for a table's status runs the backfill.
+LARGE: Final = 100_000  # Items from which a read of an incomplete index fails without waiting.
+WAIT_SECONDS: Final = 0.05  # Between checks whether another call has finished its step.
+RETRY_SECONDS: Final = 0.5  # Before writes are retried that were throttled or met a transaction.
+RETRIES_MAX: Final = 3  # Consecutive attempts in which no write succeeds.
+
+
+# What requests do.
+
+
+def index_of(call: Call, table: Table, name: str) -> Steps[Index]:
+    """Return an index for reading. Raises ``Failure`` if it does not become complete in time."""
+    if all(each.name != name or each.is_filled for each in table.indexes):
+        return table.index(name)
+    catalog, env = call.api.catalog, call.connection.turns.env
+    call.api.maintenance.schedule(table.name)
+    deadline = env.now + PATIENCE
+    while True:
+        _, record = yield from catalog.read(call, table.name, Level.READ)
+        if record is None:
+            raise not_found()
+        if _is_readable(record, name) or catalog.size_of(record.stored_in)[0] >= LARGE:
+            break
+        if call.api.maintenance.is_running_step(record.name):
+            yield from call.pause(WAIT_SECONDS)
+        else:
+            record = yield from _assist(call, record, max(0, deadline - env.now))
+        if _is_readable(record, name) or env.now >= deadline:
+            break
+    table = yield from catalog.open(call, record)
+    catalog.forget(
+        table.name
+    )  # Before the change has settled, the result holds for this call only.
+    return table.index(name)
+
+
+def _is_readable(record: TableRecord, name: str) -> bool:
+    return all(each.name != name or each.filled_to is None for each in record.indexes)
+
+
+def fill_if_small(call: Call, record: TableRecord) -> Steps[TableRecord]:
+    """Schedule the table's backfill, and run it now if the table is small.
+
+    Return the description that the caller should report.
+    """
+    if not record.needs_backfill:
+        return record
+    catalog = call.api.catalog
+    call.api.maintenance.schedule(record.name)
+    if catalog.size_of(record.stored_in)[0] > SMALL:
+        return record
+    if not _is_settled(call, record) and catalog.is_empty(record.stored_in):
+        return _filled_to(record, None)
+    return (yield from _assist(call, record, SHARE))
+
+
+def _assist(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
+    """Work on the backfill for a request; return the description as it holds for that request."""
+    if _is_settled(call, record):
+        return (yield from run_step(call, record, min(duration, SHARE))) or record
+    position = yield from _visit_items(call, record, "", duration)
+    return _filled_to(record, None) if position is None else record
+
+
+# Steps.
+
+
+def is_due(call: Call, record: TableRecord) -> bool:
+    """Return whether the table has a backfill or a cleanup whose next step can run now."""
+    if record.needs_backfill:
+        return _is_settled(call, record)
+    return 0 < record.cleanup_at <= call.connection.turns.env.wall / 1_000_000
+
+
+def progress_of(record: TableRecord) -> object:
+    """Return a value that changes whenever the table's pending work changes or advances."""
+    return (
+        record.id,
+        record.lineage,
+        [(each.number, each.filled_to) for each in record.indexes],
+        (record.expiry_set, record.expiry_filled_to),
+        (record.cleanup_at, record.cleanup_index, record.cleanup_position),
+    )
+
+
+def run_step(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord | None]:
+    """Run the step that ``is_due`` for about ``duration`` microseconds, and save its progress.
+
+    Return the new description, or None if another call has advanced or changed the work meanwhile.
+    """
+    with call.api.maintenance.running_step(record.name):
+        if record.needs_backfill:
+            advanced = yield from _backfill(call, record, duration)
+        else:
+            advanced = yield from _clean_up(call, record, duration)
+        is_overtaken = False
+
+        def with_progress(stored: TableRecord) -> TableRecord:
+            nonlocal is_overtaken
+            is_overtaken = progress_of(stored) != progress_of(record)
+            return stored if is_overtaken else _with_progress_of(advanced, stored)
+
+        saved = yield from call.api.catalog.update(
+            call, record.name, Level.READ, with_progress, is_repeatable=True
+        )
+    return None if is_overtaken else saved
+
+
+def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord:
+    """Return the stored description, whose settings may be newer, with the progress of a step."""
+    indexes = [
+        msgspec.structs.replace(index, filled_to=other.filled_to)
+        for index, other in zip(stored.indexes, advanced.indexes, strict=True)
+    ]
+    return msgspec.structs.replace(
+        stored,
+        indexes=indexes,
+        expiry_filled_to=advanced.expiry_filled_to,
+        is_repairing=advanced.is_repairing,
+        cleanup_at=advanced.cleanup_at,
+        cleanup_index=advanced.cleanup_index,
+        cleanup_position=advanced.cleanup_position,
+    )
+
+
+def _is_settled(call: Call, record: TableRecord) -> bool:
+    """Return whether every node writes items according to this description by now."""
+    turns = call.connection.turns
+    changes = [each.created for each in record.indexes if each.filled_to is not None]
+    if record.expiry_filled_to is not None:
+        changes.append(record.expiry_set)
+    delay = FRESH + turns.node.config.request_timeout_ms * 1000
+    # A change that lies far in the future was made with a wrong clock, and is not waited for.
+    earliest, latest = turns.env.wall - delay, turns.env.wall + LEFT_AFTER
+    return not any(earliest < at * 1_000_000 < latest for at in changes)
+
+
+def _filled_to(record: TableRecord, position: str | None) -> TableRecord:
+    """Return a description whose backfill has reached ``position``; None means the end."""
+    indexes = [
+        each if each.filled_to is None else msgspec.structs.replace(each, filled_to=position)
+        for each in record.indexes
+    ]
+    expiry = None if record.expiry_filled_to is None else position
+    return msgspec.structs.replace(record, indexes=indexes, expiry_filled_to=expiry)
+
+
+def _backfill(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
+    positions = [record.expiry_filled_to, *[each.filled_to for each in record.indexes]]
+    start = min(each for each in positions if each is not None)
+    position = yield from _visit_items(call, record, start, duration)
+    advanced = _filled_to(record, position)
+    if position is None and record.is_repairing:
+        advanced.is_repairing = False
+        advanced.cleanup_at = (call.connection.turns.env.wall + LEFT_AFTER) / 1_000_000
+    return advanced
+
+
+def _clean_up(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
+    number, start = record.cleanup_index, record.cleanup_position
+    position = None
+    if number == 0:
+        position = yield from _visit_items(call, record, start, duration)
+    else:
+        table = yield from call.api.catalog.open(call, record)
+        index = next((each for each in table.indexes if each.number == number), None)
+        if index is not None:
+            position = yield from remove_orphans(call, table, index, start, duration)
+    if position is not None:
+        return msgspec.structs.replace(record, cleanup_position=position)
+    following = min([each.number for each in record.indexes if each.number > number], default=0)
+    return msgspec.structs.replace(
+        record,
+        cleanup_at=record.cleanup_at if following else 0.0,
+        cleanup_index=following,
+        cleanup_position="",
+    )
+
+
+# The pass over the items.
+
+
+class _Findings:
+    """The writes, claims and unlocks that the items of one slice need."""
+
+    def __init__(self) -> None:
+        self.writes: list[Write] = []
+        self.claims: list[Claim] = []  # Their entries should exist already.
+        self.locks: list[tuple[Place, Lock]] = []
+
+
+def _visit_items(call: Call, record: TableRecord, start: str, duration: int) -> Steps[str | None]:
+    """Bring items up to date from ``start`` on; return the position reached, or None at the end."""
+    env = call.connection.turns.env
+    table = yield from call.api.catalog.open(call, record)
+    is_cleanup = not record.needs_backfill
+    indexes = [index for index in table.indexes if is_cleanup or not index.is_filled]
+    sets_expiry = record.expiry_filled_to is not None
+    until = env.now + duration
+    position = bytes.fromhex(start) or place_on_ring(0, 1)
+    has_time = True
+
+    def take(read: SliceRead) -> Steps[bool]:
+        nonlocal position, has_time
+        values = [value for _, value in read.rows]
+        found = yield from call.apart(
+            b"".join(values), lambda: _examine(table, indexes, sets_expiry, values)
+        )
+        yield from restore_claims(call, found.claims)
+        for place, lock in found.locks:
+            yield from unlock(call, table.id, place, lock.decision, lock.at)
+        yield from _rewrite(call, found.writes)
+        position = read.end
+        has_time = env.now < until
+        return not has_time
+
+    yield from walk_ring(call, table.id, position, place_on_ring(1, 1), take)
+    return None if has_time else position.hex()
+
+
+def _examine(
+    table: Table, indexes: Sequence[Index], sets_expiry: bool, values: Sequence[bytes]
+) -> _Findings:
+    found = _Findings()
+    for value in values:
+        lock = lock_of(value)
+        # Either version of a locked item may be the one that stays.
+        versions = [value] if lock is None else [unlocked(value, False), lock.new]
+        write = place = None
+        for version in filter(None, versions):
+            item, tokens = decode_item(version), tokens_of(version)
+            key = table.schema.only(item)
+            place = table.schema.key_of(key)
+            # Once time to live is disabled, its attribute is unknown, so any item may have had it.
+            is_outdated = sets_expiry and (not table.expiry or table.expiry in item)
+            for index in indexes:
+                entry = place_of(index.schema, item, digest_of(place))
+                if entry is not None and index.number in tokens:
+                    found.claims.append(Claim(index.id, entry, key, tokens[index.number]))
+                elif entry is not None:
+                    is_outdated = True
+            if is_outdated:
+                write = Write(table, place, key, TOUCH_ITEM, b"")
+        if write is not None:
+            found.writes.append(write)
+        elif lock is not None and place is not None:
+            found.locks.append((place, lock))
+    return found
+
+
+def _rewrite(call: Call, writes: list[Write]) -> Steps[None]:
+    """Write items again unchanged, which gives them their index entries and expiry times."""
+    attempts = 0
+    while writes:
+        answers = yield from write_all(call, writes)
+        failures = [each for each in answers if isinstance(each, Failure)]
+        if not failures:
+            return
+        attempts = attempts + 1 if len(failures) == len(writes) else 0
+        if attempts == RETRIES_MAX:
+            raise failures[0]
+        writes = [
+            write for write, each in zip(writes, answers, strict=True) if isinstance(each, Failure)
+        ]
+        yield from call.pause(RETRY_SECONDS)

@@ -1,0 +1,204 @@
+"""What secondary indexes a request may ask for, and how they are described."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from kvorum.dynamodb.errors import invalid, invalid_parameter
+from kvorum.dynamodb.schema.request_types import (
+    CreateTable,
+    GlobalSecondaryIndex,
+    KeySchemaElement,
+    LocalSecondaryIndex,
+    Projection,
+)
+from kvorum.dynamodb.store.catalog import IndexRecord
+from kvorum.dynamodb.tables.throughput import (
+    ON_DEMAND,
+    check_bounds,
+    described_units,
+    described_warmth,
+    limited,
+    warmed,
+)
+
+LOCAL_MAX: Final = 5
+GLOBAL_MAX: Final = 20
+INCLUDED_MAX: Final = 100  # attributes that all indexes of a table include together
+PARTS_MAX: Final = 4  # attributes in each key of a global index
+
+Wish = LocalSecondaryIndex | GlobalSecondaryIndex
+
+
+def index_records(wish: CreateTable, keys: list[str], billing: str) -> list[IndexRecord]:
+    """Return the indexes that a new table shall have. Raises ``Failure``."""
+    local, shared = wish.local_secondary_indexes, wish.global_secondary_indexes
+    for kind, given in (("Local", local), ("Global", shared)):
+        if given is not None and not given:
+            raise invalid_parameter(f"List of {kind}SecondaryIndexes is empty")
+    if len(local or ()) > LOCAL_MAX:
+        raise invalid_parameter(
+            f"Number of LocalSecondaryIndexes exceeds per-table limit of {LOCAL_MAX}"
+        )
+    if len(shared or ()) > GLOBAL_MAX:
+        raise invalid_parameter(
+            f"GlobalSecondaryIndex count exceeds the per-table limit of {GLOBAL_MAX}"
+        )
+    if local and len(keys) < 2:
+        raise invalid_parameter(
+            "Table KeySchema does not have a range key, which is required when specifying a"
+            " LocalSecondaryIndex"
+        )
+    found: list[IndexRecord] = []
+    wishes: list[Wish] = [*(local or []), *(shared or [])]
+    defined = [each.attribute_name for each in wish.attribute_definitions or ()]
+    for each in wishes:
+        check_defined(each.key_schema, defined)
+        found.append(index_record(each, len(found) + 1, keys, billing, found))
+    return found
+
+
+def check_defined(schema: list[KeySchemaElement], defined: list[str]) -> None:
+    """Refuse keys of a table or index whose types the request does not define."""
+    own = [each.attribute_name for each in schema]
+    if set(own) <= set(defined) and len(own) <= len(defined):
+        return
+    if 0 < len(defined) < len(own):
+        raise invalid("Invalid KeySchema: Some index key attribute have no definition")
+    raise invalid_parameter(
+        "Some index key attributes are not defined in AttributeDefinitions."
+        f" Keys: [{', '.join(own)}], AttributeDefinitions: [{', '.join(defined)}]"
+    )
+
+
+def index_record(
+    wish: Wish, number: int, keys: list[str], billing: str, others: Sequence[IndexRecord]
+) -> IndexRecord:
+    """Return one index that a table with these keys and other indexes shall have."""
+    name = wish.index_name
+    if any(name == other.name for other in others):
+        raise invalid_parameter(f"Duplicate index name: {name}")
+    is_global = isinstance(wish, GlobalSecondaryIndex)
+    own, hashes = composite_keys(wish.key_schema) if is_global else (keys_of(wish.key_schema), 1)
+    if not is_global:
+        if len(own) < 2:
+            raise invalid_parameter(f"Index KeySchema does not have a range key for index: {name}")
+        if own[0] != keys[0]:
+            raise invalid_parameter(
+                "Index KeySchema does not have the same leading hash key as table KeySchema for"
+                f" index: {name}. index hash key: {own[0]}, table hash key: {keys[0]}"
+            )
+    _check_projection(wish.projection)
+    record = IndexRecord(
+        number, name, own, wish.projection.projection_type or "ALL",
+        wish.projection.non_key_attributes or [], is_global, hashes=hashes,
+    )  # fmt: skip
+    included = len(record.attributes) + sum(len(other.attributes) for other in others)
+    if included > INCLUDED_MAX:
+        raise invalid_parameter(
+            f"Total number of NonKeyAttributes must not exceed {INCLUDED_MAX}; they are {included}"
+        )
+    if isinstance(wish, GlobalSecondaryIndex):
+        throughput = wish.provisioned_throughput
+        if billing == ON_DEMAND and throughput is not None:
+            raise invalid_parameter(
+                f"ProvisionedThroughput should not be specified for index: {name} when BillingMode"
+                " is PAY_PER_REQUEST"
+            )
+        if billing != ON_DEMAND:
+            if throughput is None:
+                raise invalid_parameter(
+                    f"ProvisionedThroughput must be specified for index: {name}"
+                )
+            check_bounds(throughput, name)
+            record.read_units = throughput.read_capacity_units
+            record.write_units = throughput.write_capacity_units
+        record.on_demand = limited({}, wish.on_demand_throughput, billing, is_new=True)
+        record.warm = warmed(record, wish.warm_throughput)
+    return record
+
+
+def keys_of(schema: list[KeySchemaElement]) -> list[str]:
+    """Return the names of keys, the partition key first. Raises ``Failure``."""
+    if schema[0].key_type != "HASH":
+        raise invalid("Invalid KeySchema: The first KeySchemaElement is not a HASH key type")
+    if len(schema) == 2:
+        if schema[1].key_type != "RANGE":
+            raise invalid("Invalid KeySchema: The second KeySchemaElement is not a RANGE key type")
+        if schema[0].attribute_name == schema[1].attribute_name:
+            raise invalid(
+                "Both the Hash Key and the Range Key element in the KeySchema have the same name"
+            )
+    return [each.attribute_name for each in schema]
+
+
+def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
+    """Return the names of a global index's keys, and how many of them are the partition key.
+
+    Each of its two keys may consist of several attributes. Raises ``Failure``.
+    """
+    kinds = [each.key_type for each in schema]
+    hashes = kinds.count("HASH")
+    if len(schema) <= 2 and hashes < 2:
+        return keys_of(schema), 1
+    if kinds != sorted(kinds):
+        raise invalid(
+            "Invalid KeySchema: All HASH key elements must come before RANGE key elements"
+        )
+    if not 1 <= hashes <= PARTS_MAX or len(schema) - hashes > PARTS_MAX:
+        raise invalid(
+            f"Invalid KeySchema: An index has 1 to {PARTS_MAX} HASH and at most {PARTS_MAX} RANGE"
+            " key elements"
+        )
+    names = [each.attribute_name for each in schema]
+    for place, name in enumerate(names):
+        if name in names[:place]:
+            raise invalid(f"Invalid KeySchema: Duplicate attribute name: {name}")
+    return names, hashes
+
+
+def _check_projection(projection: Projection) -> None:
+    kind, included = projection.projection_type, projection.non_key_attributes
+    if kind is None:
+        raise invalid_parameter("Unknown ProjectionType: null")
+    if kind == "INCLUDE" and included is None:
+        raise invalid_parameter("ProjectionType is INCLUDE, but NonKeyAttributes is not specified")
+    if kind != "INCLUDE" and included is not None:
+        raise invalid_parameter(f"ProjectionType is {kind}, but NonKeyAttributes is specified")
+    for name in included or ():
+        if (included or []).count(name) > 1:
+            raise invalid_parameter(f"Duplicate attribute in NonKeyAttributes: {name}")
+
+
+def described_keys(keys: list[str], hashes: int = 1) -> list[dict[str, str]]:
+    """Return the KeySchema of a table or index."""
+    return [
+        {"AttributeName": name, "KeyType": "HASH" if place < hashes else "RANGE"}
+        for place, name in enumerate(keys)
+    ]
+
+
+def described_index(
+    index: IndexRecord, arn: str, size: tuple[int, int], status: str, now: float
+) -> dict[str, Any]:
+    """Return what clients are told of an index; ``arn`` and ``status`` are those of its table."""
+    projection: dict[str, Any] = {"ProjectionType": index.projection}
+    if index.attributes:
+        projection["NonKeyAttributes"] = index.attributes
+    told: dict[str, Any] = {
+        "IndexName": index.name,
+        "KeySchema": described_keys(index.keys, index.hashes),
+        "Projection": projection,
+        "IndexSizeBytes": size[1],
+        "ItemCount": size[0],
+        "IndexArn": f"{arn}/index/{index.name}",
+    }
+    if index.is_global:
+        told["IndexStatus"] = status if status in ("CREATING", "DELETING") else "ACTIVE"
+        if index.filled_to is not None:
+            told |= {"IndexStatus": "CREATING", "Backfilling": status == "ACTIVE"}
+        told["ProvisionedThroughput"] = described_units(index, now)
+        if index.on_demand:
+            told["OnDemandThroughput"] = index.on_demand
+        if told["IndexStatus"] == "ACTIVE" or index.warm:
+            told["WarmThroughput"] = described_warmth(index)
+    return told

@@ -1,0 +1,136 @@
+"""Validates the GlobalSecondaryIndexUpdates of UpdateTable, and applies them to a description."""
+
+from collections.abc import Collection
+from typing import Any
+
+import msgspec
+
+from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
+from kvorum.dynamodb.schema.request_types import (
+    GlobalSecondaryIndexUpdate,
+    UpdateGlobalSecondaryIndexAction,
+    UpdateTable,
+)
+from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord, not_found
+from kvorum.dynamodb.tables.index_definitions import GLOBAL_MAX, check_defined, index_record
+from kvorum.dynamodb.tables.throughput import ON_DEMAND, UNITS_MAX, limited, provisioned, warmed
+
+
+def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
+    """Refuse updates of indexes that no table can have."""
+    names: list[str] = []
+    for update in updates:
+        given = [each for each in (update.update, update.create, update.delete) if each is not None]
+        if len(given) != 1:
+            raise invalid_parameter(
+                "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create,"
+                " GlobalSecondaryIndexUpdate.Delete must not be null"
+            )
+        names.append(given[0].index_name)
+        if names.count(names[-1]) > 1:
+            raise invalid_parameter(
+                "Only one global secondary index update per index is allowed simultaneously."
+                f" Index: {names[-1]}"
+            )
+
+
+def with_updates(
+    record: TableRecord, wish: UpdateTable, now: float, complete: Collection[str]
+) -> TableRecord:
+    """Return a table with the changes of its global indexes. Raises ``Failure``.
+
+    ``complete`` are the names of indexes that have just been found so.
+    """
+    updates = wish.global_secondary_index_updates or []
+    changed = [each for each in updates if each.update is None]
+    lacking = [each.name for each in record.indexes if each.filled_to is not None]
+    filling = [name for name in lacking if name not in complete]
+    ended = [each.delete.index_name for each in changed if each.delete is not None]
+    if len(changed) > 1 or (changed and filling and filling != ended):
+        raise Failure(
+            "LimitExceededException",
+            "Subscriber limit exceeded: Only 1 online index can be created or deleted"
+            " simultaneously per table",
+        )
+    for update in updates:
+        record = _with_update(record, wish, update, now)
+    for index in record.indexes:
+        if record.billing != ON_DEMAND and index.is_global and not index.read_units:
+            raise invalid_parameter(
+                f"ProvisionedThroughput must be specified for index: {index.name}"
+            )
+    return record
+
+
+def _with_update(
+    record: TableRecord, wish: UpdateTable, update: GlobalSecondaryIndexUpdate, now: float
+) -> TableRecord:
+    indexes = {each.name: each for each in record.indexes}
+    changes: dict[str, Any] = {}
+    if update.create is not None:
+        number = record.last_index + 1
+        if update.create.index_name in indexes:
+            raise invalid("Attempting to create an index which already exists")
+        definitions = {
+            each.attribute_name: each.attribute_type for each in wish.attribute_definitions or ()
+        }
+        check_defined(update.create.key_schema, list(definitions))
+        made = index_record(update.create, number, record.keys, record.billing, record.indexes)
+        used = {key: definitions[key] for key in made.keys}
+        if any(record.definitions.get(key, kind) != kind for key, kind in used.items()):
+            raise invalid(
+                "Attributes cannot be redefined. Please check that your attribute has the same type"
+                " as previously defined."
+            )
+        made.created, made.filled_to = now, ""
+        indexes[made.name] = made
+        if len([each for each in indexes.values() if each.is_global]) > GLOBAL_MAX:
+            raise Failure(
+                "LimitExceededException",
+                "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table"
+                f" limit of {GLOBAL_MAX}",
+            )
+        changes = {"definitions": record.definitions | used, "last_index": number}
+    else:
+        ended = update.delete or update.update
+        assert ended is not None
+        name = ended.index_name
+        held = indexes.get(name)
+        if held is None or not held.is_global:
+            if update.delete is not None:
+                raise not_found(name)
+            raise _blocked()
+        if update.delete is not None:
+            del indexes[name]
+            keys = {key for each in indexes.values() for key in each.keys} | set(record.keys)
+            kept = {key: kind for key, kind in record.definitions.items() if key in keys}
+            changes = {"definitions": kept, "is_repairing": record.is_repairing and bool(indexes)}
+        elif update.update is not None:
+            indexes[name] = _with_units(record, held, update.update, now)
+    return msgspec.structs.replace(record, indexes=list(indexes.values()), **changes)
+
+
+def _with_units(
+    record: TableRecord, index: IndexRecord, wish: UpdateGlobalSecondaryIndexAction, now: float
+) -> IndexRecord:
+    """Return an index with other throughput."""
+    on_demand = limited(index.on_demand, wish.on_demand_throughput, record.billing)
+    units = wish.provisioned_throughput
+    if units is None:
+        warm = warmed(index, wish.warm_throughput)
+        return msgspec.structs.replace(index, on_demand=on_demand, warm=warm)
+    if max(units.read_capacity_units, units.write_capacity_units) > UNITS_MAX:
+        raise _blocked()
+    if record.billing == ON_DEMAND:
+        raise invalid_parameter(
+            f"ProvisionedThroughput should not be specified for index: {index.name} when"
+            " BillingMode is PAY_PER_REQUEST"
+        )
+    return provisioned(msgspec.structs.replace(index, on_demand=on_demand), units, now)
+
+
+def _blocked() -> Failure:
+    return invalid(
+        "This operation cannot be performed with given input values. Please contact DynamoDB"
+        " service team for more info: Action Blocked: IndexUpdate"
+    )

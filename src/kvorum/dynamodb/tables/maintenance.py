@@ -1,0 +1,151 @@
+"""Runs the backfills and index repairs of all tables in the background (``backfill.py``).
+
+Every node that serves the API does this. The pending work and its progress are stored in the table
+descriptions, so a node keeps nothing that a restart could lose. Nodes need no lease either: a step
+may safely run twice, a node that another one overtakes leaves the table alone, and any node takes
+over a table whose work has not advanced between two polls.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from kvorum.dynamodb.api_call import TABLE_GONE, Call, Steps, internal_connection
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.store.lineage import Lineage
+from kvorum.dynamodb.tables import backfill
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.model.users import Level
+
+if TYPE_CHECKING:
+    from kvorum.dynamodb.service import DynamoApi
+
+TICK_SECONDS: Final = 1.0  # Each tick starts a round, unless the previous round is still running.
+POLL_INTERVAL: Final = 5_000_000  # Microseconds between reads of all descriptions.
+PAGE_TABLES: Final = 100
+ALL_TABLES: Final = "*"  # Stands for a table's name when the descriptions cannot be read.
+
+
+class Maintenance:
+    """The background work of the API at one node. Each round runs one step for each table."""
+
+    def __init__(self, api: "DynamoApi") -> None:
+        self._api = api
+        self._turns = api.turns
+        self._scheduled: dict[str, None] = {}  # Names of the tables that this node works on.
+        self._steps: Counter[str] = (
+            Counter()
+        )  # Running steps by table, including those of requests.
+        self._progress: dict[str, object] = {}  # Of the tables with pending work, at the last poll.
+        self._failures: dict[str, str] = {}  # The last logged reason, by table.
+        self._lineage: Lineage | None = None  # At the last successful poll.
+        self._poll_at = 0
+        self._is_in_round = False
+
+    def start(self) -> None:
+        """Start working in the background, until the API closes."""
+        self._turns.loop.call_later(TICK_SECONDS, self._tick)
+
+    def schedule(self, name: str) -> None:
+        """Work on a table from the next round on, without waiting for a poll to find it."""
+        self._scheduled[name] = None
+
+    def is_running_step(self, name: str) -> bool:
+        """Return whether some call at this node is running a step for the table."""
+        return name in self._steps
+
+    @contextmanager
+    def running_step(self, name: str) -> Iterator[None]:
+        """Note a running step, so that other calls can wait for it instead of repeating it."""
+        self._steps[name] += 1
+        try:
+            yield
+        finally:
+            self._steps -= Counter([name])
+
+    def _tick(self) -> None:
+        if self._api.closing:
+            return
+        self._turns.loop.call_later(TICK_SECONDS, self._tick)
+        self._turns.begin()
+        if not self._is_in_round and (self._scheduled or self._is_poll_due):
+            self._is_in_round = True
+            Call(self._api, internal_connection(self._api), {}, self._round).begin()
+
+    @property
+    def _is_poll_due(self) -> bool:
+        lineage = self._api.catalog.lineage
+        if lineage is None or self._turns.env.now < self._poll_at:
+            return False
+        # Outside the primary region, polls would cross regions forever, mostly to find nothing.
+        is_primary = self._turns.node.part(AtomicTables).seats.home.is_here
+        return is_primary or bool(self._progress) or lineage != self._lineage
+
+    def _round(self, call: Call) -> Steps[bytes]:
+        try:
+            if self._is_poll_due:
+                yield from self._logging_failures(call, ALL_TABLES, self._poll(call))
+            for name in list(self._scheduled):
+                if not self._api.closing and not self.is_running_step(name):
+                    yield from self._logging_failures(call, name, self._work_on(call, name))
+        finally:
+            self._is_in_round = False
+        return b""
+
+    def _logging_failures(self, call: Call, name: str, steps: Steps[None]) -> Steps[None]:
+        """Run the work of one table. If it fails, the others continue and a later poll retries."""
+        try:
+            yield from steps
+        except AssertionError:
+            raise  # A broken invariant stops the node.
+        except Exception as error:
+            if isinstance(error, Failure) and error.name == TABLE_GONE:
+                return  # The table or an index was deleted; a later poll finds any other work.
+            if self._failures.get(name) == str(error):
+                return
+            self._failures[name] = str(error)
+            self._turns.env.report("dynamodb_backfill_delayed", table=name, reason=str(error))
+            if not isinstance(error, Failure):
+                call.connection.report_fault(error)
+        else:
+            self._failures.pop(name, None)
+
+    def _poll(self, call: Call) -> Steps[None]:
+        """Schedule the tables with pending work that no other node is seen to advance."""
+        catalog = self._api.catalog
+        self._poll_at = self._turns.env.now + POLL_INTERVAL
+        lineage = catalog.lineage
+        progress: dict[str, object] = {}
+        after = ""
+        while True:
+            page = yield from catalog.records(call, after, PAGE_TABLES)
+            for record in page:
+                if record.has_pending_work or catalog.in_current_lineage(record) is not record:
+                    reached = progress[record.name] = backfill.progress_of(record)
+                    if self._progress.get(record.name, reached) == reached:
+                        self.schedule(record.name)
+            if len(page) < PAGE_TABLES:
+                break
+            after = page[-1].name
+            yield from call.pause(0)
+        self._progress, self._lineage = progress, lineage
+
+    def _work_on(self, call: Call, name: str) -> Steps[None]:
+        """Run the next step of a table, and keep the table scheduled if another step follows."""
+        catalog = self._api.catalog
+        del self._scheduled[name]
+        self._progress.setdefault(name, None)  # Keeps polls going, in case this step fails.
+        # An update without changes stores the current lineage.
+        record = yield from catalog.update(
+            call, name, Level.READ, lambda stored: stored, is_repeatable=True
+        )
+        if backfill.is_due(call, record):
+            advanced = yield from backfill.run_step(call, record, backfill.SHARE)
+            if advanced is None:
+                return
+            if record.needs_backfill and not advanced.needs_backfill:
+                self._turns.env.report("dynamodb_backfill_finished", table=name)
+            record = advanced
+        if record.needs_backfill or backfill.is_due(call, record):
+            self.schedule(name)

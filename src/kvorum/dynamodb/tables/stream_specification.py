@@ -1,0 +1,70 @@
+"""What streams a table may be told to have, and how they are described.
+
+A stream has the changes between two rows of each partition's log. So nothing is written for it
+until somebody reads it (``dynamodb/streams/shard_order.py``): leaders keep what was there before a change in its
+row anyway (``features/atomic/raft/entry.py``), for a day.
+"""
+
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.errors import invalid, invalid_parameter
+from kvorum.dynamodb.schema.request_types import StreamSpecification
+from kvorum.dynamodb.store.catalog import StreamRecord, TableRecord
+
+KEPT_SECONDS: Final = 86_400  # for which a stream can be read once it is disabled
+
+
+def check_specification(wish: StreamSpecification | None) -> None:
+    """Refuse a view type without a stream, and a stream without one."""
+    if wish is None or wish.stream_enabled == (wish.stream_view_type is not None):
+        return
+    raise invalid_parameter(
+        "Table is being created with a stream enabled, UpdateViewType must be specified"
+        if wish.stream_enabled
+        else "Table is being created with a stream disabled, UpdateViewType should not be specified"
+    )
+
+
+def with_stream(
+    call: Call, record: TableRecord, wish: StreamSpecification, ends: list[int]
+) -> TableRecord:
+    """Return a table whose stream begins or ends at these rows. Raises ``Failure``."""
+    wall = call.connection.turns.env.wall
+    now = wall // 1000 / 1000
+    enabled = record.streams[-1] if record.streams and not record.streams[-1].ended else None
+    streams = readable_streams(record.streams, wall)
+    if call.is_repeated and wish.stream_view_type == (enabled.view if enabled else None):
+        return record  # The same call has come before.
+    if wish.stream_enabled:
+        if enabled is not None:
+            raise invalid(f"Table already has an enabled stream: TableName: {record.name}")
+        cluster = call.api.catalog.stream_cluster
+        streams.append(StreamRecord(now, wish.stream_view_type or "", ends, cluster=cluster))
+    else:
+        if enabled is None:
+            raise invalid(f"Table has no stream to disable: TableName: {record.name}")
+        streams[-1] = msgspec.structs.replace(enabled, ended=now, ends=ends)
+    return msgspec.structs.replace(record, streams=streams)
+
+
+def readable_streams(streams: list[StreamRecord], wall: int) -> list[StreamRecord]:
+    """Return those streams of a table that can be read at a time, the oldest first."""
+    ended_before = wall / 1_000_000 - KEPT_SECONDS
+    return [each for each in streams if not each.ended or each.ended > ended_before]
+
+
+def described_streams(record: TableRecord, table_arn: str) -> dict[str, Any]:
+    """Return what the description of a table says of its streams."""
+    if not record.streams:
+        return {}
+    latest = record.streams[-1]
+    found: dict[str, Any] = {
+        "LatestStreamLabel": latest.label,
+        "LatestStreamArn": f"{table_arn}/stream/{latest.label}",
+    }
+    if not latest.ended:
+        found["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": latest.view}
+    return found

@@ -1,0 +1,79 @@
+"""Tags of tables, which programs that manage tables set and read."""
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.schema import request_types
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store.catalog import TableRecord
+from kvorum.dynamodb.tables.operations import change, with_tags
+from kvorum.model.users import Level
+
+_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[a-z0-9-]+:[0-9]+:table/([A-Za-z0-9_.-]{3,255})")
+
+
+def name_in(arn: str) -> str:
+    """Return the name of the table that an ARN stands for. Raises ``Failure``."""
+    found = _ARN.fullmatch(arn)
+    if found is None:
+        raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
+    return found[1]
+
+
+def _missing(arn: str) -> Failure:
+    text = f"Requested resource not found: ResourcArn: {arn} not found"
+    return Failure("ResourceNotFoundException", text)
+
+
+def _change_tags(
+    call: Call, arn: str, made: Callable[[dict[str, str]], dict[str, str]]
+) -> Steps[bytes]:
+    def changed(record: TableRecord) -> TableRecord:
+        return msgspec.structs.replace(record, tags=made(record.tags))
+
+    try:
+        yield from change(call, name_in(arn), changed)
+    except Failure as failure:
+        if failure.name == "ResourceNotFoundException":
+            raise _missing(arn) from None
+        raise
+    return b""
+
+
+def tag_resource(call: Call) -> Steps[bytes]:
+    """TagResource."""
+    request = decode(request_types.TagResource, call.body)
+    if not request.tags:
+        raise invalid("Atleast one Tag needs to be provided as Input.")
+
+    def made(tags: dict[str, str]) -> dict[str, str]:
+        return with_tags(tags, request.tags)
+
+    return (yield from _change_tags(call, request.resource_arn, made))
+
+
+def untag_resource(call: Call) -> Steps[bytes]:
+    """UntagResource."""
+    request = decode(request_types.UntagResource, call.body)
+    if not request.tag_keys:
+        raise invalid("Atleast one Tag Key needs to be provided as Input.")
+
+    def made(tags: dict[str, str]) -> dict[str, str]:
+        return {key: value for key, value in tags.items() if key not in request.tag_keys}
+
+    return (yield from _change_tags(call, request.resource_arn, made))
+
+
+def list_tags_of_resource(call: Call) -> Steps[bytes]:
+    """ListTagsOfResource."""
+    request = decode(request_types.ListTagsOfResource, call.body)
+    _, record = yield from call.api.catalog.read(call, name_in(request.resource_arn), Level.READ)
+    if record is None:
+        raise _missing(request.resource_arn)
+    return encode({"Tags": [{"Key": key, "Value": value} for key, value in record.tags.items()]})

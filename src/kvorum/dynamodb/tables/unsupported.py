@@ -1,0 +1,168 @@
+"""Operations about features of the service that kvorum does not have, or has in another way.
+
+What describes such a feature, or switches it off, succeeds. What needs it is refused with an error
+that the clients of the service know. Point-in-time recovery can be switched on, as Terraform does
+it for many tables: the wish is kept and shown, but never a moment that could be restored.
+"""
+
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.dynamodb.api_call import TABLE_GONE, Call, Operation, Steps
+from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.schema import request_types
+from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.store.catalog import TableRecord, not_found
+from kvorum.dynamodb.tables.operations import change, checked_name
+from kvorum.dynamodb.tables.tags import name_in
+from kvorum.model.users import MONITOR, Level
+
+RECOVERY_DAYS: Final = 35  # unless a request names others
+BACKUPS: Final = "kvorum backup copies all tables of a cluster; this API makes no backups"
+
+
+def _record(call: Call, given: str | None, missing: str = TABLE_GONE) -> Steps[TableRecord]:
+    """Return a table that a request is about. Raises ``Failure``, named ``missing`` without one."""
+    name = checked_name(given)
+    _, record = yield from call.api.catalog.read(call, name, Level.READ)
+    if record is None:
+        raise not_found(name) if missing == TABLE_GONE else _no_table(name)
+    return record
+
+
+def _no_table(name: str) -> Failure:
+    """Return the failure of a request about the backups of a missing table."""
+    return Failure("TableNotFoundException", f"Table not found: {name}")
+
+
+# Backups.
+
+
+def describe_continuous_backups(call: Call) -> Steps[bytes]:
+    """DescribeContinuousBackups."""
+    request = decode(request_types.NamedTable, call.body)
+    return _described((yield from _record(call, request.table_name, "TableNotFoundException")))
+
+
+def update_continuous_backups(call: Call) -> Steps[bytes]:
+    """UpdateContinuousBackups."""
+    request = decode(request_types.UpdateContinuousBackups, call.body)
+    wish = request.point_in_time_recovery_specification
+    days = wish.recovery_period_in_days or RECOVERY_DAYS
+    name = checked_name(request.table_name)
+
+    def changed(record: TableRecord) -> TableRecord:
+        kept = days if wish.point_in_time_recovery_enabled else 0
+        return msgspec.structs.replace(record, recovery_days=kept)
+
+    try:
+        return _described((yield from change(call, name, changed)))
+    except Failure as failure:
+        raise _no_table(name) if failure.name == TABLE_GONE else failure from None
+
+
+def _described(record: TableRecord) -> bytes:
+    """Return what is told of the backups of a table: there is no moment to restore."""
+    recovery: dict[str, Any] = {"PointInTimeRecoveryStatus": "DISABLED"}
+    if record.recovery_days:
+        recovery = {
+            "PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": record.recovery_days
+        }  # fmt: skip
+    # The service says so of every table.
+    told = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
+    return encode({"ContinuousBackupsDescription": told})
+
+
+def create_backup(call: Call) -> Steps[bytes]:
+    """CreateBackup."""
+    request = decode(request_types.CreateBackup, call.body)
+    yield from _record(call, request.table_name, "TableNotFoundException")
+    raise Failure("ContinuousBackupsUnavailableException", BACKUPS)
+
+
+def restore_table_to_point_in_time(call: Call) -> Steps[bytes]:
+    """RestoreTableToPointInTime."""
+    yield from ()
+    raise Failure("PointInTimeRecoveryUnavailableException", BACKUPS)
+
+
+def _empty_list(member: str) -> Operation:
+    """Return an operation whose answer is an empty list."""
+
+    def listed(call: Call) -> Steps[bytes]:
+        yield from ()
+        call.check(Level.READ, MONITOR)
+        return encode({member: []})
+
+    return listed
+
+
+# Insights and policies.
+
+
+def describe_contributor_insights(call: Call) -> Steps[bytes]:
+    """DescribeContributorInsights."""
+    return _insights(call)
+
+
+def update_contributor_insights(call: Call) -> Steps[bytes]:
+    """UpdateContributorInsights."""
+    return _insights(call)
+
+
+def _insights(call: Call) -> Steps[bytes]:
+    request = decode(request_types.ContributorInsights, call.body)
+    record = yield from _record(call, request.table_name)
+    index = request.index_name
+    if index is not None and all(each.name != index for each in record.indexes):
+        raise not_found(f"{record.name}/index/{index}")
+    if request.contributor_insights_action == "ENABLE":
+        raise invalid("kvorum does not offer contributor insights: leave them disabled")
+    told = {"TableName": record.name, "ContributorInsightsStatus": "DISABLED"}
+    return encode(told | ({} if index is None else {"IndexName": index}))
+
+
+def put_resource_policy(call: Call) -> Steps[bytes]:
+    """PutResourcePolicy."""
+    yield from _resource(call)
+    raise invalid("kvorum does not offer resource policies: kvorum user gives rights on tables")
+
+
+def get_resource_policy(call: Call) -> Steps[bytes]:
+    """GetResourcePolicy."""
+    arn = yield from _resource(call)
+    text = f"Resource-based policy not found for the provided ResourceArn: {arn}"
+    raise Failure("PolicyNotFoundException", text)
+
+
+def delete_resource_policy(call: Call) -> Steps[bytes]:
+    """DeleteResourcePolicy."""
+    yield from _resource(call)
+    return b"{}"
+
+
+def _resource(call: Call) -> Steps[str]:
+    """Return the ARN that a request names. Raises ``Failure`` if its table is not there."""
+    arn = decode(request_types.NamedResource, call.body).resource_arn
+    yield from _record(call, name_in(arn.partition("/stream/")[0]))
+    return arn
+
+
+OPERATIONS: Final[dict[bytes, Operation]] = {
+    b"CreateBackup": create_backup,
+    b"DeleteResourcePolicy": delete_resource_policy,
+    b"DescribeContinuousBackups": describe_continuous_backups,
+    b"DescribeContributorInsights": describe_contributor_insights,
+    b"GetResourcePolicy": get_resource_policy,
+    b"ListBackups": _empty_list("BackupSummaries"),
+    b"ListContributorInsights": _empty_list("ContributorInsightsSummaries"),
+    b"ListExports": _empty_list("ExportSummaries"),
+    b"ListGlobalTables": _empty_list("GlobalTables"),
+    b"ListImports": _empty_list("ImportSummaryList"),
+    b"PutResourcePolicy": put_resource_policy,
+    b"RestoreTableToPointInTime": restore_table_to_point_in_time,
+    b"UpdateContinuousBackups": update_continuous_backups,
+    b"UpdateContributorInsights": update_contributor_insights,
+}

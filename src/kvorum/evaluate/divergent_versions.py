@@ -1,0 +1,80 @@
+"""How many versions a get sees (Dynamo paper, section 6.3).
+
+People have a cart each and change it now and then. Robots share one cart and change it all the
+time; the paper found that they, and neither people nor failures, cause most of its versions.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
+from kvorum.evaluate.report import SEED, Section, percent
+from kvorum.evaluate.workload import Crowd, Tally, Visitor
+
+NODES: Final = 3
+CLIENTS: Final = 4
+PEOPLE: Final = 100
+ROBOTS: Final = 3
+PERSON_PAUSE: Final = 30.0  # seconds between two changes, on average
+ROBOT_PAUSES: Final = (0.02, 0.06, 0.2, 0.6, 2.0)
+SECONDS: Final = (8.0, 20.0, 60.0, 200.0, 400.0)  # of virtual time, for each pause
+PAPER: Final = {1: "99.94 %", 2: "0.00057 %", 3: "0.00047 %", 4: "0.00009 %"}
+WORDS: Final = ("", "one", "two", "three", "four")
+
+
+def count_versions(
+    seed: int, pause: float, seconds: float, robots: int = ROBOTS, carts: int = 1
+) -> Mapping[int, int]:
+    """Return how many gets saw how many versions, with robots that share so many carts."""
+    crowd, tally = Crowd(NODES, seed), Tally()
+    clients = [crowd.client() for _ in range(CLIENTS)]
+    for number in range(PEOPLE):
+        Visitor(crowd, clients[number % CLIENTS], tally, [f"person {number}"], PERSON_PAUSE)
+    for number in range(robots):
+        Visitor(crowd, clients[number % CLIENTS], tally, [f"robots {number % carts}"], pause)
+    crowd.run(seconds)
+    return tally.versions
+
+
+def evaluate_versions(seed: int, effort: float) -> Section:
+    found = [
+        count_versions(seed, pause, seconds * effort)
+        for pause, seconds in zip(ROBOT_PAUSES, SECONDS, strict=True)
+    ]
+    apart = count_versions(seed, ROBOT_PAUSES[0], SECONDS[0] * effort, carts=ROBOTS)
+    shown = (found[0], found[-1], apart)
+    rows = [
+        (
+            f"{WORDS[count] if count < len(WORDS) else count} version{'s' if count > 1 else ''}",
+            *(percent(counts.get(count, 0), sum(counts.values())) for counts in shown),
+            PAPER.get(count, ""),
+        )
+        for count in range(1, max(4, *found[0]) + 1)
+    ]
+    return Section(
+        "6.3",
+        "Versions that diverge",
+        SEED,
+        f"{PEOPLE} people change a cart each, every {PERSON_PAUSE:.0f} s on average, and {ROBOTS} "
+        "robots change one cart. The table has the share of gets that see so many versions. In the "
+        "paper, too, robots caused them, and rarely people or failures.",
+        rows,
+        _picture(found),
+        (
+            "",
+            f"Robots every {1000 * ROBOT_PAUSES[0]:.0f} ms",
+            f"Every {ROBOT_PAUSES[-1]:.0f} s",
+            "Each with a cart",
+            "Dynamo paper",
+        ),
+    )
+
+
+def _picture(found: Sequence[Mapping[int, int]]) -> str:
+    points = [
+        (1000 * pause, 100 - 100 * counts.get(1, 0) / max(1, sum(counts.values())))
+        for pause, counts in zip(ROBOT_PAUSES, found, strict=True)
+    ]
+    panel = Panel("", {"gets that see several versions": points})
+    x_axis = log_axis("Mean pause of a robot, in ms", [pause for pause, _ in points])
+    return draw([panel], x_axis, low_axis("Share of all, in %", [share for _, share in points]))

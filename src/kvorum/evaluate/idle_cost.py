@@ -1,0 +1,98 @@
+"""What an idle node costs in a cluster of some size, and how long news takes to reach all members.
+
+For the latter one node loses power, and another one joins and leaves, with nearly empty tables.
+"""
+
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvorum.evaluate.workload import Crowd
+from kvorum.model.cluster.member_status import State
+from kvorum.simulator.faults.membership_changes import let_go, let_in
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.simulation import World
+
+SETTLING: Final = 12.0  # seconds after a start in which the first topology is decided
+IDLE_SECONDS: Final = 3.0
+STEP: Final = SECOND // 50  # between two looks at who knows
+PATIENCE: Final = 60 * SECOND
+
+
+class Idle(NamedTuple):
+    """The cost of a node that nobody visits."""
+
+    cpu: float  # seconds in each second
+    sent_bytes: float  # in a second
+    connections: float  # that it has opened, or others to it
+
+
+class News(NamedTuple):
+    """The seconds until the last member knows what has happened to one."""
+
+    death: float
+    join: float
+    leave: float
+
+
+def measure_idle(crowd: Crowd) -> Idle:
+    """Look at a cluster that has just started, and that nobody has visited."""
+    network = crowd.world.network
+    crowd.run(SETTLING)
+    cpu, sent = time.process_time(), network.sent_bytes
+    crowd.run(IDLE_SECONDS)
+    cpu, sent = time.process_time() - cpu, network.sent_bytes - sent
+    nodes = len(crowd.world.machines)
+    each = nodes * IDLE_SECONDS
+    return Idle(cpu / each, sent / each, 2 * len(network.connections) / nodes)
+
+
+def measure_news(crowd: Crowd) -> News:
+    """Let a member die and come back, and another one join and leave."""
+    world = crowd.world
+    dead = world.machines[len(world.machines) // 2 + 1]
+    dead.lose_power()
+    death = _until(crowd, lambda: _all_believe(crowd, dead.member))
+    dead.start()
+    crowd.run(1)
+    newcomer = let_in(world)
+    join = _until_named(crowd, newcomer, True)
+    _until(crowd, lambda: _has_share(world, newcomer))
+    (machine,) = [each for each in world.machines.values() if each.name == newcomer]
+    return News(death, join, _until_named(crowd, let_go(world, machine), False))
+
+
+def _has_share(world: World, name: str) -> bool:
+    """Return whether a member has got all partitions that it is to own."""
+    topology = world.ring.topology
+    member = topology.named(name)
+    assert member is not None
+    is_still = all(ring.is_still for ring in (world.ring, *world.far_rings))
+    return is_still and any(member.id in entry.owners for entry in topology.partitions)
+
+
+def _all_believe(crowd: Crowd, dead: int) -> bool:
+    for process in crowd.world.running:
+        belief = process.node.members.of(dead)
+        if belief is None or belief.state < State.DEAD:
+            return False
+    return True
+
+
+def _until_named(crowd: Crowd, name: str, is_named: bool) -> float:
+    """Return how long it takes until the topologies of all nodes name a member, or none does."""
+
+    def all_know() -> bool:
+        topologies = [each.node.ring.topology for each in crowd.world.running]
+        return all((each.named(name) is not None) == is_named for each in topologies)
+
+    return _until(crowd, all_know)
+
+
+def _until(crowd: Crowd, is_done: Callable[[], bool]) -> float:
+    schedule = crowd.world.schedule
+    began = schedule.now
+    while not is_done():
+        assert schedule.now < began + PATIENCE, "news does not reach all members"
+        schedule.run_until(schedule.now + STEP)
+    return (schedule.now - began) / SECOND

@@ -1,0 +1,83 @@
+"""How evenly requests and data are spread over the nodes (Dynamo paper, section 6.2).
+
+A few keys are asked for often, most of them hardly ever. At low load the popular ones decide which
+node is busy; at high load the many others even that out (figure 6). How evenly the data is spread
+depends on how the ring is partitioned (figure 8, ``partitioning_strategies.py``).
+"""
+
+from bisect import bisect
+from itertools import accumulate
+from random import Random
+from typing import Final
+
+from kvorum.evaluate import partitioning_strategies
+from kvorum.evaluate.plot import Axis, Panel, draw, low_axis
+from kvorum.evaluate.report import SEED, Section, percent
+from kvorum.model.cluster.topology import Member
+from kvorum.model.placement.rebalance import Placed, rebalance
+
+NODES: Final = 30
+PARTITIONS: Final = 1024
+KEYS: Final = 20_000
+EXPONENT: Final = 0.7  # of the Zipf distribution
+PEAK: Final = 30_000  # requests in half an hour
+LOADS: Final = (1 / 8, 1 / 4, 1 / 2, 3 / 4, 1.0)  # shares of the peak
+WINDOWS: Final = 12  # half-hours at each load
+TOLERANCE: Final = 0.15  # of the mean load, as in the paper
+
+
+def count_unbalanced(random: Random, load: float, windows: int) -> float:
+    """Return the share of nodes whose load is more than ``TOLERANCE`` off the mean."""
+    members = [Member(number, f"m{number}", "", number) for number in range(1, NODES + 1)]
+    placed = rebalance(members, partitioning_strategies.N, [Placed(())] * PARTITIONS)
+    owners = [placed[random.randrange(PARTITIONS)].owners for _ in range(KEYS)]
+    weights = list(accumulate((rank + 1) ** -EXPONENT for rank in range(KEYS)))
+    off = 0
+    for _ in range(windows):
+        loads = [0] * NODES
+        for _ in range(round(PEAK * load)):
+            key = bisect(weights, random.random() * weights[-1], hi=KEYS - 1)
+            loads[random.choice(owners[key]) - 1] += 1
+        mean = sum(loads) / NODES
+        off += sum(abs(each - mean) > TOLERANCE * mean for each in loads)
+    return off / windows / NODES
+
+
+def evaluate_load_balance(seed: int, effort: float) -> Section:
+    windows = max(1, round(WINDOWS * effort))
+    off = [count_unbalanced(Random(seed), load, windows) for load in LOADS]
+    points = [(100 * load, 100 * share) for load, share in zip(LOADS, off, strict=True)]
+    panel = Panel("", {"kvorum": points}, {"paper, low load": 20, "paper, high load": 10})
+    x_axis = Axis("Load, in % of the peak", [0, 25, 50, 75, 100])
+    return Section(
+        "6.2",
+        "Nodes out of balance",
+        SEED,
+        f"{NODES} nodes, and keys that are asked for by Zipf's law (exponent {EXPONENT}). A node "
+        "is out of balance when its load is more than 15 % off the mean.",
+        [
+            ("nodes out of balance at an eighth of the peak", percent(off[0]), "up to 20 %"),
+            ("nodes out of balance at the peak", percent(off[-1]), "about 10 %"),
+        ],
+        draw([panel], x_axis, low_axis("Nodes out of balance, in %", [20, 100 * max(off)])),
+    )
+
+
+def evaluate_strategies(seed: int, effort: float) -> Section:
+    plan = partitioning_strategies.Plan((10, 30, 100), (4, 16, 64), max(1, round(5 * effort)), seed)
+    rows = partitioning_strategies.measure(plan)
+    largest = [row for row in rows if row["members"] == NODES][-1]
+    places = ("", "the worst", "the best", "")
+    return Section(
+        "6.2",
+        "Ways to partition the ring",
+        SEED,
+        "Efficiency is the mean load of the nodes, divided by that of the fullest one. kvorum has "
+        "the partitions of the third strategy, and chooses all owners of each by plan. From equal "
+        "tokens the first two come out alike here.",
+        [
+            (f"efficiency with {NODES} nodes, {way}", f"{largest[way]:.2f}", place)
+            for way, place in zip(partitioning_strategies.WAYS, places, strict=True)
+        ],
+        partitioning_strategies.picture(rows),
+    )

@@ -1,0 +1,150 @@
+"""Clients of a simulated cluster that read and write all the time, and what they have seen.
+
+A visitor reads a key, writes what it has read with a change, pauses, and comes again. The paper's
+people and robots do this with their carts (section 6.3).
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from itertools import combinations
+from typing import Final
+
+from kvorum.cli.tools.load_generator import Histogram
+from kvorum.client.net.addresses import Address
+from kvorum.client.ops.requests import Get, Put, make_get, make_put
+from kvorum.model.quorum import Durability
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, Plan, TablePlan
+from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
+
+VALUE: Final = b"x" * 100
+MEETING: Final = SECOND // 2  # in which the nodes find each other
+PARTITIONS_EACH: Final = 4
+CLIENT_TIMEOUT: Final = 10 * SECOND
+GIVEN: Final = 3  # addresses that a client is given; it learns the others
+SEA: Final = 40_000  # microseconds from one region to another, beside what is usual
+
+
+class Tally:
+    """The latencies and versions that some visitors have seen."""
+
+    def __init__(self) -> None:
+        self.gets = Histogram()
+        self.puts = Histogram()
+        self.versions: Counter[int] = Counter()  # gets of keys that were there, by their versions
+        self.is_closed = False  # its visitors end, and nothing more is counted
+
+
+class Crowd:
+    """A cluster and all who visit it."""
+
+    def __init__(self, nodes: int, seed: int, message_cost: int = 0, regions: int = 1) -> None:
+        """``message_cost`` is the time in microseconds that a node needs for one message.
+
+        With several regions the nodes are in each in turn, and so are clients.
+        """
+        names = tuple([f"r{number}" for number in range(1, regions + 1)]) if regions > 1 else ()
+        plan = Plan(
+            seed=seed, members=nodes, n=3,
+            partitions=1 << (PARTITIONS_EACH * nodes // regions - 1).bit_length(),
+            tables=(TablePlan(DEFAULT_TABLE, 2, 2, Durability.ONE),), delay=100, jitter=200,
+            regions=names, distances=tuple([Distance(*two, SEA) for two in combinations(names, 2)]),
+            disk_delay=500, message_cost=message_cost,
+        )  # fmt: skip
+        self.world = World(plan, Trace(), is_judged=False)
+        self.world.start()
+        self.world.schedule.run_until(MEETING)
+        self.random = self.world.schedule.random_for("crowd")
+        self._next_host = max(FIRST_CLIENT, 2 * nodes)  # There is room for members that join.
+        self._clients: list[SimulatedShell] = []
+
+    def client(self, member: int = 0) -> SimulatedShell:
+        """Return a new client of the cluster, or of one node only, which is in the same region."""
+        world = self.world
+        region_of, members = world.plan.region_of, world.ring.topology.members
+        given = [one for one in members if one.id == member]
+        while given and region_of(self._next_host) != given[0].region:
+            self._next_host += 1
+        if not given:
+            near = [one for one in members if one.region == region_of(self._next_host)]
+            first = self._next_host % max(1, len(near) - GIVEN + 1)
+            given = near[first : first + GIVEN]
+        shell = SimulatedShell(
+            world, self._next_host, [Address(one.host, one.port) for one in given],
+            self.random.randbytes(8), CLIENT_TIMEOUT,
+        )  # fmt: skip
+        self._next_host += 1
+        shell.session.routes.only_given = member != 0
+        shell.call_session(lambda session: session.start())
+        self._clients.append(shell)
+        return shell
+
+    def go(self) -> None:
+        """Close all clients, whose visitors have ended."""
+        for client in self._clients:
+            client.call_session(lambda session: session.close())
+        self._clients.clear()
+
+    def run(self, seconds: float) -> None:
+        """Let so much time pass."""
+        schedule = self.world.schedule
+        schedule.run_until(schedule.now + round(seconds * SECOND))
+
+
+class Visitor:
+    """Reads a key and writes it, again and again, with a pause that is drawn anew each time."""
+
+    __slots__ = ("_at", "_client", "_crowd", "_keys", "_pause", "_request", "_tally")
+
+    def __init__(
+        self, crowd: Crowd, client: SimulatedShell, tally: Tally, keys: Sequence[str],
+        pause_seconds: float,
+    ) -> None:  # fmt: skip
+        """The key of each visit is drawn from ``keys``. The pause is exponentially distributed."""
+        self._crowd = crowd
+        self._client = client
+        self._tally = tally
+        self._keys = keys
+        self._pause = pause_seconds * SECOND
+        self._request: Get | Put | None = None
+        self._at = 0
+        self._rest()
+
+    def _rest(self) -> None:
+        pause = int(self._crowd.random.expovariate(1) * self._pause)
+        self._crowd.world.schedule.after(pause, self._read)
+
+    def _read(self) -> None:
+        if self._tally.is_closed:
+            return
+        key = self._crowd.random.choice(self._keys)
+        self._submit(make_get(DEFAULT_TABLE, key, b"", None, None))
+
+    def _submit(self, request: Get | Put) -> None:
+        self._request = request
+        self._at = self._crowd.world.schedule.now
+        # The session that calls is not done yet.
+        request.on_done = partial(self._crowd.world.schedule.after, 0, self._go_on)
+        self._client.call_session(lambda session: session.submit(request))
+
+    def _go_on(self) -> None:
+        """Note the answer, and write what was read, or rest if that is done."""
+        request, tally = self._request, self._tally
+        if tally.is_closed:
+            return
+        assert request is not None
+        took = self._crowd.world.schedule.now - self._at
+        if isinstance(request, Put):
+            request.outcome()  # Nothing fails here, so an error is one of kvorum's.
+            tally.puts[took] += 1
+            self._rest()
+            return
+        found = request.outcome()
+        tally.gets[took] += 1
+        if found.known:  # The first one to come finds nothing.
+            tally.versions[len(found.values)] += 1
+        key = request.partition_key
+        self._submit(make_put(DEFAULT_TABLE, key, VALUE, found.context if found.known else None))

@@ -1,0 +1,124 @@
+"""Programs that follow atomic tables from other regions than home.
+
+There are no logs in their region. So the node that they ask passes each question on to one at home,
+which waits for a change in its place, and answers it like a program (``change_feed.py``). Only changes
+cross the distance then, and one question for each of them.
+"""
+
+from typing import Final
+
+from kvorum.errors import Overloaded, QuorumNotMet
+from kvorum.features.atomic.change_feed import LONGEST, OPEN_MAX, PATIENCE
+from kvorum.features.atomic.raft.primary_region import Home
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort, Environment, refused
+from kvorum.wire.codec import decode_answer, encode
+from kvorum.wire.framing import LENGTH_BYTES
+from kvorum.wire.messages import ControlRefused
+from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+
+LOOK_INTERVAL: Final = 100_000  # between two looks at whether those asked still answer
+
+
+class FarProgram(ClientPort):
+    """A node of another region, as one at home sees it: it asks for one of its programs."""
+
+    __slots__ = ("_env", "_member")
+
+    def __init__(self, env: Environment, member: int) -> None:
+        super().__init__()
+        self._env = env
+        self._member = member
+
+    def send(self, frame: bytes) -> None:
+        self._env.send(self._member, decode_answer(frame[LENGTH_BYTES:]))
+
+
+class _Relayed:
+    """The question of a program that a node at home is asked in its place."""
+
+    __slots__ = ("asked", "began_at", "client", "query", "until")
+
+    def __init__(self, client: ClientPort, query: ChangesQuery, now: int) -> None:
+        self.client = client
+        self.query = query
+        self.began_at = now
+        self.until = now + min(query.wait_ms * 1000, LONGEST)
+        self.asked = 0  # the member; 0: nobody yet
+
+
+class Relay:
+    """The questions that one node has passed on, and that have no answer yet."""
+
+    __slots__ = ("_core", "_home", "_last_number", "_looks", "_open")
+
+    def __init__(self, core: Core, home: Home) -> None:
+        self._core = core
+        self._home = home
+        self._open: dict[int, _Relayed] = {}  # by this node's number, which is below 0
+        self._last_number = 0
+        self._looks = False
+
+    def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
+        """Take the question of a program."""
+        if len(self._open) >= OPEN_MAX:
+            raise Overloaded(f"{OPEN_MAX} programs wait here for changes: the limit")
+        self._last_number -= 1  # Feeds count up.
+        self._open[self._last_number] = _Relayed(client, query, self._core.env.now)
+        self._look()
+
+    def _look(self) -> None:
+        """Ask for the programs for which nobody is asked, or nobody any more."""
+        env = self._core.env
+        for number, one in list(self._open.items()):
+            if one.client.closed:
+                del self._open[number]
+            elif one.asked not in self._home.answering():
+                self._ask_home(number, one)
+            elif env.now >= one.until + PATIENCE:
+                problem = QuorumNotMet(f"no node of {self._home.name} has answered in time")
+                self._finish(number, refused(one.query.request, problem))
+        if self._open and not self._looks:
+            self._looks = True
+            self._core.timers.at(env.now + LOOK_INTERVAL, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._looks = False
+        self._look()
+
+    def _ask_home(self, number: int, one: _Relayed) -> None:
+        env, query = self._core.env, one.query
+        wait_ms = max(1, (one.until - env.now) // 1000)
+        asked = ChangesQuery(number, query.table_id, query.position, wait_ms)
+        for member in self._home.answering():
+            if env.send(member, asked):
+                one.asked = member
+                return
+        one.asked = 0
+        if env.now >= one.began_at + PATIENCE:
+            self._finish(number, refused(query.request, QuorumNotMet(self._home.absence)))
+
+    def on_answer(self, member: int, answer: ChangesAnswer) -> None:
+        """Pass on what has changed."""
+        one = self._open.get(answer.request)
+        if one is not None and one.asked == member:
+            told = ChangesAnswer(one.query.request, answer.position, answer.changes)
+            self._finish(answer.request, encode(told))
+
+    def on_refused(self, member: int, refusal: ControlRefused) -> None:
+        """Pass on why a program is told nothing."""
+        one = self._open.get(refusal.request)
+        if one is not None and one.asked == member:
+            told = ControlRefused(one.query.request, refusal.code, refusal.text)
+            self._finish(refusal.request, encode(told))
+
+    def _finish(self, number: int, frame: bytes) -> None:
+        one = self._open.pop(number)
+        if not one.client.closed:
+            one.client.send(frame)
+
+    def end(self) -> None:
+        """Answer everybody: the node stops."""
+        for number, one in list(self._open.items()):
+            problem = QuorumNotMet("this node is stopping")
+            self._finish(number, refused(one.query.request, problem))

@@ -1,0 +1,131 @@
+"""Joins what serves atomic tables: the logs, their followers, and the requests of clients.
+
+Begin with ``features/atomic/raft/log.py``, which has the words: row, term, decided, applied, base.
+
+- **A dropped table:** its records go as those of others; the log keeps its changes for a day.
+- **A restore** writes through the logs. A key counts on from the index that it had, and programs
+  that follow a table learn that their place is of another history (``change_feed.py``).
+- **A clock that was set** names only the first row of a new log. Leaders are judged by the steady
+  clock, and rows are counted.
+"""
+
+from collections.abc import Callable, Mapping
+
+from kvorum.errors import Refused
+from kvorum.features.atomic.change_feed_relay import FarProgram, Relay
+from kvorum.features.atomic.raft.log_drain import LogDrain
+from kvorum.features.atomic.requests import AtomicRequests
+from kvorum.model.quorum import Resolution
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.feature import FromMember, NodePart, TableKind, TakeEntry
+from kvorum.protocol.request_handlers import Question, readers
+from kvorum.wire.batch_client import LATER, OP_LOG, OTHER_EPOCH
+from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
+from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote, LogWake
+
+
+class AtomicTables(NodePart):
+    """The part of a node that serves atomic tables."""
+
+    __slots__ = ("_replica", "_ring", "feeds", "relay", "requests", "seats")
+
+    def __init__(self, core: Core) -> None:
+        self._replica = core.replica
+        self._ring = core.ring
+        self.requests = AtomicRequests(core)
+        self.seats = self.requests.seats
+        self.feeds = self.requests.feeds
+        self.relay = Relay(core, self.seats.home)
+        if not (self.seats.home.is_here or self.seats.home.comes):
+            self.seats.follow_home()  # A crash may have come before the logs were dropped.
+
+    def questions(self) -> Mapping[type[Message], Question]:
+        return {ChangesQuery: Question(self._follow, readers)}
+
+    def messages(self) -> Mapping[type[Message], FromMember]:
+        take = self.seats.on_message
+        return {
+            LogClaim: take, LogVote: take, LogWake: take, LogTerms: take,
+            ChangesQuery: self._read, ChangesAnswer: self._on_answer,
+            ControlRefused: self.relay.on_refused,
+        }  # fmt: skip
+
+    def entries(self) -> Mapping[int, TakeEntry]:
+        return {OP_LOG: self._on_rows}
+
+    def kinds(self) -> Mapping[int, TableKind]:
+        return {Resolution.ATOMIC: self.requests}
+
+    def on_connected(self, member: int) -> None:
+        self.seats.on_open(member)
+
+    def on_disconnected(self, member: int) -> None:
+        self.seats.on_closed(member)
+
+    def on_topology(self, changed: list[int]) -> None:
+        if self.seats.home.on_topology():
+            self.seats.follow_home()
+        # The learners are those of another region, whose partitions move by themselves.
+        self.seats.on_topology(self._ring.affected if self.seats.home.moves else changed)
+
+    def on_partition_left(self, partition: int) -> None:
+        self.seats.drop(partition)
+
+    def on_forgotten(self, partitions: list[int] | None) -> None:
+        self.seats.on_forgotten(partitions)
+
+    def is_ready(self, partition: int) -> bool:
+        return self.seats.is_ready(partition)
+
+    def drain_writes(self) -> Callable[[], bool]:
+        return LogDrain(self.seats).is_done
+
+    def on_sweep(self) -> bool:
+        return self.requests.sweep()
+
+    def on_probe_interval(self) -> None:
+        self.seats.watch()
+
+    def on_stop(self) -> None:
+        self.feeds.end()
+        self.relay.end()
+
+    @property
+    def owes_answers(self) -> bool:
+        return self.requests.in_flight > 0
+
+    def describe(self, status: StatusAnswer) -> None:
+        status.partitions_led = len(self.seats.leads)
+        status.logs_behind = self.seats.behind
+
+    def _follow(self, client: ClientPort, query: ChangesQuery) -> None:
+        """Take the question of a program that follows a table."""
+        follow = self.feeds.on_query if self.seats.home.is_here else self.relay.on_query
+        follow(client, query)
+
+    def _read(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:
+        """Take a member's question: for its own programs at home, else for one far from there."""
+        if not query.wait_ms:
+            return self.feeds.read(query.request, query.table_id, query.position)
+        program = FarProgram(self.seats.env, member)
+        try:
+            self.feeds.on_query(program, query)
+        except Refused as error:
+            program.refuse(query.request, error)
+        return None
+
+    def _on_answer(self, member: int, answer: ChangesAnswer) -> None:
+        self.feeds.on_answer(member, answer)
+        self.relay.on_answer(member, answer)
+
+    def _on_rows(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
+        oldest = self.seats.home.oldest_epoch(partition)
+        if oldest > epoch:
+            return OTHER_EPOCH, oldest.to_bytes(4, "little")
+        if epoch > self.seats.epoch_of(partition):
+            self._replica.saw_newer = True
+            return LATER, b""
+        status = self.seats.on_rows(partition, epoch, body)
+        return status, self.seats.payload

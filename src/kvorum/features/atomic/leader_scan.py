@@ -1,0 +1,116 @@
+"""Reads the next records of an atomic table between two engine keys, at the partition's leader.
+
+So a query or a scan shows every change that was answered before it. The answer may have rows that
+are not decided yet, and waits until they are, like that to any get.
+
+The engine keys may also be those of rows in the partition's change log. So DynamoDB's streams read
+what is new at once, with the values that were there before. A leader that came late to the
+partition lacks old rows, and then another owner can be asked for them.
+"""
+
+from typing import Final
+
+import msgspec
+
+from kvorum.errors import OVERLOADED
+from kvorum.features.atomic.mutations import expires_by, is_alive
+from kvorum.features.atomic.raft.entry import (
+    LOG_KEY_BYTES,
+    log_key,
+    place_of_row,
+    records_of,
+    term_and_time,
+)
+from kvorum.features.atomic.raft.leader import Lead
+from kvorum.features.atomic.raft.log import Seat
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_RECORDS, TABLE_ID_OFFSET
+from kvorum.model.keyspace import SPACE_LOG
+from kvorum.model.records.record import HEAD_BYTES, NO_PUT_ID, Value, lww_record, pack_value
+from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
+
+NO_DOT: Final = bytes(16)
+LOG_ROWS: Final = 256  # read for one answer, most of them perhaps of other tables
+LOG_BYTES: Final = 256 << 10  # of these rows, and the one that goes beyond
+
+
+class SliceRead(msgspec.Struct, array_like=True, gc=False):
+    """The answer: all records of the table from one engine key to another, which is excluded."""
+
+    start: bytes
+    end: bytes
+    # Engine keys with their values, or with whole rows of the log, in the order of reading.
+    rows: list[tuple[bytes, bytes]]
+    time: int = 0  # of the last row of the log that was looked at, of whatever table
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+decode_slice_read: Final = msgspec.msgpack.Decoder(SliceRead).decode
+
+
+def place_of_slice(ring: Ring, start: bytes, end: bytes) -> bytes:
+    """Return an engine key of the partition that a slice is in; empty if there is no such slice."""
+    if start[:1] == SPACE_LOG and len(start) == len(end) == LOG_KEY_BYTES and start < end:
+        partition, _ = place_of_row(start)
+        return ring.partition_range(partition)[0] if partition < ring.partitions else b""
+    is_known = start[:1] == SPACE_RECORDS and len(start) > 2 and end > SPACE_RECORDS and start < end
+    return start if is_known else b""
+
+
+def read_slice(core: Core, lead: Lead, payload: bytes) -> bytes:
+    """Return a record whose value is the encoded ``SliceRead`` that a get asks for."""
+    seat, newest = lead.seat, lead.newest
+    _, _, key_length, _, reverse, _, _, table_id = unpack_get(payload, 0)
+    start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
+    end = payload[GET_HEAD_BYTES + key_length :]
+    if start[:1] == SPACE_LOG:
+        return read_log(core, seat, table_id, start, end, seat.last)
+    end = min(end, core.ring.partition_range(seat.number)[1])
+    if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:  # the records of one key
+        found = core.replica.slices.read(start, end, reverse != 0, False)
+    else:
+        found = core.replica.slices.read_table(table_id, start, end)
+    if found.damaged:
+        raise NotWritten(OVERLOADED, "a copy here is damaged, and is being repaired; try again")
+    copies = found.copies
+    newer = [key for key in newest if found.start <= key < found.end]
+    if newer:
+        copies = copies | {key: newest[key] for key in newer}
+        copies = {key: copies[key] for key in sorted(copies, reverse=reverse != 0)}
+    rows: list[tuple[bytes, bytes]] = []
+    for key, copy in copies.items():
+        if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
+            record = record_of(copy)
+            if is_alive(record) and not expires_by(record, core.env.wall):
+                rows.append((key, Value(record[HEAD_BYTES:]).data))
+    return _packed(SliceRead(found.start, found.end, rows))
+
+
+def read_log(core: Core, seat: Seat, table_id: bytes, start: bytes, end: bytes, last: int) -> bytes:
+    """Return a record whose value is a ``SliceRead`` of the log's rows, up to row ``last``.
+
+    It begins later than asked for if the rows there are gone or damaged, and at the end of the log
+    if that is before.
+    """
+    behind = log_key(seat.number, last + 1)
+    found = core.store.scan(start, min(end, behind), LOG_ROWS, False, LOG_BYTES)
+    first = min(found[0][0] if found else end, behind)
+    number = place_of_row(first)[1]
+    rows: list[tuple[bytes, bytes]] = []
+    time = 0
+    for key, row in found:
+        if key != log_key(seat.number, number):
+            break  # One in between is damaged.
+        number += 1
+        time = term_and_time(row)[1]
+        records = records_of(row)
+        if records and records[0][0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
+            rows.append((key, row))
+    return _packed(SliceRead(first, log_key(seat.number, number), rows, time))
+
+
+def _packed(read: SliceRead) -> bytes:
+    return lww_record(pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", _encode(read)))

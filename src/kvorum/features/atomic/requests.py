@@ -1,0 +1,637 @@
+"""The requests of clients for atomic tables: the leader of the key's partition serves them.
+
+Any other node passes a request on: to the leader that it hears, if it is an owner, and else to an
+owner. An owner that hears no leader claims the lead, and keeps the request until it leads or hears
+of another leader.
+
+A put can be sent to several nodes, one after another, as its row has its id. Owners remember the
+ids, so whoever leads knows a put that was written before, and answers it by its row.
+
+A request that this node does not forward gets its response in ``finish``, which never refuses a
+put that is or was in the log.
+"""
+
+from collections import deque
+from typing import Final
+
+from librt.strings import BytesWriter
+
+from kvorum.errors import BAD_REQUEST, CONFLICT, NOT_OWNER, OUT_OF_TIME, OVERLOADED, QUORUM_NOT_MET
+from kvorum.features.atomic.change_feed import Feeds
+from kvorum.features.atomic.dynamodb_storage import dynamodb_storage_refusal
+from kvorum.features.atomic.leader_scan import place_of_slice, read_slice
+from kvorum.features.atomic.mutations import (
+    call,
+    check_condition,
+    context_of,
+    expires_by,
+    function_of,
+    is_alive,
+    next_index,
+    next_value,
+    row_of,
+)
+from kvorum.features.atomic.raft.entry import (
+    BEFORE,
+    EXPIRED,
+    REFUSED,
+    copy_before,
+    is_refusal,
+    records_of,
+)
+from kvorum.features.atomic.raft.groups import Seats
+from kvorum.features.atomic.raft.leader import Lead, Resting
+from kvorum.features.atomic.raft.log import NOBODY, Seat
+from kvorum.features.atomic.raft.primary_region import Home
+from kvorum.features.atomic.relay_flags import is_relayed, marked
+from kvorum.model.binary import write_u64_be
+from kvorum.model.keyspace import SPACE_LOG
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.record import (
+    EXPIRES,
+    HEAD_BYTES,
+    NO_PUT_ID,
+    Value,
+    lww_record,
+    pack_value,
+)
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, partition_key_of, record_of
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort, note_latency
+from kvorum.protocol.feature import TableKind
+from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
+from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.protocol.requests.validation import (
+    FROM_THE_FUTURE,
+    FULL,
+    OTHER_PUT,
+    TOO_LATE,
+    bad_get,
+    bad_put,
+)
+from kvorum.storage.engine import EngineFailed
+from kvorum.wire.batch_client import AWAITED_FOR
+from kvorum.wire.client_frames import (
+    AGAIN,
+    CHANGE,
+    DEFAULT,
+    FORWARDED,
+    FOUND,
+    GET_HEAD_BYTES,
+    LEVEL_DISK,
+    RESOLUTION_SHIFT,
+    SLICE,
+    WHOLE_RECORD,
+    PutRequest,
+    get_ok_frame,
+    put_ok_frame,
+    refused_frame,
+    refused_with,
+    unknown_frame,
+    unpack_get,
+)
+from kvorum.wire.framing import GET, LENGTH_BYTES, UNKNOWN
+from kvorum.wire.framing import REFUSED as REFUSED_FRAME
+
+REFUSED_BEFORE: Final = (
+    "the key has changed or expired, or another condition of the write failed; nothing was written"
+)
+ATOMIC_ANSWER: Final = Resolution.ATOMIC << RESOLUTION_SHIFT
+FORGOTTEN: Final = "this put may have been written before, and nobody knows any more; read the key"
+NO_TIME_LEFT: Final = "no majority of the owners has answered in time"
+NO_LEADER: Final = "the leader of the key's partition did not take the request in time"
+RETRY_PAUSE_US: Final = 20_000  # before a request that the leader did not take is routed again
+
+
+class AtomicRequest(Resting):
+    """One request of a client, until it has its answer."""
+
+    __slots__ = (
+        "client", "key", "may_be_written", "number", "partition", "payload", "put", "record",
+        "refusal", "requests", "started_at", "table_id",
+    )  # fmt: skip
+
+    def __init__(
+        self, requests: "AtomicRequests", client: ClientPort, number: int, table_id: bytes,
+        key: bytes, payload: bytes, put: PutRequest | None,
+    ) -> None:  # fmt: skip
+        super().__init__()
+        self.requests = requests
+        self.client = client
+        self.number = number
+        self.table_id = table_id
+        self.key = key  # the engine key
+        self.partition = requests.seats.ring.partition_of_engine_key(key)
+        self.payload = payload
+        self.put = put  # None: it is a get
+        self.started_at = requests.env.now
+        self.record = b""  # what is there, or was written
+        self.refusal = ""  # why what is there does not let the put be written
+        # The put is or was in this node's log. This is never reset: an entry that a new leader has
+        # removed here can survive on another owner, and be committed later.
+        self.may_be_written = False
+
+    def on_decided(self, lead: Lead) -> None:
+        self.requests.answer(self, lead)
+
+    def on_lost(self) -> None:
+        """Ask the next leader, who knows whether the row was decided."""
+        self.requests.route(self)
+
+    def on_not_taken(self) -> None:
+        """Take the request back from the forwarder, because the leader is stopping or gone."""
+        self.requests.retry_later(self)
+
+
+class AtomicRequests(TableKind):
+    """The requests for atomic tables that have no answer yet, on one node."""
+
+    __slots__ = (
+        "_core", "_forwarder", "_requests", "_retries", "_table", "_waiting", "config", "env",
+        "feeds", "in_flight", "seats",
+    )  # fmt: skip
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.env = core.env
+        self.config = core.config
+        self._forwarder = core.forwarder
+        self._requests = core.requests  # those for other tables, which have the same limits
+        self._table = core.registry.live
+        self.seats = Seats(core, self)
+        self.feeds = Feeds(core, self.seats)
+        self._waiting: dict[int, list[AtomicRequest]] = {}  # by partition: for a leader
+        # Requests that the leader did not take, each with the time at which it is routed again.
+        self._retries: deque[tuple[int, AtomicRequest]] = deque()
+        self.in_flight = 0
+
+    # From clients.
+
+    def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
+        """Take a get or put of a client, or of a node that forwards it."""
+        request = self._get(client, payload) if put is None else self._put(client, put)
+        if request is None:
+            return
+        if (
+            client.in_flight >= self._requests.requests_in_flight_per_client_max
+            or self.in_flight >= self._requests.requests_in_flight_max
+        ):
+            self.env.counters.overloads += 1
+            refuse(self._core, client, payload, OVERLOADED, FULL)
+            return
+        client.in_flight += 1
+        self.in_flight += 1
+        self.route(request)
+
+    def _get(self, client: ClientPort, payload: bytes) -> AtomicRequest | None:
+        _, flags, key_length, number, r, _, sort_length, table_id = unpack_get(payload, 0)
+        key_end = GET_HEAD_BYTES + key_length
+        if flags & SLICE:
+            start = payload[GET_HEAD_BYTES:key_end]
+            key = place_of_slice(self.seats.ring, start, payload[key_end:])
+            if not key:
+                refuse(self._core, client, payload, BAD_REQUEST, "the slice is malformed")
+            elif start[:1] == SPACE_LOG and r:
+                self.feeds.on_old_rows(client, payload, key, r)
+            else:
+                return AtomicRequest(self, client, number, table_id, key, payload, None)
+            return None
+        config = self.config
+        if (
+            not 0 < key_length <= config.partition_key_bytes_max
+            or sort_length > config.sort_key_bytes_max
+        ):
+            code, text = bad_get(config, self.seats.ring.n, key_length, sort_length, r)
+            refuse(self._core, client, payload, code, text)
+            return None
+        if r > 1:
+            text = f"r={r}: an atomic table always reads the last value; leave r out"
+            refuse(self._core, client, payload, BAD_REQUEST, text)
+            return None
+        locator = self._requests.locator
+        key = locator.engine_key(table_id, payload[GET_HEAD_BYTES:key_end], payload[key_end:])
+        return AtomicRequest(self, client, number, table_id, key, payload, None)
+
+    def _put(self, client: ClientPort, put: PutRequest) -> AtomicRequest | None:
+        limits = self._requests
+        text, code = "", BAD_REQUEST
+        if (
+            not 0 < put.key_length <= limits.partition_key_bytes_max
+            or put.sort_length > limits.sort_key_bytes_max
+            or put.value_bytes > limits.value_bytes_max
+            or put.context_length > limits.context_bytes_max
+        ):
+            code, text = bad_put(self.config, self.seats.ring.n, put)
+        elif put.w or put.durability != DEFAULT or put.sloppy != DEFAULT:
+            text = (
+                "an atomic table always writes to the disks of a majority of the owners; leave w, "
+                "durability and sloppy out"
+            )
+        else:
+            text = dynamodb_storage_refusal(self._table(put.table_id), put)
+        if text:
+            refuse(self._core, client, put.payload, code, text)
+            return None
+        sort_key = put.sort_key if put.sort_length else b""
+        key = self._requests.locator.engine_key(put.table_id, put.partition_key, sort_key)
+        return AtomicRequest(self, client, put.number, put.table_id, key, put.payload, put)
+
+    # Where a request goes.
+
+    def route(self, request: AtomicRequest) -> None:
+        """Serve a request, pass it on, or keep it until there is a leader."""
+        number, seats = request.partition, self.seats
+        lead = seats.leads.get(number)
+        if lead is not None:
+            self._serve(request, lead)
+            return
+        flags = request.payload[1]
+        if seats.home.owned[number] >= 0:
+            seat = seats.open(number)
+            leader = seats.led_by(seat) or seats.home.first_in_reach(number)
+            if leader not in (NOBODY, seats.me) and not is_relayed(request.payload):
+                self._forward(request, True, [seats.me, leader])
+            else:
+                self._wait(request, seat)
+        elif flags & FORWARDED and (seats.home.is_here or is_relayed(request.payload)):
+            self._fail(request, NOT_OWNER, "this node does not own the key's partition")
+        elif not seats.home.is_here:
+            order = seats.home.route(number)
+            if order:  # Who has sent it on may not know yet where home is.
+                self._forward(request, flags & FORWARDED != 0, order)
+            else:
+                self._waiting.setdefault(number, []).append(request)
+        else:
+            replicas = self._requests.replica_sets.of(request.key)
+            self._forward(request, False, replicas.route(False))
+
+    def _forward(self, request: AtomicRequest, to_leader: bool, order: list[int]) -> None:
+        payload = request.payload
+        if self._forwarder.is_full(len(payload)):
+            self._fail(request, OVERLOADED, FULL)
+            return
+        self.in_flight -= 1  # The forwarder counts it now.
+        # An owner takes part in the next election, so it can wait for the result.
+        is_owner = self.seats.home.owned[request.partition] >= 0
+        self._forwarder.forward(
+            request.client,
+            request.number,
+            marked(payload, to_leader),
+            order,
+            request.may_be_written,
+            request.started_at,
+            request.on_not_taken if is_owner else None,
+        )
+
+    def retry_later(self, request: AtomicRequest) -> None:
+        """Route a request again after a pause, in which another owner may become the leader."""
+        self.in_flight += 1
+        self._retries.append((self.env.now + RETRY_PAUSE_US, request))
+
+    def _wait(self, request: AtomicRequest, seat: Seat) -> None:
+        self._waiting.setdefault(seat.number, []).append(request)
+        self.seats.claim_if_unheard(seat)
+
+    def on_leader(self, seat: Seat) -> None:
+        """Go on with the requests that have waited for a leader."""
+        for request in self._waiting.pop(seat.number, ()):
+            if seat.number in self.seats.leads:
+                self.route(request)
+            else:
+                self._forward(request, True, [seat.leader])
+
+    def on_led_elsewhere(self, seat: Seat, member: int) -> None:
+        """Pass requests on to an owner that hears a leader, which this node does not."""
+        if self.seats.led_by(seat) == NOBODY:
+            for request in self._waiting.pop(seat.number, ()):
+                self._forward(request, False, [member])
+
+    # At the leader.
+
+    def _serve(self, request: AtomicRequest, lead: Lead) -> None:
+        """Find the answer in the newest row of the key, and have it wait for its decision."""
+        put = request.put
+        request.refusal = ""
+        try:
+            if request.payload[0] == GET and request.payload[1] & SLICE:
+                try:
+                    request.record = read_slice(self._core, lead, request.payload)
+                except EngineFailed as error:
+                    raise NotWritten(OVERLOADED, str(error) or "the engine is away") from None
+                lead.rest(request, False)
+                return
+            record = self._newest(request.key, lead, put)
+            if record and record[1] & EXPIRES:
+                self._delete_expired(request.key, self._partition_key(request), lead)
+                record = self._newest(request.key, lead)
+            if put is None:
+                request.record = record
+                lead.rest(request, False)
+            elif not self._is_answered(request, put, lead):
+                self._write(request, put, record, lead)
+        except NotWritten as refusal:
+            if refusal.code == CONFLICT:
+                request.refusal = refusal.text
+                record = request.record = self._newest(request.key, lead)
+                assert put is not None
+                if put.again & AGAIN:  # The row has the answer to all copies of the put.
+                    copy = pack_copy(NO_OWN, put.partition_key, record)
+                    there = [(request.key, copy)] if record else []
+                    lead.append(put.put_id, there, REFUSED)
+                lead.rest(request, put.again & AGAIN != 0)
+            else:
+                self._fail(request, refusal.code, refusal.text)
+
+    def _newest(self, key: bytes, lead: Lead, put: PutRequest | None = None) -> bytes:
+        """Return the record in the key's last row, decided or not; empty if there is none.
+
+        A damaged record counts as none for a ``put`` that replaces whatever is there.
+        """
+        copy = lead.newest.get(key)
+        if copy is None:
+            copy = self._core.records.get(key)
+        if copy is None or (not copy and put is not None and _replaces_all(put)):
+            return b""
+        if not copy:
+            raise NotWritten(
+                OVERLOADED, "the copy here is damaged, and is being repaired; try again"
+            )
+        return record_of(copy)
+
+    def may_reap(self, key: bytes, record: bytes) -> bool:
+        """Return whether a reap round may remove a record that has ended.
+
+        It may once the row of the delete has left the log here, as rows can be
+        sent again; other regions have none. A value that has expired is deleted by the leader
+        first.
+        """
+        if is_alive(record):
+            self.on_expired(key, self._core.records.get(key) or b"")
+            return False
+        seat = self.seats.find(self._core.ring.partition_of_engine_key(key))
+        return not self.seats.home.is_here if seat is None else row_of(record) <= seat.base
+
+    def is_deleted(self, record: bytes) -> bool:
+        return not is_alive(record)  # Its clock is an index.
+
+    def repair(self, key: bytes) -> None:
+        """Write a damaged record anew from the log."""
+        self.seats.repair(key)
+
+    def on_expired(self, key: bytes, copy: bytes) -> None:
+        """Delete a value that has expired, if this node leads its partition."""
+        lead = self.seats.leads.get(self._core.ring.partition_of_engine_key(key))
+        if lead is not None and copy and self._core.store.writable:
+            self._delete_expired(key, partition_key_of(copy), lead)
+
+    def _delete_expired(self, key: bytes, partition_key: bytes, lead: Lead) -> None:
+        """Delete the value if it has expired. Clients see that only once the delete is decided."""
+        record = self._newest(key, lead)
+        if record and expires_by(record, self.env.wall):
+            row = lead.seat.last + 1
+            index = next_index(record, lead.seat.next_index)
+            gone = pack_value(_dot(lead.term, row), index, 0, NO_PUT_ID, True, b"", b"")
+            self._append(lead, key, partition_key, lww_record(gone), NO_PUT_ID, EXPIRED, record)
+
+    def _is_answered(self, request: AtomicRequest, put: PutRequest, lead: Lead) -> bool:
+        """Answer a put that was written before, or may have been; return False for any other."""
+        seat = lead.seat
+        number = seat.written.get(put.put_id)
+        if number is not None:
+            row = seat.row(number)
+            if row:
+                self.env.counters.retries_known += 1
+                self._answer_again(request, put, row)
+                lead.rest(request, True)
+            else:
+                self.finish(request, unknown_frame(request.number, FORGOTTEN))
+            return True
+        age = self._requests.steady_base + self.env.now - put.first_sent
+        window = self._requests.put_ids.window
+        if -age > window:
+            raise NotWritten(OUT_OF_TIME, FROM_THE_FUTURE)
+        if age > window:
+            self.env.counters.retries_expired += 1
+            self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
+            return True
+        if put.first_sent <= seat.written_since:
+            self.finish(request, unknown_frame(request.number, FORGOTTEN))
+            return True
+        return False
+
+    def _answer_again(self, request: AtomicRequest, put: PutRequest, row: bytes) -> None:
+        """Find the answer to a put whose row was written before."""
+        records = records_of(row)
+        if records and records[0][0] != request.key:
+            raise NotWritten(BAD_REQUEST, OTHER_PUT)
+        request.record = record_of(records[0][1]) if records else b""
+        if is_refusal(row):
+            request.refusal = REFUSED_BEFORE
+        else:
+            request.may_be_written = True
+        function = function_of(put)
+        if function is not None:
+            copy = copy_before(row)
+            before = record_of(copy) if copy else b""
+            try:
+                request.record = call(function, put, before, _dot(0, 0), 0)[1]
+            except NotWritten as refusal:
+                request.refusal = refusal.text
+
+    def _write(self, request: AtomicRequest, put: PutRequest, record: bytes, lead: Lead) -> None:
+        """Compute the change that a put makes, and write it into the log."""
+        table = self._table(put.table_id)
+        if table is None:
+            raise NotWritten(BAD_REQUEST, "the table has been dropped")
+        if not self._core.store.writable or self.seats.home.missing(request.partition):
+            # Another owner may have room, or reach a majority. This one claims nothing before it
+            # does, too.
+            self.seats.step_down(lead.seat)
+            self.route(request)
+            return
+        check_condition(put, request.key, record)
+        row = lead.seat.last + 1
+        dot, index = _dot(lead.term, row), next_index(record, lead.seat.next_index)
+        function = function_of(put)
+        if function is not None:
+            value, request.record = call(function, put, record, dot, index)
+            request.may_be_written = True
+            written = lww_record(value)
+            self._append(lead, request.key, put.partition_key, written, put.put_id, 0, record)
+            lead.rest(request, True)
+            return
+        ttl = self._requests.lifetime(put.ttl, table.ttl_seconds)
+        expiry = self.env.wall + ttl if ttl else 0
+        value = next_value(put, record, dot, index, expiry, table.max_record_bytes - HEAD_BYTES)
+        request.record = record
+        if value:
+            if put.flags & WHOLE_RECORD:
+                self._check_restored(value, index, lead)
+            request.may_be_written = True
+            record = request.record = lww_record(value)
+            self._append(lead, request.key, put.partition_key, record, put.put_id, 0)
+        lead.rest(request, value != b"")
+
+    def _check_restored(self, value: bytes, index: int, lead: Lead) -> None:
+        """Refuse a restored record whose index is above its row if an owner expects its row."""
+        members = [each.member for each in lead.followers]
+        if Value(value).clock > index and not self.seats.take_any_row(members):
+            raise NotWritten(
+                OVERLOADED,
+                "an owner runs an older kvorum, which cannot take this record of an atomic table: "
+                "upgrade all nodes before the restore",
+            )
+
+    def _append(
+        self, lead: Lead, key: bytes, partition_key: bytes, record: bytes, put_id: bytes,
+        flags: int, before: bytes = b"",
+    ) -> None:  # fmt: skip
+        records = [(key, pack_copy(NO_OWN, partition_key, record))]
+        if is_alive(before):
+            records.append((key, pack_copy(NO_OWN, partition_key, before)))
+            flags |= BEFORE
+        lead.append(put_id, records, flags)
+
+    def _partition_key(self, request: AtomicRequest) -> bytes:
+        if request.put is not None:
+            return request.put.partition_key
+        length = request.payload[2] | request.payload[3] << 8
+        return request.payload[GET_HEAD_BYTES : GET_HEAD_BYTES + length]
+
+    # Answers.
+
+    def answer(self, request: AtomicRequest, lead: Lead) -> None:
+        """Answer a request: the last row that it depends on is decided."""
+        put, number, me = request.put, request.number, self.seats.me
+        holders = lead.holders(request.row)
+        counters = self.env.counters
+        if request.refusal:
+            found = self._found(request, lead, holders)[LENGTH_BYTES:]
+            self.finish(request, refused_with(number, CONFLICT, request.refusal, found))
+            return
+        note_latency(self.env, self.env.now - request.started_at)
+        if put is None:
+            counters.gets_ok += 1
+        else:
+            counters.puts_ok += 1
+        if put is None or put.flags & CHANGE:
+            self.finish(request, self._found(request, lead, holders))
+            return
+        acks = lead.replicas.acks(holders, 0, LEVEL_DISK)
+        if put.is_touch and not is_alive(request.record):
+            acks = b""  # There was nothing to touch.
+        context = context_of(request.key, request.record)
+        self.finish(request, put_ok_frame(number, me, lead.replicas.n // 2 + 1, acks, context))
+
+    def _found(self, request: AtomicRequest, lead: Lead, holders: int) -> bytes:
+        """Return the answer to a get of what the request has found."""
+        record = request.record
+        flags = ATOMIC_ANSWER | FOUND if record else ATOMIC_ANSWER
+        names = lead.replicas.names(holders)
+        context = context_of(request.key, record)
+        return get_ok_frame(
+            request.number, flags, self.seats.me, names, context, 1 if record else 0,
+            record[HEAD_BYTES:],
+        )  # fmt: skip
+
+    def finish(self, request: AtomicRequest, frame: bytes) -> None:
+        """Count and send the response to an admitted request.
+
+        A put that may have been written is never refused, whatever the caller has passed.
+        """
+        if request.may_be_written:
+            frame = allowing_for_write(frame)
+        counters, kind = self.env.counters, frame[LENGTH_BYTES]
+        if kind == UNKNOWN:
+            counters.puts_unknown += 1
+        elif kind == REFUSED_FRAME and request.put is None:
+            counters.gets_refused += 1
+        elif kind == REFUSED_FRAME:
+            counters.puts_refused += 1
+        count_response(self._core, request.client, request.payload, frame, request.started_at)
+        self.in_flight -= 1
+        request.client.answer(frame)
+
+    # Time.
+
+    def sweep(self) -> bool:
+        """End overdue requests, and go on with the others; return whether there are any."""
+        limit = self.env.now - self.config.request_timeout_ms * 1000
+        patience = self.env.now - AWAITED_FOR
+        for lead in list(self.seats.restless.values()):
+            resting = lead.resting
+            while resting:
+                request = resting[0]
+                assert isinstance(request, AtomicRequest)
+                if request.started_at > limit:
+                    if request.started_at <= patience and self.seats.home.missing(lead.seat.number):
+                        self.seats.step_down(lead.seat)  # What rests waits for a leader now.
+                    break
+                resting.popleft()
+                self._give_up(request, NO_TIME_LEFT)
+        while self._retries and self._retries[0][0] <= self.env.now:
+            returned = self._retries.popleft()[1]
+            if returned.started_at <= limit:
+                self._give_up(returned, NO_LEADER)
+            else:
+                self.route(returned)
+        for number, waiting in list(self._waiting.items()):
+            self._look_after(number, waiting, limit)
+        busy = self.seats.look()
+        return busy or self.in_flight > 0
+
+    def _look_after(self, number: int, waiting: list[AtomicRequest], limit: int) -> None:
+        """End requests that wait for a leader in vain; claim the lead for the others."""
+        home = self.seats.home
+        if not home.is_here:
+            self._look_home(number, waiting, home)
+            return
+        if home.owned[number] < 0:  # It has moved on, or home has come to this region.
+            for request in self._waiting.pop(number):
+                self.route(request)
+            return
+        missing = self.seats.home.missing(number)
+        patience = self.env.now - AWAITED_FOR if missing else limit
+        while waiting and waiting[0].started_at <= patience:
+            request = waiting.pop(0)
+            text = f"no majority of the owners is in reach: {missing} missing" if missing else ""
+            self._give_up(request, text or NO_TIME_LEFT)
+        if waiting:
+            self.seats.claim_if_unheard(self.seats.open(number))
+        else:
+            self._waiting.pop(number, None)
+
+    def _look_home(self, number: int, waiting: list[AtomicRequest], home: Home) -> None:
+        """Pass requests on once home answers; end those that have waited for that in vain."""
+        patience = self.env.now - AWAITED_FOR
+        while waiting and (home.route(number) or waiting[0].started_at <= patience):
+            request = waiting.pop(0)
+            if home.route(number):
+                self.route(request)
+            else:
+                self._give_up(request, home.absence)
+        if not waiting:
+            self._waiting.pop(number, None)
+
+    def _give_up(self, request: AtomicRequest, text: str) -> None:
+        """End a request that no majority of the owners can serve."""
+        if request.put is not None:
+            text += "; nothing was written"  # ``finish`` removes this where it is not certain.
+        self._fail(request, QUORUM_NOT_MET, text)
+
+    def _fail(self, request: AtomicRequest, code: int, text: str) -> None:
+        """End a request as refused or, if it may have been written, with an unknown outcome."""
+        self.finish(request, refused_frame(request.number, code, text))
+
+
+def _replaces_all(put: PutRequest) -> bool:
+    """Return whether the outcome of a put does not depend on what is there."""
+    return not (put.flags & (CHANGE | WHOLE_RECORD) or put.is_touch or put.context_length)
+
+
+def _dot(term: int, row: int) -> bytes:
+    """Return the dot of the value that a row writes."""
+    made = BytesWriter()
+    write_u64_be(made, term)
+    write_u64_be(made, row)
+    return made.getvalue()

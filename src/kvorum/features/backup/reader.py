@@ -1,0 +1,141 @@
+"""Reads whole records for clients that take a backup.
+
+A client asks the owners of some partitions for the hashes of their leaves, and reads the leaves
+that it lacks, page by page. If the hashes have not changed afterwards, it has the records of one
+moment. Reading is background work and shares its budget; hashes are answered at once.
+
+Restoring needs no node's help: a client writes the records. Values expire at the moments that they
+had, so a clock that is off makes none of them last longer.
+"""
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from kvorum.errors import BadRequest, Overloaded
+from kvorum.features.backup.last_backup import LastBackup
+from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
+from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
+from kvorum.protocol.request_handlers import Question
+from kvorum.storage.engine import EngineFailed
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import Message, StatusAnswer, TablesUpdate
+from kvorum.wire.messages.backup import (
+    BackupQuery,
+    CopyAnswer,
+    CopyQuery,
+    HashesAnswer,
+    HashesQuery,
+)
+
+PAGE_ROWS_MAX: Final = 2_000
+PAGE_BYTES_MAX: Final = 512 << 10
+PAGES_MAX: Final = 64  # under way at a time
+
+
+class BackupReader(Task, NodePart):
+    """Answers the queries of clients that take a backup."""
+
+    __slots__ = ("_allowance", "_core", "_last", "_pages")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._pages: deque[Iterator[int]] = deque()  # ``_read`` for each
+        self._allowance = 0  # units for the present step
+        self._last = LastBackup(core)
+
+    def questions(self) -> Mapping[type[Message], Question]:
+        return {HashesQuery: Question(self.on_query), CopyQuery: Question(self.on_query)}
+
+    def messages(self) -> Mapping[type[Message], FromMember]:
+        return {TablesUpdate: self._last.on_told}
+
+    def on_connected(self, member: int) -> None:
+        self._last.tell(member)
+
+    def describe(self, status: StatusAnswer) -> None:
+        self._last.describe(status)
+
+    def on_query(self, client: ClientPort, query: BackupQuery) -> None:
+        """Answer a query, or begin to read a page."""
+        if isinstance(query, HashesQuery):
+            if query.ended or query.incomplete_ended:
+                self._last.on_backup(query)
+            client.send(encode(self._hashes(query)))
+            return
+        leaves = query.leaves
+        if leaves != sorted(set(leaves)) or not leaves or not 0 <= leaves[0] <= leaves[-1] < LEAVES:
+            raise BadRequest(f"leaves: must be one or more, ascending, and lie below {LEAVES}")
+        if len(self._pages) >= PAGES_MAX:
+            raise Overloaded(f"{PAGES_MAX} pages of backups are being read here")
+        self._pages.append(self._read(client, query))
+        self._core.background.wake(self)
+
+    def _hashes(self, query: HashesQuery) -> HashesAnswer:
+        trees, partitions = self._core.records.trees, self._core.partitions
+        shift = partitions.ring.shift
+        known = [
+            number
+            for number in query.partitions
+            if 0 <= number < partitions.ring.partitions
+            and partitions.owned[number] >= 0
+            and trees.first_stale(number << shift, number + 1 << shift) == NO_LEAF
+        ]
+        hashes = b"".join([trees.encoded(number << shift, number + 1 << shift) for number in known])
+        behind = [number for number in known if partitions.behind[number]]
+        return HashesAnswer(query.request, known, hashes, behind, self._core.env.wall)
+
+    def work_for(self, allowance: int) -> int:
+        """Read slices for one page after the other."""
+        cost = 0
+        while self._pages and cost < allowance:
+            self._allowance = allowance - cost
+            page = self._pages.popleft()
+            spent = next(page, 0)
+            if spent:
+                self._pages.append(page)
+                cost += spent
+        return cost
+
+    def _read(self, client: ClientPort, query: CopyQuery) -> Iterator[int]:
+        """Read a page and send it; yield the cost of each slice."""
+        walk = Walk(self._core.store)
+        rows: list[tuple[bytes, bytes]] = []
+        size = 0
+        for first, end in spans_of(query.leaves, 0):
+            walk.begin(max(leaf_start(first), query.start), leaf_start(end))
+            while not walk.done:
+                if len(rows) >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
+                    self._send_page(client, query, rows, walk.at)
+                    return
+                if client.closed:
+                    return
+                try:
+                    some = walk.read(min(self._allowance // RECORD_READ + 1, ROWS_MAX))
+                except EngineFailed as error:
+                    problem = Overloaded(str(error) or "the engine has failed")
+                    client.refuse(query.request, problem)
+                    return
+                for key, copy in some:
+                    rows.append((key, with_own(copy, NO_OWN)))
+                    size += len(key) + len(copy)
+                yield walk.cost + len(some) * RUN_SENT
+        self._send_page(client, query, rows, b"")
+
+    def _send_page(
+        self, client: ClientPort, query: CopyQuery, rows: list[tuple[bytes, bytes]],
+        following: bytes,
+    ) -> None:  # fmt: skip
+        """Answer with a page, unless its records are those of a copy out of use."""
+        partitions = self._core.partitions
+        for number in [leaf >> partitions.ring.shift for leaf in query.leaves]:
+            if partitions.owned[number] < 0:
+                problem = Overloaded(f"partition {number} is not served here")
+                client.refuse(query.request, problem)
+                return
+        client.send(encode(CopyAnswer(query.request, rows, following)))

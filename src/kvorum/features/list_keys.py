@@ -1,0 +1,306 @@
+"""Lists the keys of a table, page by page, in the order of the ring.
+
+Each part of the ring is read from one replica, so a listing is not the result of a quorum. The
+replica is chosen in this order:
+
+1. an owner in this region that has caught up, preferably this node;
+2. an owner in another region that has caught up;
+3. an owner in this region that is still catching up, unless it has never been complete and another
+   region may have more. In that case the listing fails, because it could omit any number of keys.
+
+A page ends when it is full, or when many records were read for it, so that the client sees
+progress.
+
+Reading is background work and shares its budget.
+
+Nothing is kept between two pages: a restore, and tables that are dropped or moved, show in the next
+one. No clock has a say.
+"""
+
+from collections import deque
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from kvorum.errors import BadRequest, Overloaded
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.records.record import holds_value
+from kvorum.model.records.stored_record import partition_key_of, record_offset
+from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort, first_number
+from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.replicas.partition_state import ANYBODY
+from kvorum.protocol.replicas.scanner import ROWS_MAX
+from kvorum.protocol.replicas.table_scanner import TableWalk
+from kvorum.protocol.request_handlers import Question, readers
+from kvorum.storage.engine import EngineFailed
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.listing import (
+    CATCHING_UP,
+    KeyPair,
+    KeysAnswer,
+    KeysQuery,
+    LocalKeys,
+    LocalKeysAnswer,
+)
+
+PAGE_KEYS_MAX: Final = 1000
+PAGE_BYTES_MAX: Final = 256 << 10  # keys on one page
+EXAMINED_MAX: Final = 4096  # records, about, that one owner reads for one page
+PATIENCE: Final = 3_000_000  # for an owner's answer
+LISTINGS_MAX: Final = 64  # of clients, and as many of other members, at a time
+NOT_SERVED: Final = "not served here"
+
+
+class _Scan:
+    """The scan of one range in this node's records, for another member or for a page of its own."""
+
+    __slots__ = ("examined", "keys", "member", "query", "size", "walk")
+
+    def __init__(self, member: int, query: LocalKeys, walk: TableWalk) -> None:
+        self.member = member  # who asks
+        self.query = query
+        self.walk = walk
+        self.keys: list[KeyPair] = []
+        self.size = 0
+        self.examined = 0
+
+    @property
+    def done(self) -> bool:
+        return (
+            self.walk.done
+            or len(self.keys) >= self.query.limit
+            or self.size > PAGE_BYTES_MAX
+            or self.examined >= EXAMINED_MAX
+        )
+
+
+class _Page:
+    """One query of a client, until its page is complete."""
+
+    __slots__ = ("catching_up", "client", "end", "keys", "query", "size", "start", "tried")
+
+    def __init__(self, client: ClientPort, query: KeysQuery) -> None:
+        self.client = client
+        self.query = query
+        self.keys: list[KeyPair] = []
+        self.size = 0
+        self.start = query.start or SPACE_RECORDS
+        self.end = b""  # of the range that the present owner is asked for
+        self.tried: dict[int, None] = {}  # owners already asked for this range
+        self.catching_up: list[int] = []  # those of them that refused because they are catching up
+
+
+class Listing(Task, NodePart):
+    """All listings under way on this node, for its clients and for other members."""
+
+    __slots__ = ("_asked", "_core", "_number", "_scans", "open")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._number = first_number(core.env)
+        self._asked: dict[int, _Page] = {}  # number of a query to an owner -> its page
+        self._scans: deque[_Scan] = deque()
+        self.open = 0  # pages of clients
+
+    def questions(self) -> Mapping[type[Message], Question]:
+        return {KeysQuery: Question(self.on_query, readers, is_counted=True)}
+
+    def messages(self) -> Mapping[type[Message], FromMember]:
+        return {LocalKeys: self.on_local_keys, LocalKeysAnswer: self.on_local_answer}
+
+    # Requests of clients.
+
+    def on_query(self, client: ClientPort, query: KeysQuery) -> None:
+        """Start a page."""
+        self._core.tables.live(query.table_id)
+        if not 1 <= query.limit <= PAGE_KEYS_MAX:
+            raise BadRequest(f"limit {query.limit}: must lie between 1 and {PAGE_KEYS_MAX}")
+        if query.start and not SPACE_RECORDS < query.start < SPACE_HINTS:
+            raise BadRequest("start: must be where an earlier page ended, or empty")
+        if self.open >= LISTINGS_MAX:
+            raise Overloaded(f"{self.open} listings are under way here, which is the limit")
+        self.open += 1
+        self._go_on(_Page(client, query))
+
+    def _go_on(self, page: _Page) -> None:
+        """Ask an owner for the next range, or another owner if the last one failed."""
+        core = self._core
+        if page.client.closed:
+            self.open -= 1
+            return
+        partition = core.ring.partition_of_engine_key(page.start.ljust(3, b"\0"))
+        near = sorted(core.ring.owners(partition), key=lambda owner: owner != core.me)
+        far = [owner for owner in core.ring.all_owners(partition) if owner not in near]
+        for owner in near + far:
+            if owner not in page.tried:
+                page.tried[owner] = None
+                if self._ask_for_page(page, partition, owner, caught_up_only=True):
+                    return
+        while page.catching_up:
+            owner = page.catching_up.pop(0)
+            if owner in near and self._ask_for_page(page, partition, owner, caught_up_only=False):
+                return
+        # The client continues at this position, which must be a valid one for the first page too.
+        position = max(page.start, SPACE_RECORDS + b"\0")
+        self._finish(page, position, f"no owner of partition {partition} can list its keys")
+
+    def _range_end(self, partition: int, owner: int) -> bytes:
+        """Return the end of the consecutive partitions from ``partition`` on that a member owns."""
+        ring = self._core.ring
+        while partition + 1 < ring.partitions and owner in ring.all_owners(partition + 1):
+            partition += 1
+        return ring.partition_range(partition)[1]
+
+    def _ask_for_page(self, page: _Page, partition: int, owner: int, caught_up_only: bool) -> bool:
+        """Ask an owner for the page's next range; return False if it is not connected."""
+        core = self._core
+        query = page.query
+        limit = query.limit - len(page.keys)
+        page.end = self._range_end(partition, owner)
+        self._number += 1
+        asked = LocalKeys(
+            self._number, query.table_id, query.prefix, page.start, page.end, limit, caught_up_only
+        )
+        if owner == core.me:
+            self._asked[asked.request] = page
+            self._serve(owner, asked)
+            return True
+        if not core.env.send(owner, asked):
+            return False
+        self._asked[asked.request] = page
+        core.timers.at(core.env.now + PATIENCE, partial(self._on_silence, asked.request))
+        return True
+
+    def _on_silence(self, request: int) -> None:
+        """Ask another owner if one has not answered in time."""
+        page = self._asked.pop(request, None)
+        if page is not None:
+            self._go_on(page)
+
+    def on_local_answer(self, member: int, answer: LocalKeysAnswer) -> None:
+        """Take an owner's keys."""
+        page = self._asked.pop(answer.request, None)
+        if page is None:
+            return
+        if answer.text == CATCHING_UP:
+            page.catching_up.append(member)
+        if not page.start < answer.start <= page.end:
+            self._go_on(page)  # The owner could not read its records.
+        else:
+            self._take(page, answer.keys, answer.start)
+
+    def _take(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
+        """Add keys to a page; answer the client if that completes it."""
+        page.tried.clear()
+        page.catching_up.clear()
+        page.keys += keys
+        page.size += sum(len(key) + len(sort_key) for key, sort_key in keys)
+        at_end = start == SPACE_HINTS
+        if (
+            at_end
+            or start < page.end  # The owner has stopped early; the next page continues there.
+            or len(page.keys) >= page.query.limit
+            or page.size > PAGE_BYTES_MAX
+        ):
+            self._finish(page, b"" if at_end else start, "")
+        else:
+            page.start = start
+            self._go_on(page)
+
+    def _finish(self, page: _Page, start: bytes, text: str) -> None:
+        self.open -= 1
+        if not page.client.closed:
+            page.client.send(encode(KeysAnswer(page.query.request, page.keys, start, text)))
+
+    # Queries of members.
+
+    def on_local_keys(self, member: int, message: LocalKeys) -> None:
+        """Start a scan for another member, or refuse it."""
+        if len(self._scans) >= LISTINGS_MAX or not 1 <= message.limit <= PAGE_KEYS_MAX:
+            self._respond(member, LocalKeysAnswer(message.request, [], message.start, NOT_SERVED))
+        else:
+            self._serve(member, message)
+
+    def _serve(self, member: int, query: LocalKeys) -> None:
+        """Scan as much of the requested range as this node may list, or refuse."""
+        ring = self._core.ring
+        start = max(query.start, SPACE_RECORDS)
+        end = min(query.end, SPACE_HINTS)
+        partition = ring.partition_of_engine_key(start.ljust(3, b"\0"))
+        refusal = self._refusal(partition, query.caught_up_only)
+        if refusal:
+            self._respond(member, LocalKeysAnswer(query.request, [], query.start, refusal))
+            return
+        while (
+            ring.partition_range(partition)[1] < end
+            and partition + 1 < ring.partitions
+            and not self._refusal(partition + 1, query.caught_up_only)
+        ):
+            partition += 1
+        self._scan(member, query, start, min(end, ring.partition_range(partition)[1]))
+
+    def _refusal(self, partition: int, caught_up_only: bool) -> str:
+        """Return why this node does not list a partition, or an empty string if it does."""
+        partitions = self._core.partitions
+        if partitions.owned[partition] < 0 or ANYBODY in partitions.get(partition).awaited:
+            return NOT_SERVED
+        return CATCHING_UP if caught_up_only and partitions.behind[partition] else ""
+
+    def _respond(self, member: int, answer: LocalKeysAnswer) -> None:
+        if member == self._core.me:
+            self.on_local_answer(member, answer)
+        else:
+            self._core.env.send(member, answer)
+
+    # Scanning.
+
+    def _scan(self, member: int, query: LocalKeys, start: bytes, end: bytes) -> None:
+        inventory = self._core.records.inventory
+        walk = TableWalk(self._core.store, inventory, query.table_id, start, end)
+        self._scans.append(_Scan(member, query, walk))
+        self._core.background.wake(self)
+
+    def work_for(self, allowance: int) -> int:
+        """Read a slice of the scan whose turn it is."""
+        if not self._scans:
+            return 0
+        scan = self._scans.popleft()
+        problem = ""
+        try:
+            self._slice(scan, min(allowance // RECORD_READ + 1, ROWS_MAX))
+        except EngineFailed as error:
+            problem = str(error) or "the engine has failed"
+        if problem or scan.done:
+            self._end_scan(scan, problem)
+        else:
+            self._scans.append(scan)
+        return scan.walk.cost
+
+    def _slice(self, scan: _Scan, records: int) -> None:
+        """Read up to ``records`` records of a scan."""
+        wall = self._core.clocks.wall
+        query = scan.query
+        rows = scan.walk.read(records)
+        scan.examined += scan.walk.cost // RECORD_READ  # those of other tables, too
+        for key, copy in rows:
+            partition_key = partition_key_of(copy)
+            if partition_key.startswith(query.prefix) and holds_value(
+                copy, record_offset(copy), wall
+            ):
+                sort_key = key[SORT_KEY_OFFSET:]
+                scan.keys.append((partition_key, sort_key))
+                scan.size += len(partition_key) + len(sort_key)
+                if len(scan.keys) >= query.limit:
+                    scan.walk.at = key + b"\0"  # The next page begins here.
+                    break
+
+    def _end_scan(self, scan: _Scan, problem: str) -> None:
+        """Answer whoever has asked for a scan, with nothing of the range if there is a problem."""
+        query = scan.query
+        answer = LocalKeysAnswer(query.request, scan.keys, scan.walk.at)
+        if problem:
+            answer = LocalKeysAnswer(query.request, [], query.start, problem)
+        self._respond(scan.member, answer)

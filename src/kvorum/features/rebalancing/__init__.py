@@ -1,0 +1,1 @@
+"""Membership changes, and the transfer of partitions that follows them."""

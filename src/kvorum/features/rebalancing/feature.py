@@ -1,0 +1,82 @@
+"""Joins what changes the members and moves partitions: the votes, the plan, and the edited file.
+
+A node without this part follows each topology that it hears of, and changes none.
+
+- **A dropped table** moves until its records are gone.
+- **A restore** is no change of the members.
+- **A clock that was set:** topologies are ordered by their epochs. Only the notes of who changed
+  what have a time, for people.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from kvorum.features.rebalancing.controller import Planning
+from kvorum.features.rebalancing.paxos import Decree
+from kvorum.features.rebalancing.topology_file_reload import EditedFile
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.request_handlers import Question
+from kvorum.wire.messages import Message, StatusAnswer
+from kvorum.wire.messages.membership_changes import (
+    JoinQuery,
+    MemberChange,
+    RecoverQuery,
+    WordQuery,
+    WordTold,
+)
+from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
+
+
+class Moves(NodePart):
+    """The part of a node that has a say in who the members are, and what each of them owns."""
+
+    __slots__ = ("_core", "decree", "edited_file", "planning")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.decree = Decree(core)
+        self.edited_file = EditedFile(core, core.given)
+        self.planning = Planning(core, self.decree, self.edited_file)
+
+    def questions(self) -> Mapping[type[Message], Question]:
+        return {
+            kind: Question(self._on_question, is_change=True)
+            for kind in (JoinQuery, MemberChange, RecoverQuery)
+        }
+
+    def messages(self) -> Mapping[type[Message], FromMember]:
+        planning = self.planning
+        return {
+            **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.decree.on_message),
+            WordTold: planning.on_word,
+            WordQuery: lambda member, query: WordTold(planning.word()),
+        }
+
+    def on_topology(self, changed: list[int]) -> None:
+        self.decree.on_topology()
+        self.edited_file.on_topology()
+        self.planning.on_topology(changed)
+
+    def on_message_taken(self) -> None:
+        self.planning.tell_made()
+
+    def on_probe_interval(self) -> None:
+        self.planning.look_after_dead()
+
+    @property
+    def owes_answers(self) -> bool:
+        return self.planning.busy
+
+    def describe(self, status: StatusAnswer) -> None:
+        logs = self.planning.logs_coming()
+        status.partitions_coming = len(self.planning.coming()) + len(logs)
+        status.partitions_filled = len(self.planning.coming(filled=True)) + sum(
+            self._core.has_all_of(number) for number in logs
+        )
+        status.partitions_kept = len(self.planning.kept())
+
+    def _on_question(self, client: ClientPort, question: Any) -> None:
+        self.planning.on_question(client, question)
+        self._core.reconfiguration.apply_newest()

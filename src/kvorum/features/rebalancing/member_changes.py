@@ -1,0 +1,340 @@
+"""Changes of the members that somebody has asked for, until the cluster has decided them.
+
+Each change is a function from one topology to the next, so it can be tried again after another
+change has come first. It refuses what cannot be done, with the cause and a way out.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Sequence
+from typing import Generic, TypeVar
+
+import msgspec
+
+from kvorum.errors import BadRequest, Refused
+from kvorum.features.rebalancing.primary_region_change import wanted_home, with_next_home
+from kvorum.features.rebalancing.transitions import next_member_id, recovered, succeed
+from kvorum.model.cluster.host_checks import refusal
+from kvorum.model.cluster.lost_regions import regions_text
+from kvorum.model.cluster.regions import home_of, region_from_text, region_name
+from kvorum.model.cluster.topology import (
+    Member,
+    Topology,
+    TopologyInvalid,
+    check_topology,
+    encode_topology,
+)
+from kvorum.protocol.environment import ClientPort, refused
+from kvorum.wire.codec import encode
+from kvorum.wire.messages.membership_changes import (
+    JoinAnswer,
+    JoinQuery,
+    MemberChange,
+    MemberChanged,
+    RecoverQuery,
+)
+
+W = TypeVar("W", bound=JoinQuery | MemberChange | RecoverQuery)
+
+
+class Edit(ABC, Generic[W]):
+    """One change, and the client that waits for it."""
+
+    __slots__ = ("began_at", "client", "wish")
+
+    def __init__(self, client: ClientPort, wish: W, now: int) -> None:
+        self.client = client
+        self.wish = wish
+        self.began_at = now
+
+    def is_made(self, topology: Topology) -> bool:
+        """Return whether the topology has the change; False for one made at once or not at all."""
+        return False
+
+    @abstractmethod
+    def made(self, topology: Topology, planner: int) -> Topology:
+        """Return the next epoch, with the change. Raises ``BadRequest``."""
+
+    def decided(self, topology: Topology, planner: int) -> Topology:
+        """Return the next epoch, with the change, for a vote. Raises ``BadRequest``."""
+        return self.made(topology, planner)
+
+    def answer(self, topology: Topology) -> bytes:
+        """Return the answer for the client, now that the change is decided."""
+        return encode(MemberChanged(self.wish.request, topology.epoch))
+
+    def finish(self, answer: bytes | Refused) -> None:
+        """Send the client its answer, or the reason why there is no change."""
+        if isinstance(answer, Refused):
+            answer = refused(self.wish.request, answer)
+        self.client.answer(answer)
+
+
+def _checked(topology: Topology) -> Topology:
+    try:
+        check_topology(topology)
+    except TopologyInvalid as error:
+        raise BadRequest(str(error)) from None
+    return topology
+
+
+def _check_host(topology: Topology, name: str, host: str) -> None:
+    """Refuse an address at which the others would not find the member."""
+    if text := refusal(host, [each.host for each in topology.members if each.name != name]):
+        raise BadRequest(text)
+
+
+def _names(members: Sequence[Member]) -> str:
+    return ", ".join(member.name for member in members)
+
+
+def _unknown(topology: Topology, name: str) -> BadRequest:
+    return BadRequest(f"there is no member {name!r}; there are {_names(topology.members)}")
+
+
+def check_copies(topology: Topology, wish: MemberChange) -> None:
+    """Raise ``BadRequest`` if a member can leave, or be given up, only with ``fewer_copies``.
+
+    Nobody can keep a lost member, but those that leave at the same time can stay.
+    """
+    own = topology.named(wish.name)
+    others = [
+        member for member in topology.members
+        if member is not own and (own is None or member.region == own.region)
+    ]  # fmt: skip
+    staying = [member for member in others if not member.state]
+    leaving = [member for member in others if member.state == "leaving"]
+    if wish.fewer_copies or not staying or len(staying) >= topology.n:
+        return
+    text = f"with {_names(staying)} alone there would be fewer than n={topology.n} copies of "
+    if wish.action == "leave":
+        text += "everything. Let another node join first, or allow it with --fewer-copies"
+        raise BadRequest(text)
+    if wish.action == "lose" and leaving and len(staying) < len(topology.staying):
+        last = leaving[-1].name
+        raise BadRequest(
+            f"{text}everything, as {_names(leaving)} would leave, too. Let {last} stay "
+            f"(kvorum leave {last} --undo), or allow it with --fewer-copies"
+        )
+
+
+class Join(Edit[JoinQuery]):
+    """Lets a new member in."""
+
+    __slots__ = ()
+
+    def is_made(self, topology: Topology) -> bool:
+        wish, member = self.wish, topology.named(self.wish.name)
+        return (
+            member is not None
+            and (member.host, member.port) == (wish.host, wish.port)
+            and not member.state
+        )
+
+    def made(self, topology: Topology, planner: int) -> Topology:
+        wish = self.wish
+        known = topology.named(wish.name)
+        if known is not None and known.state:
+            raise BadRequest(f"the member {wish.name} is {known.state}; wait until it is gone")
+        if known is not None:
+            raise BadRequest(
+                f"there is a member {wish.name} already, at {known.address}. Choose another name, "
+                f"or start this node with that address if it is the same one"
+            )
+        _check_host(topology, wish.name, wish.host)
+        for each in topology.members:
+            if (each.host, each.port) == (wish.host, wish.port):
+                raise BadRequest(
+                    f"the member {each.name} has the address {each.address}: give {wish.name} "
+                    "another one"
+                )
+        member = Member(
+            next_member_id(topology), wish.name, wish.host, wish.port, wish.zone, wish.weight,
+            region=wish.region,
+        )  # fmt: skip
+        return _checked(
+            succeed(
+                topology, planner, members=(*topology.members, member), next_member=member.id + 1
+            )
+        )
+
+    def answer(self, topology: Topology) -> bytes:
+        member = topology.named(self.wish.name)
+        assert member is not None
+        return encode(JoinAnswer(self.wish.request, member.id, encode_topology(topology)))
+
+
+class Change(Edit[MemberChange]):
+    """Changes one member: it leaves, stays after all, is lost, or gets another address.
+
+    Or all members of a region leave, or stay after all.
+    """
+
+    __slots__ = ()
+
+    def _meant(self, topology: Topology) -> list[Member]:
+        """Return the members that the change is about."""
+        if self.wish.of_region:
+            region = region_from_text(self.wish.name)
+            return [member for member in topology.members if member.region == region]
+        member = topology.named(self.wish.name)
+        return [] if member is None else [member]
+
+    def is_made(self, topology: Topology) -> bool:
+        meant = self._meant(topology)
+        if not meant:
+            return self.wish.action in ("leave", "lose")
+        return all(member == self._changed(member) for member in meant)
+
+    def _changed(self, member: Member) -> Member:
+        wish = self.wish
+        state = {"leave": "leaving", "lose": "lost", "stay": "", "set": member.state}[wish.action]
+        return msgspec.structs.replace(
+            member,
+            host=wish.host or member.host,
+            port=wish.port or member.port,
+            zone=member.zone if wish.zone is None else wish.zone,
+            weight=wish.weight or member.weight,
+            state=state,
+        )
+
+    def made(self, topology: Topology, planner: int) -> Topology:
+        wish = self.wish
+        meant = self._meant(topology)
+        if not meant:
+            raise _unknown(topology, wish.name)
+        if any(member.state == "lost" for member in meant) and wish.action != "lose":
+            raise BadRequest(
+                f"{wish.name} was declared lost; it can only join anew, under a new name"
+            )
+        changed = {member.id: self._changed(member) for member in meant}
+        if changed[meant[0].id].host != meant[0].host:
+            _check_host(topology, wish.name, changed[meant[0].id].host)
+        members = tuple(changed.get(each.id, each) for each in topology.members)
+        if all(each.state for each in members):
+            kind = "region" if wish.of_region else "member"
+            raise BadRequest(f"{wish.name} is the last {kind}: stop it instead")
+        if not wish.of_region:
+            check_copies(topology, wish)
+        home = home_of(topology.members, topology.voters)
+        staying = [each.region for each in members if not each.state]
+        if home not in staying:
+            raise BadRequest(
+                f"without {wish.name} nobody would be left in {region_name(home)}, where atomic "
+                f"tables live. Have them move first: kvorum topology home {region_name(staying[0])}"
+            )
+        return _checked(succeed(topology, planner, members=members))
+
+
+def check_removal(
+    topology: Topology, regions: Sequence[str], me: int, answering: Collection[int]
+) -> None:
+    """Raise ``BadRequest`` if regions cannot be given up as lost from the member ``me``.
+
+    ``answering`` are the members that do answer it.
+    """
+    present = topology.regions
+    for region in regions:
+        if region not in present:
+            name = region_name(region)
+            raise BadRequest(f"there is no region {name!r}; there are {regions_text(present)}")
+    # Who is about to leave stays if all others are lost.
+    others = [each for each in topology.members if each.state != "lost"]
+    if len(present) == 1 and all(each.region in regions for each in others):
+        raise BadRequest(f"{region_name(present[0])} is the last region")
+    own = next(member for member in topology.members if member.id == me)
+    if own.region in regions:
+        raise BadRequest(
+            f"{own.name}, which was asked, is of {region_name(own.region)} itself: ask a node of "
+            "the region that is to go on, with --nodes"
+        )
+    living = [each for each in topology.members if each.id in answering or each.id == me]
+    there = [each.name for each in living if each.region in regions]
+    if there:
+        listed = ", ".join(there[:-1]) + (" and " if there[1:] else "") + there[-1]
+        region = next(each.region for each in living if each.name == there[0])
+        raise BadRequest(
+            f"{listed} of {regions_text(regions)} answer{'' if there[1:] else 's'}. kvorum leave "
+            f"--region {region_name(region)} keeps what they have"
+        )
+    heard = {member.region: None for member in living}
+    silent = [region for region in present if region not in heard and region not in regions]
+    if silent:
+        all_silent = ",".join(map(region_name, [*regions, *silent]))
+        raise BadRequest(
+            f"nobody of {regions_text(silent)} answers either, and two sides must not both count "
+            f"on the same region: give up {all_silent}, or wait"
+        )
+
+
+class NewHome(Edit[MemberChange]):
+    """Has another region become home, or takes that back as long as it is not."""
+
+    __slots__ = ()
+
+    def is_made(self, topology: Topology) -> bool:
+        return region_from_text(self.wish.name) == wanted_home(topology)
+
+    def made(self, topology: Topology, planner: int) -> Topology:
+        region = region_from_text(self.wish.name)
+        if region not in topology.regions:
+            there = regions_text(topology.regions)
+            raise BadRequest(f"there is no region {self.wish.name!r}; there is {there}")
+        is_home = region == home_of(topology.members, topology.voters)
+        return with_next_home(topology, planner, None if is_home else region)
+
+
+class Recovery(Edit[RecoverQuery]):
+    """Goes on without members that are lost, though they were most of the voters.
+
+    Or without whole regions. If the voters can decide that, it is an ordinary change.
+    """
+
+    __slots__ = ()
+
+    def is_made(self, topology: Topology) -> bool:
+        """Return whether the regions were given up, and nobody of such a name has run since.
+
+        A client asks again if its connection ends before the answer. Meanwhile a node may have been
+        let in there that has yet to start.
+        """
+        regions = self.wish.regions
+        there = {
+            member.region: None
+            for member in topology.members
+            if member.disk and member.state != "lost"
+        }
+        return bool(regions) and all(
+            region in topology.removals and region not in there for region in regions
+        )
+
+    def is_lost(self, member: Member) -> bool:
+        """Return whether a person says that a member is lost."""
+        wish = self.wish
+        return member.name in wish.without or member.region in wish.regions
+
+    def decided(self, topology: Topology, planner: int) -> Topology:
+        """Return the next epoch without the regions, for the voters."""
+        members = [
+            msgspec.structs.replace(each, state="lost") if self.is_lost(each) else each
+            for each in topology.members
+        ]
+        return _checked(succeed(topology, planner, members=members))
+
+    def made(self, topology: Topology, planner: int) -> Topology:
+        for name in self.wish.without:
+            if topology.named(name) is None:
+                raise _unknown(topology, name)
+        # If all others were about to leave, they stay: nobody else could take what they have.
+        stays = all(self.is_lost(member) for member in topology.staying)
+        members = [
+            # A disk that is not named may vote. Those of other regions are lost, not exchanged.
+            msgspec.structs.replace(
+                each, disk=each.disk if self.wish.regions else "",
+                state="lost" if self.is_lost(each) or each.state == "lost"
+                else "" if stays else each.state,
+            )
+            for each in topology.members
+        ]  # fmt: skip
+        if all(each.state for each in members):
+            raise BadRequest("nobody would be left")
+        return _checked(recovered(topology, planner, members))

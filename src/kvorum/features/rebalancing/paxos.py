@@ -1,0 +1,301 @@
+"""Decides the next topology: one Paxos decree for each epoch, among the voters of that epoch.
+
+A proposer asks the voters to *promise* its ballot, and then to *accept* its topology. If a voter
+has accepted another topology before, the proposer has to go on with that one. What most voters have
+accepted is decided: no other topology can follow the present one. (Lamport, "Paxos Made Simple",
+2001.)
+
+A vote is on the voter's disk before anybody is told of it. It is bound to the topology that it
+succeeds, by epoch and hash, and to the disk that this topology names for the voter: a new disk
+knows nothing of earlier votes, so its node may vote again only when a topology names it. The first
+topology names no disks; all of its voters have to accept.
+"""
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from kvorum.features.rebalancing.transitions import choose_voters, objection
+from kvorum.model.cluster.topology import (
+    VOLATILE,
+    Topology,
+    TopologyInvalid,
+    decode_topology,
+    encode_topology,
+    topology_hash,
+)
+from kvorum.model.cluster.topology_history import with_note
+from kvorum.model.keyspace import KEY_VOTE
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.partition_state import is_decided
+from kvorum.protocol.topology.diff import apply_change, make_change
+from kvorum.wire.messages.gossip import TopologyChanged
+from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, Deciding, Prepare, Promise
+
+PATIENCE: Final = 1_000_000  # for one attempt
+INQUIRY: Final = 10_000_000  # after a start, for all others to say that they know no newer one
+CALL: Final = 3_000_000  # the same where this node knows of nobody else
+
+
+NO_BALLOT: Final = Ballot()
+
+
+class Vote(msgspec.Struct, array_like=True, gc=False):
+    """The promise and the acceptance of a voter for the successor of one epoch."""
+
+    epoch: int
+    promised: Ballot = NO_BALLOT
+    accepted: Ballot = NO_BALLOT
+    document: bytes = b""
+
+
+_encode_vote: Final = msgspec.msgpack.Encoder().encode
+_decode_vote: Final = msgspec.msgpack.Decoder(Vote).decode
+
+
+class _Attempt:
+    """One ballot of this node."""
+
+    __slots__ = ("accepted_by", "ballot", "best", "is_chosen", "promised_by", "topology")
+
+    def __init__(self, ballot: Ballot, topology: Topology) -> None:
+        self.ballot = ballot
+        self.topology = topology  # what this node proposes, or has to
+        self.best = NO_BALLOT  # the highest one under which any voter has accepted something
+        self.is_chosen = False  # ``topology`` is final: voters have been asked to accept it
+        self.promised_by: dict[int, None] = {}
+        self.accepted_by: dict[int, None] = {}
+
+
+class Decree:
+    """One node's part in deciding the successor of the present topology."""
+
+    __slots__ = (
+        "_attempt", "_core", "_hash", "_highest", "_is_forked", "_vote", "_votes_from",
+        "disk", "voters",
+    )  # fmt: skip
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._attempt: _Attempt | None = None
+        self._highest = 0  # number of the highest ballot heard of
+        store = core.store
+        kept = store.get(KEY_VOTE)
+        self._vote = _decode_vote(kept) if kept else Vote(0)
+        # This disk may be new, or rolled back to before a vote, so others are heard first. Who
+        # knows of no others leaves them time to call.
+        inquiry = INQUIRY if len(core.ring.member_ids) > 1 else CALL
+        self._votes_from = 0 if store.clean_start else core.env.now + inquiry
+        self._hash = b""
+        self._is_forked = False
+        self.disk = (VOLATILE if store.volatile else "") + store.identity.data
+        self.on_topology()
+
+    def on_topology(self) -> None:
+        """Begin anew: another topology is to be succeeded."""
+        topology = self._core.ring.topology
+        self.voters = topology.voters or choose_voters(topology.members, ())
+        self._attempt = None
+        self._hash = topology_hash(topology)
+        self._is_forked = False  # another member has another topology of the same epoch
+        if self._vote.epoch != topology.epoch:
+            self._vote = Vote(topology.epoch)
+
+    def are_enough(self, votes: dict[int, None]) -> bool:
+        """Return whether these voters can decide."""
+        voters = self.voters
+        ring = self._core.ring
+        if any((member := ring.member(each)) is None or not member.disk for each in voters):
+            return len(votes) == len(voters)
+        return 2 * len(votes) > len(voters)
+
+    # Proposing.
+
+    def propose(self, topology: Topology) -> None:
+        """Propose a successor, unless an attempt is under way.
+
+        An attempt that takes too long is given up. Whoever wants the change proposes it again.
+        """
+        core = self._core
+        if self._attempt is not None or topology.epoch != core.ring.epoch + 1:
+            return
+        self._highest += 1
+        ballot = Ballot(self._highest, core.me, core.store.nonce)
+        attempt = _Attempt(ballot, with_note(core.ring.topology, topology, core.env.wall))
+        self._attempt = attempt
+        core.timers.at(core.env.now + PATIENCE, partial(self._give_up, attempt))
+        for voter in self.voters:
+            self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
+
+    def _written(self, topology: Topology) -> TopologyChanged:
+        """Return a proposed topology as a change of the present one."""
+        present = self._core.ring.topology
+        return make_change(present.epoch, present.members, topology)
+
+    def _read(self, member: int, message: Accept | Promise) -> Topology:
+        """Return the topology in a message. Raises ``TopologyInvalid``."""
+        attempt = self._attempt
+        if member == self._core.me and attempt is not None and attempt.is_chosen:
+            return attempt.topology  # To work it out again would hold up clients.
+        if message.change is None:
+            raise TopologyInvalid("a voter has named a topology without what it changes")
+        return apply_change(self._core.ring.topology, message.change)
+
+    def send(self, member: int, message: Deciding) -> None:
+        """Send a message; one to this node itself is taken at once."""
+        core = self._core
+        if member != core.me:
+            core.env.send(member, message)
+        else:
+            self.on_message(member, message)
+
+    def _give_up(self, attempt: _Attempt) -> None:
+        if self._attempt is attempt:
+            self._attempt = None
+
+    # Messages.
+
+    def on_message(self, member: int, message: Deciding) -> None:
+        """Take a message of a proposer or of a voter."""
+        if message.epoch != self._core.ring.epoch:
+            return
+        if message.hash != self._hash:
+            self._on_fork(member)
+            return
+        self._highest = max(self._highest, message.ballot.number)
+        match message:
+            case Prepare():
+                self._on_prepare(member, message)
+            case Accept():
+                self._on_accept(member, message)
+            case Promise():
+                self._on_promise(member, message)
+            case _:
+                self._on_accepted(member, message)
+
+    def _on_fork(self, member: int) -> None:
+        """Note that a member has another topology of this epoch.
+
+        If both were decided, voters have lost their votes. The cluster must not go on from both, so
+        this node votes no more until a newer one has come. First topologies are files, which may
+        differ by an edit; nothing follows them unless all voters have the same.
+        """
+        if self._is_forked:
+            return
+        self._is_forked = True
+        core = self._core
+        core.env.report("topology_forked", member=member, epoch=core.ring.epoch)
+
+    @property
+    def _may_vote(self) -> bool:
+        """Whether this node is a voter, and its disk knows all its votes."""
+        core = self._core
+        member = core.ring.member(core.me)
+        return (
+            core.me in self.voters
+            and member is not None
+            and member.disk in ("", self.disk)
+            and not (self._is_forked and core.ring.topology.previous)
+            and (core.env.now >= self._votes_from or self._has_heard_all)
+            and (is_decided(core.ring.topology) or self._has_heard_regions)
+            and core.store.writable
+        )
+
+    @property
+    def _has_heard_all(self) -> bool:
+        """Whether no other member knows a newer topology."""
+        core = self._core
+        epochs, present = core.following.epochs, core.ring.epoch
+        others = [each for each in core.ring.member_ids if each != core.me]
+        return bool(others) and all(each in epochs and epochs[each] <= present for each in others)
+
+    @property
+    def _has_heard_regions(self) -> bool:
+        """Whether somebody in each other region knows no newer topology, either.
+
+        Where all disks of a region are new, only they can know one, and a cut may last for long.
+        """
+        core = self._core
+        epochs, present = core.following.epochs, core.ring.epoch
+        return all(
+            any(
+                epochs.get(each.id, present + 1) <= present
+                for each in core.ring.topology.members
+                if each.region == region
+            )
+            for region in core.ring.topology.regions
+            if region != core.ring.region
+        )
+
+    def _on_prepare(self, member: int, asked: Prepare) -> None:
+        if not self._may_vote:
+            return
+        if asked.ballot > self._vote.promised:
+            self._vote.promised = asked.ballot
+        self._answer(member)
+
+    def _answer(self, member: int) -> None:
+        """Tell a proposer what this node has promised and accepted."""
+        vote = self._vote
+        promise = Promise(vote.epoch, self._hash, vote.promised, vote.accepted, b"")
+        if vote.document:
+            promise.change = self._written(decode_topology(vote.document))
+        self._tell(member, promise)
+
+    def _tell(self, member: int, message: Promise | Accepted) -> None:
+        """Send an answer once the vote is on the disk."""
+        core = self._core
+        core.store.put(KEY_VOTE, _encode_vote(self._vote))
+        core.when_durable.then(partial(self.send, member, message))
+
+    def _on_accept(self, member: int, asked: Accept) -> None:
+        if not self._may_vote:
+            return
+        vote = self._vote
+        if asked.ballot < vote.promised:
+            self._answer(member)
+            return
+        try:
+            proposed = self._read(member, asked)
+            reason = objection(self._core.ring.topology, proposed)
+        except TopologyInvalid as error:
+            reason = str(error)
+        if reason:
+            self._core.env.report("topology_refused", reason=reason, member=member)
+            return
+        vote.promised = vote.accepted = asked.ballot
+        vote.document = encode_topology(proposed)
+        self._tell(member, Accepted(vote.epoch, self._hash, asked.ballot))
+
+    def _on_promise(self, member: int, promise: Promise) -> None:
+        attempt = self._attempt
+        if attempt is None:
+            return
+        if promise.ballot > attempt.ballot:
+            self._attempt = None  # Another proposer is ahead.
+            return
+        if promise.ballot != attempt.ballot or attempt.is_chosen:
+            return
+        if promise.accepted > attempt.best:
+            try:
+                attempt.topology = self._read(member, promise)
+            except TopologyInvalid as error:
+                self._core.env.report("topology_refused", reason=str(error), member=member)
+                return
+            attempt.best = promise.accepted
+        attempt.promised_by[member] = None
+        if self.are_enough(attempt.promised_by):
+            attempt.is_chosen = True
+            epoch, change = self._core.ring.epoch, self._written(attempt.topology)
+            for voter in self.voters:
+                self.send(voter, Accept(epoch, self._hash, attempt.ballot, b"", change))
+
+    def _on_accepted(self, member: int, accepted: Accepted) -> None:
+        attempt = self._attempt
+        if attempt is None or accepted.ballot != attempt.ballot:
+            return
+        attempt.accepted_by[member] = None
+        if self.are_enough(attempt.accepted_by):
+            self._attempt = None
+            self._core.following.spread(attempt.topology, self._core.others)

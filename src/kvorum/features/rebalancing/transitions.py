@@ -1,0 +1,367 @@
+"""Which topology may follow which, and the steps by which partitions get to other owners.
+
+A partition never changes hands at once (``model/cluster/topology.py`` names the phases). From one epoch to
+the next its entry takes at most one of these steps:
+
+- *settled* to *fill*, at any time;
+- *fill* to another *fill*, or back to *settled*, at any time: a newcomer has gone, say;
+- *fill* to *turn*, when every next owner has exchanged with every owner;
+- *turn* to *settled*, when all of both sets have the document on their disks;
+- one dead owner may be *passed* over in both, if it is not the only one; it goes on as a keeper;
+- a keeper goes when it has given all owners what it had; fallbacks are exchanged for others.
+
+Whoever holds a partition goes on holding it in the next epoch, and be it as a keeper. The only
+exceptions are keepers that have said that they are clean, and members that a person has declared
+lost. Voters refuse every document that breaks this (``objection``), whoever has planned it.
+
+How far members are, they say in a ``Word``.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from kvorum.model.cluster.lost_regions import removals_after
+from kvorum.model.cluster.regions import holders, home_of, succeeded
+from kvorum.model.cluster.topology import (
+    TOPOLOGY_FORMAT,
+    VOLATILE,
+    HomeChange,
+    Member,
+    PartitionEntry,
+    Topology,
+    TopologyInvalid,
+    Word,
+    changed_entries,
+    check_topology,
+    needed_format,
+    regions_of,
+    topology_hash,
+)
+from kvorum.model.placement.legacy_fallbacks import written_down
+from kvorum.model.placement.rebalance import Placed
+
+VOTERS: Final = 3  # from three members on; one before
+RECOVERED: Final = 1 << 20  # so many epochs a recovered topology is ahead of all that may return
+
+
+class Steps:
+    """The steps that entries can take now, by what members have said."""
+
+    __slots__ = ("_absent", "_dead", "_epochs", "_lost", "_nearly", "_ready")
+
+    def __init__(
+        self, words: Mapping[int, Word], lost: Collection[int], absent: Collection[int],
+        dead: Collection[int] = (),
+    ) -> None:  # fmt: skip
+        """``absent`` members do not answer; nobody waits for their last word as keepers.
+
+        ``dead`` ones have not answered for so long that they are replaced.
+        """
+        self._dead = dead
+        self._nearly = {member: dict(word.nearly) for member, word in words.items()}
+        self._epochs = {member: word.epoch for member, word in words.items()}
+        self._ready = {member: dict.fromkeys(word.ready) for member, word in words.items()}
+        self._lost = lost
+        self._absent = absent
+
+    def next_entry(
+        self, number: int, entry: PartitionEntry, target: Placed, epoch: int
+    ) -> PartitionEntry:
+        """Return the partition's next entry; the same one if there is nothing to do yet."""
+        found = self._step(number, self._without_lost(entry, target), target)
+        if found is entry and not entry.passed:
+            return entry
+        kept = [
+            each
+            for each in holders(entry)
+            if each not in holders(found) and self._stays(number, entry, each)
+        ]
+        if kept:
+            found = msgspec.structs.replace(found, keepers=(*found.keepers, *kept))
+        if found.passed and found.passed not in found.last_owners + found.keepers:
+            found = msgspec.structs.replace(found, passed=0)  # It has given what it had.
+        return entry if found == entry else msgspec.structs.replace(found, epoch=epoch)
+
+    def _stays(self, number: int, entry: PartitionEntry, member: int) -> bool:
+        """Return whether a member that is in no list any more has to be a keeper."""
+        if member in self._lost:
+            return False
+        return member not in entry.keepers or not self._is_ready(number, entry, member)
+
+    def _is_ready(self, number: int, entry: PartitionEntry, member: int) -> bool:
+        return self._has_entered(entry, member) and number in self._ready[member]
+
+    def _passable(self, number: int, entry: PartitionEntry) -> int:
+        """Return the one dead owner that the next owners lack; 0 if they lack more or none."""
+        if entry.passed or len(entry.owners) < 2:
+            return 0
+        for dead in entry.owners:
+            if dead in self._dead and all(
+                self._is_ready(number, entry, each)
+                or (self._has_entered(entry, each) and self._nearly[each].get(number) == dead)
+                for each in entry.next_owners
+            ):
+                return dead
+        return 0
+
+    def _has_entered(self, entry: PartitionEntry, member: int) -> bool:
+        return self._epochs.get(member, 0) >= entry.epoch
+
+    def _without_lost(self, entry: PartitionEntry, target: Placed) -> PartitionEntry:
+        """Return the entry without members that are lost for good."""
+        lost = self._lost
+        if not lost or not any(each in lost for each in holders(entry)):
+            return entry
+        # If nobody is left who had a copy, the partition begins anew with what hints have.
+        return msgspec.structs.replace(
+            entry,
+            owners=_but(entry.owners, lost) or _but(entry.others, lost) or target.owners,
+            next_owners=_but(entry.next_owners, lost),
+            last_owners=_but(entry.last_owners, lost),
+            fallbacks=_but(entry.fallbacks or (), lost),
+            keepers=_but(entry.keepers, lost),
+        )
+
+    def _step(self, number: int, entry: PartitionEntry, target: Placed) -> PartitionEntry:
+        owners = entry.owners
+        if entry.last_owners:
+            both = owners + entry.last_owners
+            if all(self._has_entered(entry, each) or each == entry.passed for each in both):
+                return _settled(entry, owners)
+            return entry
+        wanted = target.owners
+        if all(owner in self._absent for owner in owners) and not _same(
+            wanted, entry.next_owners or owners
+        ):
+            return entry  # They could give others nothing, and only fallbacks can take writes now.
+        if entry.next_owners:
+            if _same(wanted, entry.next_owners):
+                dead = self._passable(number, entry)
+                if dead or all(self._is_ready(number, entry, each) for each in entry.next_owners):
+                    return msgspec.structs.replace(
+                        entry, owners=entry.next_owners, next_owners=(), last_owners=owners,
+                        passed=dead or entry.passed,
+                    )  # fmt: skip
+                return entry
+            return _settled(entry, owners) if _same(wanted, owners) else _fill(entry, wanted)
+        if not _same(wanted, owners):
+            return _fill(entry, wanted)
+        keepers = [each for each in entry.keepers if not self._is_ready(number, entry, each)]
+        if all(each in self._absent for each in keepers) and len(keepers) < len(entry.keepers):
+            return msgspec.structs.replace(entry, keepers=tuple(keepers))
+        # The first owner takes most requests, so the order matters, too.
+        fallbacks = _but(target.fallbacks, entry.keepers)
+        if (wanted, fallbacks) == (owners, entry.fallbacks):
+            return entry
+        return msgspec.structs.replace(entry, owners=wanted, fallbacks=fallbacks)
+
+
+def _settled(entry: PartitionEntry, owners: tuple[int, ...]) -> PartitionEntry:
+    return msgspec.structs.replace(entry, owners=owners, next_owners=(), last_owners=())
+
+
+def _fill(entry: PartitionEntry, wanted: tuple[int, ...]) -> PartitionEntry:
+    """Return the entry with other next owners, who may be among its fallbacks and keepers now."""
+    takers = entry.owners + wanted
+    return msgspec.structs.replace(
+        entry,
+        next_owners=wanted,
+        fallbacks=_but(entry.fallbacks or (), takers),
+        keepers=_but(entry.keepers, takers),
+    )
+
+
+def _but(members: tuple[int, ...], without: Collection[int]) -> tuple[int, ...]:
+    return tuple(each for each in members if each not in without)
+
+
+def _same(some: tuple[int, ...], others: tuple[int, ...]) -> bool:
+    return len(some) == len(others) and all(each in others for each in some)
+
+
+def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
+    """Return the members that are to hold nothing: they leave, are lost, or are replaced as dead.
+
+    There are never fewer left than a put may need. A member that leaves waits while too few of
+    those that stay are alive; and dead members are replaced only as far as there are others.
+    """
+    staying = topology.staying
+    copies = min(topology.n, len(staying))
+    if sum(member.id not in dead for member in staying) < copies:
+        staying += [member for member in topology.members if member.state == "leaving"]
+        copies = min(topology.n, len(staying))
+    staying.sort(key=lambda member: member.id in dead)
+    holding = staying[: max(copies, sum(member.id not in dead for member in staying))]
+    return [member.id for member in topology.members if member not in holding]
+
+
+def choose_voters(
+    members: Sequence[Member], present: Sequence[int], absent: Collection[int] = ()
+) -> tuple[int, ...]:
+    """Return who votes on the next epoch: present voters as long as they stay, then others.
+
+    Members whose disk is unknown do not vote as long as another's is known: they may never have
+    started. Members that are ``absent``, or keep nothing on a disk, vote only if there are no
+    others: a restart costs the latter their votes, and if that happened to most voters nothing
+    could be decided any more.
+
+    With two regions all voters are at home: a cut never stops that side, nor does one dead voter.
+    With more, each stands in another region, the one at home first.
+    """
+    home = home_of(members, present)
+    staying = [member for member in members if not member.state]
+    if len({member.region: None for member in staying}) == 2:
+        staying = [member for member in staying if member.region == home]
+    staying = [member for member in staying if member.disk] or staying
+    count = VOTERS if len(staying) >= VOTERS else 1
+
+    def rank(member: Member) -> tuple[bool, bool, bool, int]:
+        is_volatile = member.disk.startswith(VOLATILE)
+        return is_volatile, member.id in absent, member.id not in present, member.id
+
+    staying.sort(key=rank)
+    firsts: dict[str, Member] = {}
+    for member in staying:
+        firsts.setdefault(member.region, member)
+    if len(firsts) >= VOTERS and home in firsts:
+        first = firsts.pop(home).id
+        return first, *sorted(member.id for member in list(firsts.values())[: VOTERS - 1])
+    return tuple(sorted(member.id for member in staying[:count]))
+
+
+def succeed(
+    topology: Topology, planner: int, members: Sequence[Member] | None = None,
+    partitions: tuple[PartitionEntry, ...] | None = None, next_member: int = 0,
+    absent: Collection[int] = (),
+) -> Topology:  # fmt: skip
+    """Return the next epoch, with other members or entries.
+
+    Members that are about to go are left out as soon as nothing names them. ``absent`` ones do not
+    vote on the epoch after this one if there are enough others.
+    """
+    entries = written_down(topology) if partitions is None else partitions
+    kept = tuple(topology.members if members is None else members)
+    home = _home_after(topology, kept)
+    entries = succeeded(entries, topology.members, kept, home, topology.epoch + 1)
+    present = topology.voters
+    if home_of(kept, present) != home:
+        present = tuple([each.id for each in kept if each.region == home and not each.state][:1])
+    voters = choose_voters(kept, present, absent)
+    removals = removals_after(topology, kept)
+    if regions_of(kept) == topology.regions:  # Else voters must see who was lost with a region.
+        kept = tuple(each for each in kept if not each.state or _is_named(entries, each.id))
+    return msgspec.structs.replace(
+        topology,
+        epoch=topology.epoch + 1,
+        planner=planner,
+        members=kept,
+        partitions=entries,
+        format=needed_format(kept, removals),
+        previous=topology_hash(topology),
+        voters=voters,
+        next_member=next_member or next_member_id(topology),
+        removals=removals,
+        home_change=_home_change(topology, kept, removals, home),
+    )
+
+
+def _home_after(topology: Topology, members: Sequence[Member]) -> str:
+    """Return the region that is home with other members: that of before if any of them is there."""
+    last = home_of(topology.members, topology.voters)
+    if any(each.region == last and not each.state for each in members):
+        return last
+    return home_of(members, topology.voters)
+
+
+def _home_change(
+    topology: Topology, members: Sequence[Member], removals: tuple[str, ...], home: str
+) -> HomeChange | None:
+    """Return how far a change of home is; it ends if either of the two regions has gone."""
+    change = topology.home_change
+    if change is None or needed_format(members, removals) == TOPOLOGY_FORMAT:
+        return None
+    is_open = change.next is None or (change.next in regions_of(members) and change.next != home)
+    return change if is_open else HomeChange(topology.epoch + 1)
+
+
+def _is_named(entries: Sequence[PartitionEntry], member: int) -> bool:
+    """Return whether a member is a holder of any partition."""
+    return any(member in holders(entry) for entry in entries)
+
+
+def recovered(topology: Topology, planner: int, members: Sequence[Member]) -> Topology:
+    """Return a topology that needs no votes: most voters are lost for good.
+
+    It is so many epochs ahead that it wins against whatever they may have decided last. If two
+    planners do that at once, one of them wins.
+    """
+    first = topology.voters[:1] if len(topology.regions) > 1 else ()  # It says where home is.
+    epoch = topology.epoch + RECOVERED + planner
+    ahead = msgspec.structs.replace(topology, epoch=epoch - 1, voters=first)
+    return succeed(ahead, planner, members)
+
+
+def next_member_id(topology: Topology) -> int:
+    """Return the id for a new member. No id is ever given twice."""
+    return max(topology.next_member, 1 + max(member.id for member in topology.members))
+
+
+def objection(before: Topology, after: Topology) -> str:
+    """Return why ``after`` must not be the next epoch after ``before``; empty if it may be."""
+    try:
+        check_topology(after, checked=before)
+    except TopologyInvalid as error:
+        return str(error)
+    if after.epoch != before.epoch + 1 or after.previous != topology_hash(before):
+        return "it does not follow the present epoch"
+    if (after.cluster_id, after.hash_key, after.n) != (
+        before.cluster_id,
+        before.hash_key,
+        before.n,
+    ) or after.ring_size != before.ring_size:
+        return "it is the topology of another cluster"
+    if after.removals != removals_after(before, after.members):
+        return "it names other regions as given up than are lost in it"
+    if after.next_member < next_member_id(before):
+        return "it would give the id of a former member to another one"
+    lost = {each.id: None for each in (*before.members, *after.members) if each.state == "lost"}
+    home = _home_after(before, after.members)
+    if not _may_be_home(before, after):
+        return "the next home has not got the logs of atomic tables yet"
+    entries = succeeded(written_down(before), before.members, after.members, home, after.epoch)
+    for number in changed_entries(entries, after.partitions):
+        reason = _break(entries[number], after.partitions[number], after.epoch, lost)
+        if reason:
+            return f"partition {number % after.ring_size}: {reason}"
+    return ""
+
+
+def _may_be_home(before: Topology, after: Topology) -> bool:
+    """Return whether home has the logs of atomic tables (``primary_region_change.py``), or they are lost."""
+    last, home = (home_of(each.members, each.voters) for each in (before, after))
+    change = before.home_change
+    is_next = change is not None and change.joint and change.next == home
+    return home == last or is_next or last in after.removals[len(before.removals) :]
+
+
+def _break(old: PartitionEntry, new: PartitionEntry, epoch: int, lost: Mapping[int, None]) -> str:
+    """Return which rule is broken by the way from one entry to the next."""
+    if new.epoch != epoch:
+        return "its entry has changed under an old epoch"
+    still = holders(new)
+    for member in holders(old):
+        if member not in still and member not in old.keepers and member not in lost:
+            return f"member {member} may have records of it, and is in no list any more"
+    if any(each in lost for each in holders(old)):
+        return ""  # Whoever is left goes on.
+    if old.last_owners and not (new.last_owners or _same(new.owners, old.owners)):
+        return "its turn cannot be taken back"
+    if new.last_owners:
+        if old.last_owners:
+            return "" if new.last_owners == old.last_owners else "its turn cannot change"
+        if not (_same(new.owners, old.next_owners) and _same(new.last_owners, old.owners)):
+            return "its owners were not filled before"
+        return ""
+    return "" if _same(new.owners, old.owners) else "its owners change without a move"

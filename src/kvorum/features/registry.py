@@ -1,0 +1,22 @@
+"""The parts of a node, in the order in which they are told what happens to it.
+
+Whoever makes nodes gives them this list. It does not stand in ``features/__init__.py``, so that one
+part can be imported without all others.
+"""
+
+from typing import Final
+
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.backup.reader import BackupReader
+from kvorum.features.list_keys import Listing
+from kvorum.features.ranges.range_read import Ranges
+from kvorum.features.ranges.watch import Waits
+from kvorum.features.read_your_writes import After
+from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.request_tracing import Tracer
+from kvorum.features.tombstones.feature import Deletes
+from kvorum.protocol.feature import PartType
+
+PARTS: Final[tuple[PartType, ...]] = (
+    Deletes, Ranges, Waits, After, Tracer, Listing, BackupReader, AtomicTables, Moves,
+)  # fmt: skip

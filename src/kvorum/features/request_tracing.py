@@ -1,0 +1,296 @@
+"""Traces one request: when each replica was asked and answered, and when its disk had the write.
+
+Requests without a trace pay nothing for this. A traced request is started like any other, with its
+``Trace`` as the client. Then a ``Watcher`` replaces the coordinator in the queues of the links
+(``Link.divert``): it notes each event and passes it on. Times are those of turns.
+
+The trace is sent when all replicas that were asked have answered, or one second after the client's
+own answer. A replica that has not answered by then is listed as late.
+
+Nothing outlives the request. Times are of the steady clock of the node that coordinates it.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from kvorum.errors import BadRequest, Overloaded
+from kvorum.model.key_hashing import TABLE_ID_BYTES
+from kvorum.model.users import Level
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.feature import NodePart
+from kvorum.protocol.request_handlers import Need, Question, need_of_table
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.put import PutCoordinator
+from kvorum.wire.batch_client import Link, ReplyHandler
+from kvorum.wire.client_frames import DEFAULT, get_frame, put_frame
+from kvorum.wire.codec import encode
+from kvorum.wire.framing import LENGTH_BYTES, PUT
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent, TraceQuery
+
+TRACES_MAX: Final = 32  # at a time
+PATIENCE: Final = 1_000_000  # for late replicas
+CLIENT_ID_BYTES: Final = 8
+
+
+class Watcher(ReplyHandler):
+    """Notes the events of a link, and passes them on to the coordinator."""
+
+    __slots__ = ("handler", "trace")
+
+    def __init__(self, trace: "Trace", handler: ReplyHandler) -> None:
+        self.trace = trace
+        self.handler = handler
+        self.wants_disk = handler.wants_disk
+
+    def on_ok(self, peer: int) -> None:
+        self.trace.on_news(peer, "ok", settled=not self.wants_disk)
+        self.handler.on_ok(peer)
+        self.trace.look("asked")
+
+    def on_record(self, peer: int, generation: int, record: bytes) -> None:
+        self.trace.on_news(peer, "record", f"{len(record)} bytes")
+        self.handler.on_record(peer, generation, record)
+        self.trace.look("asked")
+
+    def on_behind(self, peer: int, generation: int, record: bytes) -> None:
+        self.trace.on_news(peer, "behind", f"{len(record)} bytes, and it may lack some")
+        self.handler.on_behind(peer, generation, record)
+        self.trace.look("asked")
+
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        self.trace.on_news(peer, "refused", f"status {status}")
+        self.handler.on_refusal(peer, status, payload)
+        self.trace.look("asked again")
+
+    def on_later(self, peer: int) -> None:
+        self.trace.on_news(peer, "later", "not in that turn")
+        self.handler.on_later(peer)
+        self.trace.look("asked again")
+
+    def on_disk(self, peer: int) -> None:
+        self.trace.on_news(peer, "on disk")
+        self.handler.on_disk(peer)
+        self.trace.look("asked")
+
+    def on_slow(self, peer: int) -> None:
+        self.trace.on_news(peer, "slow", "slower than in 19 of 20 cases", settled=False)
+        self.handler.on_slow(peer)
+        self.trace.look("hedged")
+
+    def on_silence(self, peer: int) -> None:
+        self.trace.on_news(peer, "silent", "past its adaptive timeout", settled=False)
+        self.handler.on_silence(peer)
+        self.trace.look("hedged")
+
+    def on_lost(self, peer: int) -> None:
+        self.trace.on_news(peer, "lost", "the connection ended")
+        self.handler.on_lost(peer)
+        self.trace.look("asked")
+
+
+class Trace(ClientPort):
+    """The trace of one request, in the place of its client until that is sent the trace."""
+
+    __slots__ = (
+        "_answer", "_awaits_disk", "_begun", "_client", "_core", "_events", "_open", "_pending",
+        "_repairs_seen", "_request", "_started_at", "_watcher",
+    )  # fmt: skip
+
+    def __init__(
+        self, core: Core, open_traces: "dict[Trace, None]", client: ClientPort, request: int
+    ) -> None:
+        super().__init__()
+        self._core = core
+        self._open = open_traces
+        self._client = client
+        self._request = request
+        self._started_at = core.env.now
+        self._answer = b""
+        self._begun = False
+        self._pending: dict[int, None] = {}  # members whose last event is still to come
+        self._awaits_disk = False  # this node's own write is not on disk yet
+        self._repairs_seen = self._repairs()
+        self._watcher: Watcher | None = None  # None: the request was answered or forwarded at once
+        self._events: list[TraceEvent] = []
+
+    def start(self, payload: bytes) -> None:
+        """Start the get or put, and watch its coordinator. Raises ``FrameInvalid``."""
+        core = self._core
+        before = core.store.position
+        self._note(core.me, "taken")
+        if payload[0] == PUT:
+            PutCoordinator(core.requests, self).begin(payload)
+        else:
+            core.requests.on_get(self, payload)
+        # It is nearly always the last one; a repeated put stays at its old place.
+        opened = reversed(core.requests.open)
+        begun = next((each for each in opened if each.client is self), None)
+        noted = len(self._events)
+        if begun is not None:
+            self._watcher = Watcher(self, begun)
+            self._note_own_part(begun, before)
+        elif not self._answer:
+            self._note(core.me, "passed on", "another node coordinates it")
+        if len(self._events) > noted:
+            self._events.insert(1, self._events.pop())  # It came before the events noted so far.
+        self._begun = True
+        self.look("asked")
+
+    def _note_own_part(self, begun: PutCoordinator | GetCoordinator, before: int) -> None:
+        """Note what this node did itself; its log was at the position ``before``."""
+        core = self._core
+        if isinstance(begun, GetCoordinator):
+            self._note(core.me, "read", "its own copy")
+        elif core.store.position == before:
+            self._note(core.me, "taken up again", "the same put has arrived before")
+        else:
+            self._note_write()
+
+    def _note_write(self) -> None:
+        """Note this node's own write, and wait for its disk."""
+        core = self._core
+        self._note(core.me, "written", "to memory" if core.store.volatile else "to its log")
+        if not core.when_durable.all_on_disk:
+            self._awaits_disk = True
+            core.when_durable.then(self._on_durable)
+
+    def _note(self, member: int, what: str, detail: str = "") -> None:
+        """Add an event."""
+        at = self._core.env.now - self._started_at
+        self._events.append(TraceEvent(at, what, member, detail))
+
+    def look(self, what: str) -> None:
+        """Note which members the coordinator has asked since the last call."""
+        repairs = self._repairs()
+        if repairs != self._repairs_seen:
+            self._note(self._core.me, "mended", "copies that were behind are sent what they lack")
+            self._repairs_seen = repairs
+        if self._watcher is not None:
+            watcher = self._follow_on(self._watcher)
+            for links in (self._core.env.links, self._core.env.large_links):
+                for member, link in links.items():
+                    if link.divert(watcher.handler, watcher):
+                        self._pending[member] = None
+                        self._note(member, what, _queue_text(link))
+        self._try_to_finish()
+
+    def _follow_on(self, watcher: Watcher) -> Watcher:
+        """Return the watcher to go on with: an overwrite is a get at first, and then a put."""
+        opened = self._core.requests.open
+        put = opened[-1] if opened else None
+        if isinstance(put, PutCoordinator) and put.client is self and put is not watcher.handler:
+            watcher = self._watcher = Watcher(self, put)
+            self._note_write()
+        return watcher
+
+    def on_news(self, member: int, what: str, detail: str = "", *, settled: bool = True) -> None:
+        """Note an event of a link; ``settled`` says that it is the member's last one."""
+        self._note(member, what, detail)
+        if settled:
+            self._pending.pop(member, None)
+
+    def _on_durable(self) -> None:
+        self._awaits_disk = False
+        self._note(self._core.me, "on disk")
+        self._try_to_finish()
+
+    def send(self, frame: bytes) -> None:
+        """Keep the answer for the client."""
+        self._answer = frame[LENGTH_BYTES:]
+        self._note(self._core.me, "answered")
+        self._core.timers.at(self._core.env.now + PATIENCE, self._finish)
+        if self._watcher is None:
+            self._try_to_finish()  # Else the coordinator may yet repair replicas.
+
+    def _try_to_finish(self) -> None:
+        if self._begun and self._answer and not self._pending and not self._awaits_disk:
+            self._finish()
+
+    def _finish(self) -> None:
+        if self not in self._open:
+            return  # It was sent before.
+        del self._open[self]
+        for member in self._pending:
+            self._note(member, "late", "nothing more was heard of it")
+        answer = TraceAnswer(self._request, self._core.me, self._answer, self._events)
+        self._client.answer(encode(answer))
+
+    def _repairs(self) -> int:
+        counters = self._core.env.counters
+        return counters.read_repairs + counters.own_repairs
+
+
+class Tracer(NodePart):
+    """Traces requests on one node."""
+
+    __slots__ = ("_core", "open")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.open: dict[Trace, None] = {}
+
+    def questions(self) -> Mapping[type[Message], Question]:
+        return {TraceQuery: Question(self.on_query, _needs, is_counted=True)}
+
+    @property
+    def owes_answers(self) -> bool:
+        return bool(self.open)
+
+    def on_query(self, client: ClientPort, query: TraceQuery) -> None:
+        """Trace the get or put that a client describes."""
+        _check(query)
+        if query.put:
+            frame = put_frame(
+                query.request, 0, query.table_id, query.partition_key, query.sort_key,
+                query.context, query.value, b"", query.client, 1,
+                self._core.handshakes.steady, 1, query.quorum, DEFAULT, DEFAULT, 0,
+            )  # fmt: skip
+        else:
+            frame = get_frame(
+                query.request, 0, query.table_id, query.partition_key, query.sort_key,
+                query.quorum, DEFAULT,
+            )  # fmt: skip
+        self.start_trace(client, query.request, frame[LENGTH_BYTES:])
+
+    def on_request(self, client: ClientPort, request: int, payload: bytes) -> None:
+        """Take a client's get or put and answer it by a ``TraceAnswer`` to ``request``."""
+        port = self._core.limits.admit(client, payload)
+        if port is not None:
+            self.start_trace(port, request, payload)
+
+    def start_trace(self, client: ClientPort, request: int, payload: bytes) -> None:
+        """Start a client's get or put, and send the client its trace. Raises ``FrameInvalid``."""
+        if len(self.open) >= TRACES_MAX:
+            client.refuse(request, Overloaded(f"{TRACES_MAX} requests are traced here already"))
+            return
+        trace = Trace(self._core, self.open, client, request)
+        self.open[trace] = None
+        client.in_flight += 1
+        trace.start(payload)
+        self._core.look_after_requests()
+
+
+def _needs(core: Core, query: TraceQuery) -> list[Need]:
+    """Return the right that the traced request needs."""
+    level = Level.WRITE if query.put else Level.READ
+    return [need_of_table(core, level, query.table_id)]
+
+
+def _check(query: TraceQuery) -> None:
+    """Raise ``BadRequest`` if a field has a value that no request can have."""
+    if len(query.table_id) != TABLE_ID_BYTES:
+        raise BadRequest(f"a table id has {TABLE_ID_BYTES} bytes")
+    if query.put and len(query.client) != CLIENT_ID_BYTES:
+        raise BadRequest(f"a traced put needs a client id of {CLIENT_ID_BYTES} bytes")
+    if not 0 <= query.quorum <= 255:
+        raise BadRequest("a quorum lies between 0 and 255")
+    if len(query.partition_key) > 0xFFFF or len(query.sort_key) > 0xFFFF:
+        raise BadRequest("a key is longer than its field")
+
+
+def _queue_text(link: Link) -> str:
+    """Describe the queue that a request joins, and the peer's usual latency."""
+    usual = f"it usually answers in {link.latency.mean / 1000:.1f} ms"
+    return f"behind {len(link.in_flight)} batches; {usual}" if link.in_flight else usual

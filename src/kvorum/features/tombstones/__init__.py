@@ -1,0 +1,1 @@
+"""Removes tombstones and expired records once no replica needs them."""

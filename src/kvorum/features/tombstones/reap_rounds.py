@@ -1,0 +1,558 @@
+"""Removes tombstones by proof: this node's part in reap rounds, its own and those of others.
+
+A tombstone must stay until no older copy of its key is left anywhere. No timeout can guarantee
+that, so the holders of a partition agree on it in a *round*. A round removes tombstones and retired
+actors from a few keys. It is a two-phase commit, fenced by a reap generation
+(``protocol/replicas/reap_generations.py``):
+
+1. ASKING: each holder reports its generation.
+2. RESERVING: the owner that runs the round draws a higher generation, and stores it before anybody
+   hears of it.
+3. STATING: each holder enters that generation, and states what it held of the keys at that moment.
+   A key can be reaped if all owners stated the same version on disk, and nobody has a hint for it.
+4. COMMITTING: each holder records that this round drops. A store that misses the round can tell by
+   that later. Then the owners remove exactly the versions that were stated.
+
+A round may fail at any point without harm. At worst some owners have removed a tombstone and others
+have not; the next round repeats it.
+
+Once per ``reap_interval_ms`` an owner examines its partitions with noted deletes, and runs rounds
+for some of them as background work. A holder that takes part enters the round's generation and
+states what it holds in one step, so records that are on their way under an older generation can
+arrive nowhere afterwards. It answers when the log entry is on disk, so nothing that its statement
+rests on can be lost.
+
+A holder that does not answer blocks the rounds of its own partitions, and no others, until it is
+back or removed from the cluster. ``blockers`` names such members. The holders of all regions take
+part, so deletes wait for a region that is cut off, as long as it belongs to the cluster.
+"""
+
+from functools import partial
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from kvorum.features.tombstones.reap_scan import ReapScan
+from kvorum.model.keyspace import SPACE_RAISED
+from kvorum.model.records.reapable import dead_actors, without_actors
+from kvorum.model.records.record import record_digest
+from kvorum.model.records.stored_record import NO_OWN, own_dot, record_offset
+from kvorum.model.records.version_vector import ACTOR_BYTES
+from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_TAKEN, Task
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.reaping import (
+    GenerationQuery,
+    GenerationState,
+    GenerationStates,
+    KeyStatement,
+    ReapCommit,
+    ReapCommitted,
+    ReapDrop,
+    Reaped,
+    ReapRaise,
+    ReapStatement,
+)
+
+KEYS_MAX: Final = 64  # in one round; a statement is made in one step
+BYTES_MAX: Final = 1 << 20  # read for one round; the last record may exceed this
+ROUNDS_MAX: Final = 16  # of this node at a time
+ROUND_PATIENCE: Final = 5_000_000  # for a whole round
+RANK_PAUSE: Final = 4_000_000  # that an owner waits for each reachable owner before it in the list
+LOOK_COST: Final = 2  # units for a partition of which no record is read
+PAUSE_MAX: Final = 64  # intervals between two rounds of a partition that remove nothing
+
+
+# Phases of a round.
+ASKING: Final = 0
+RESERVING: Final = 1
+STATING: Final = 2
+COMMITTING: Final = 3
+
+
+class Pause(NamedTuple):
+    """The pause of a partition whose last round has removed nothing."""
+
+    intervals: int
+    until: int
+
+
+class Round:
+    """One round that this node runs."""
+
+    __slots__ = (
+        "awaited", "epoch", "generation", "highest", "keys", "others", "owners", "partition",
+        "phase", "reaped", "started_at", "statements",
+    )  # fmt: skip
+
+    def __init__(
+        self, partition: int, epoch: int, keys: list[bytes], owners: tuple[int, ...],
+        others: list[int], started_at: int,
+    ) -> None:  # fmt: skip
+        self.partition = partition
+        self.epoch = epoch
+        self.keys = keys
+        self.owners = owners
+        self.others = others  # all other holders
+        self.started_at = started_at
+        self.phase = ASKING
+        self.generation = 0  # of this round; 0 before RESERVING
+        self.highest = 0  # generation reported in ASKING
+        self.awaited = dict.fromkeys(others)  # holders without an answer in this phase
+        self.statements: dict[int, list[KeyStatement]] = {}  # by member, in the order of ``keys``
+        self.reaped: list[Reaped] = []  # what the round removes
+
+    def heard(self, member: int) -> bool:
+        """Note a member's answer; return whether it was the last one of this phase."""
+        self.awaited.pop(member, None)
+        return not self.awaited
+
+    def next_phase(self, phase: int, awaited: list[int]) -> None:
+        """Begin a phase in which the members ``awaited`` have to answer."""
+        self.phase = phase
+        self.awaited = dict.fromkeys(awaited)
+
+    def judge(self, records: list[bytes | None]) -> None:
+        """Find out from the statements what can be removed, and fill ``reaped``.
+
+        ``records`` are this node's present records, which may have changed since its own statement.
+        """
+        for place, key in enumerate(self.keys):
+            version = self._agreed_version(place)
+            record = records[place]
+            if not version or not record:
+                continue
+            stated = [self.statements[owner][place] for owner in self.owners]
+            if all(each.goes for each in stated):
+                self.reaped.append(Reaped(key, version))
+                continue
+            if record_digest(record) != version:
+                continue  # Which actors are retired can only be read from the stated version.
+            minting = {each.own_actor: None for each in stated if each.own_actor}
+            retired = dead_actors(record, minting)
+            if retired:
+                self.reaped.append(Reaped(key, version, retired))
+
+    def _agreed_version(self, place: int) -> bytes:
+        """Return the version that all owners stated; empty if they differ or there is a hint."""
+        if any(each[place].stray for each in self.statements.values()):
+            return b""
+        stated = [self.statements[owner][place].version for owner in self.owners]
+        return stated[0] if all(version == stated[0] for version in stated) else b""
+
+
+class Reaping(Task):
+    """Runs reap rounds, and answers those of other owners."""
+
+    __slots__ = (
+        "_blocked", "_core", "_interval", "_noticed_at", "_pauses", "_random", "_rounds", "_scan",
+        "_to_look", "me",
+    )  # fmt: skip
+
+    def __init__(self, core: Core, scan: ReapScan) -> None:
+        self._core = core
+        self._scan = scan
+        self.me = core.me
+        self._random = core.env.random_of("deletes")
+        self._interval = core.config.reap_interval_ms * 1000
+        self._rounds: dict[int, Round] = {}  # this node's, by partition
+        self._to_look: dict[int, None] = {}  # partitions with notes, still to be examined
+        self._noticed_at: dict[int, int] = {}  # partition -> since when it has had notes
+        self._pauses: dict[int, Pause] = {}  # by partition; also the last ones that are over
+        self._blocked: dict[int, list[int]] = {}  # partition -> members that blocked its last round
+        core.timers.at(core.env.now + self._interval, self.on_timer)
+
+    # This node's rounds: asking and reserving.
+
+    def on_timer(self) -> None:
+        """End rounds that take too long, and examine the partitions with notes."""
+        core = self._core
+        core.timers.at(core.env.now + self._interval, self.on_timer)
+        for round_ in list(self._rounds.values()):
+            if core.env.now - round_.started_at > ROUND_PATIENCE:
+                self._blocked[round_.partition] = list(round_.awaited)
+                self._end(round_, proven=False)
+        if not core.store.writable:
+            return
+        self._scan.look()
+        for notes in (core.records.unreaped, core.records.many_actors):
+            self._to_look |= dict.fromkeys(notes)
+        if self._to_look:
+            core.background.wake(self)
+
+    def work_for(self, allowance: int) -> int:
+        """Examine one partition, and begin a round for its notes if it is time."""
+        if not self._to_look or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
+            return 0
+        partition = next(iter(self._to_look))
+        del self._to_look[partition]
+        if partition in self._rounds or not self._is_due(partition):
+            return LOOK_COST
+        return LOOK_COST + RECORD_READ * self._begin(partition)
+
+    def _is_due(self, partition: int) -> bool:
+        """Return whether this node should begin a round for the partition now.
+
+        The first owner of the list does so at once, the others only if no owner before them does.
+        """
+        core = self._core
+        now = core.env.now
+        if core.partitions.owned[partition] < 0 or not core.ring.is_settled_everywhere(partition):
+            return False  # In the second case holders come and go.
+        since = self._noticed_at.setdefault(partition, now)
+        if partition in self._pauses and now < self._pauses[partition].until:
+            return False
+        before_us = takewhile(lambda owner: owner != self.me, core.ring.all_owners(partition))
+        there = sum(core.env.links[owner].connected for owner in before_us)
+        return now - since >= there * RANK_PAUSE
+
+    def _begin(self, partition: int) -> int:
+        """Begin a round if all holders are reachable; return how many records were read."""
+        core = self._core
+        others = [each for each in core.ring.all_holders(partition) if each != self.me]
+        missing = [each for each in others if not core.env.links[each].connected]
+        records = core.records
+        keys, read = self._candidates(records.unreaped, partition, 1 if missing else KEYS_MAX)
+        if len(keys) < KEYS_MAX:
+            more, also_read = self._candidates(records.many_actors, partition, KEYS_MAX - len(keys))
+            keys, read = list(dict.fromkeys(keys + more)), read + also_read
+        if not keys:
+            self._noticed_at.pop(partition, None)
+            self._blocked.pop(partition, None)
+            return read
+        if missing:
+            self._blocked[partition] = missing
+            return read
+        round_ = Round(
+            partition, core.ring.last_epoch(partition), keys, core.ring.all_owners(partition),
+            others, core.env.now,
+        )  # fmt: skip
+        self._rounds[partition] = round_
+        core.env.counters.reap_rounds += 1
+        for member in others:
+            core.env.send(member, GenerationQuery(partition))
+        if not others:
+            self._reserve(round_)
+        return read
+
+    def _candidates(
+        self, notes: dict[int, dict[bytes, None]], partition: int, most: int
+    ) -> tuple[list[bytes], int]:
+        """Return some noted keys whose records can be reaped, and how many records were read.
+
+        The keys move to the end of the notes, so that the next round begins with others: there may
+        be keys on which the owners never agree.
+        """
+        core = self._core
+        noted = notes.get(partition, {})
+        keys: list[bytes] = []
+        waiting: list[bytes] = []
+        read = size = 0
+        expired_by = core.clocks.expired_by
+        for key in list(noted):
+            if len(keys) >= most or size >= BYTES_MAX:
+                break
+            read += 1
+            del noted[key]
+            record = self._record(key)
+            if record is None:
+                if core.store.buffer.away:  # Nothing is known of it until the engine is back.
+                    waiting.append(key)
+                continue
+            size += len(record)
+            if notes is core.records.unreaped and not core.records.is_gone(key, record, expired_by):
+                # It can be reaped later; then it is noted again.
+                core.records.note_expiry(key, record)
+                continue
+            (keys if self._may_go(key, record) else waiting).append(key)
+        noted.update(dict.fromkeys(keys + waiting))
+        if not noted:
+            notes.pop(partition, None)
+        return keys, read
+
+    @property
+    def blockers(self) -> dict[int, int]:
+        """Member -> number of partitions whose last round it has blocked."""
+        found: dict[int, int] = {}
+        for members in self._blocked.values():
+            for member in members:
+                found[member] = found.get(member, 0) + 1
+        return found
+
+    def _may_go(self, key: bytes, record: bytes) -> bool:
+        """Return whether the kind of its table lets a record that has ended go."""
+        kind = self._core.kind_of(key)
+        return kind is None or kind.may_reap(key, record)
+
+    def _record(self, key: bytes) -> bytes | None:
+        """Return this node's record; None if there is none or it is damaged."""
+        held = self._core.records.get(key)
+        return held[record_offset(held) :] if held else None
+
+    def on_state(self, member: int, state: GenerationState) -> None:
+        """Take a holder's generation; after the last one reserve the next."""
+        round_ = self._rounds.get(state.partition)
+        if round_ is None:
+            return
+        if not state.adopted:
+            self._blocked[state.partition] = [member]
+            self._end(round_, proven=False)
+        elif round_.phase == ASKING:
+            round_.highest = max(round_.highest, state.generation)
+            if round_.heard(member):
+                self._reserve(round_)
+        elif state.generation > round_.generation:
+            self._end(round_, proven=False)  # Another owner's round has come between.
+
+    def _reserve(self, round_: Round) -> None:
+        """Draw the round's generation, and store it, since it must never be used again."""
+        core = self._core
+        partition = round_.partition
+        if core.partitions.current[partition] < 0 or not core.store.writable:
+            self._end(round_, proven=False)
+            return
+        key = SPACE_RAISED + partition.to_bytes(2, "big")
+        last = int.from_bytes(core.store.get(key) or b"", "big")
+        highest = max(round_.highest, core.generations.known(partition), last)
+        round_.generation = make_generation(number_of(highest) + 1, self.me)
+        core.store.put(key, round_.generation.to_bytes(8, "big"))
+        round_.next_phase(RESERVING, [])
+        core.when_durable.then(partial(self._on_reserved, round_))
+
+    def _on_reserved(self, round_: Round) -> None:
+        """Enter the round's generation, which is on disk now, and ask the others to do so."""
+        core = self._core
+        partition, generation = round_.partition, round_.generation
+        if self._rounds.get(partition) is not round_:
+            return
+        if (
+            core.generations.known(partition) >= generation
+            or core.partitions.current[partition] < 0
+            or not core.store.writable
+        ):
+            self._end(round_, proven=False)
+            return
+        round_.next_phase(STATING, [*round_.others, self.me])
+        dropped = core.generations.dropped(partition)
+        asked = ReapRaise(partition, generation, dropped, round_.epoch, round_.keys)
+        for member in round_.others:
+            core.env.send(member, asked)
+        self._state(self.me, asked)
+
+    def on_met(self, member: int, _: GenerationStates) -> None:
+        """End the rounds of a member whose connection is new: it may have lost its disk.
+
+        Partitions whose rounds have waited for this member get a round soon.
+        """
+        for round_ in list(self._rounds.values()):
+            if member in round_.others:
+                self._end(round_, proven=False)
+        waiting = [each for each in self._pauses if member in self._core.ring.all_holders(each)]
+        for partition in waiting:
+            del self._pauses[partition]
+
+    # Stating, also for the rounds of others.
+    def on_raise(self, member: int, asked: ReapRaise) -> Message | None:
+        """Enter a round's generation, and state what this node holds.
+
+        Returns this node's state if the generation is not higher than its own. If it cannot take
+        part it does not answer, which blocks the round.
+        """
+        core = self._core
+        partition = asked.partition
+        generations = core.generations
+        if (
+            not 0 <= partition < core.ring.partitions
+            or core.partitions.current[partition] < 0
+            or not core.store.writable
+            or asked.epoch != core.ring.last_epoch(partition)
+            or not core.ring.is_settled_everywhere(partition)
+            or len(asked.keys) > KEYS_MAX
+            or asked.dropped >= asked.generation
+        ):
+            return None
+        if asked.generation <= generations.known(partition):
+            return generations.state_of(partition)
+        if generations.known(partition) < asked.dropped:
+            generations.learn(partition, asked.generation, asked.dropped)  # This copy is stale.
+            return None
+        own = self._rounds.get(partition)
+        if own is not None:
+            self._end(own, proven=False)
+        self._make_way(partition, member)
+        self._state(member, asked)
+        return None
+
+    def _make_way(self, partition: int, member: int) -> None:
+        """Let an owner that stands before this one in the list go on with its rounds.
+
+        A round that begins before the drop of another has reached everybody makes it void for some.
+        """
+        before_us = takewhile(lambda owner: owner != self.me, self._core.ring.all_owners(partition))
+        if partition in self._noticed_at and member in before_us:
+            self._noticed_at[partition] = self._core.env.now
+
+    def _state(self, raiser: int, asked: ReapRaise) -> None:
+        """Enter the generation, and in the same step read the records to be stated."""
+        core = self._core
+        core.generations.enter(asked.partition, asked.generation, asked.dropped)
+        core.env.faults.crash("reap.before_state")
+        expired_by = core.clocks.expired_by
+        is_owner = core.partitions.owned[asked.partition] >= 0
+        keys = [self._statement_of(key, is_owner, expired_by) for key in asked.keys]
+        statement = ReapStatement(asked.partition, asked.generation, asked.epoch, keys)
+        self._answer(raiser, statement)
+
+    def _statement_of(self, key: bytes, is_owner: bool, expired_by: int) -> KeyStatement:
+        """Return what this node states of one key."""
+        core = self._core
+        stray = core.hints.holds(key)
+        held = core.records.get(key) if is_owner else None
+        core.background.charge(RECORD_READ + (len(held or b"") >> BYTES_SHIFT))
+        if not held:
+            return KeyStatement(b"", stray=stray)
+        record = held[record_offset(held) :]
+        own = own_dot(held)
+        minting = own[:ACTOR_BYTES] if own[:8] == core.store.store_id else b""
+        goes = core.records.is_gone(key, record, expired_by) and self._may_go(key, record)
+        return KeyStatement(record_digest(record), goes, minting, stray)
+
+    def on_statement(self, member: int, statement: ReapStatement) -> None:
+        """Take a holder's statement; after the last one commit what can be removed."""
+        round_ = self._rounds.get(statement.partition)
+        if (
+            round_ is None
+            or round_.phase != STATING
+            or statement.generation != round_.generation
+            or statement.epoch != round_.epoch
+            or len(statement.keys) != len(round_.keys)
+        ):
+            return
+        round_.statements[member] = statement.keys
+        if not round_.heard(member):
+            return
+        round_.judge([self._record(key) for key in round_.keys])
+        if not round_.reaped:
+            self._end(round_, proven=False)
+            return
+        self._core.env.faults.crash("reap.before_commit")
+        round_.next_phase(COMMITTING, [*round_.others, self.me])
+        commit = ReapCommit(round_.partition, round_.generation)
+        for other in round_.others:
+            self._core.env.send(other, commit)
+        self.on_commit(self.me, commit)
+
+    # Committing and removing.
+    def on_commit(self, member: int, commit: ReapCommit) -> None:
+        """Record that the round of this generation drops.
+
+        Only the member that raised it may ask.
+        """
+        core = self._core
+        if (
+            raised_by(commit.generation) == member
+            and 0 <= commit.partition < core.ring.partitions
+            and core.partitions.current[commit.partition] == commit.generation
+            and core.store.writable
+        ):
+            core.generations.note_drop(commit.partition, commit.generation)
+            answer = ReapCommitted(commit.partition, commit.generation)
+            self._answer(member, answer)
+
+    def on_committed(self, member: int, committed: ReapCommitted) -> None:
+        """Take a holder's commitment; after the last one have all owners remove the versions."""
+        round_ = self._rounds.get(committed.partition)
+        if (
+            round_ is None
+            or round_.phase != COMMITTING
+            or round_.generation != committed.generation
+            or not round_.heard(member)
+        ):
+            return
+        drop = ReapDrop(round_.partition, round_.generation, round_.epoch, round_.reaped)
+        for owner in round_.owners:
+            if owner != self.me and not self._core.env.faults.hit("reap.drop_lost"):
+                self._core.env.send(owner, drop)
+        self.on_drop(self.me, drop)
+        self._end(round_, proven=True)
+
+    def on_drop(self, member: int, drop: ReapDrop) -> None:
+        """Remove exactly these versions, if this node is still at the round's generation."""
+        core = self._core
+        partition = drop.partition
+        generations = core.generations
+        if (
+            raised_by(drop.generation) != member
+            or not 0 <= partition < core.ring.partitions
+            or core.partitions.owned[partition] != drop.generation
+            or generations.dropped(partition) != drop.generation
+            or drop.epoch != core.ring.last_epoch(partition)
+            or not core.store.writable
+        ):
+            return
+        core.background.charge(len(drop.reaped) * RECORD_TAKEN)
+        for reaped in drop.reaped:
+            if core.ring.partition_of_engine_key(reaped.key) == partition:
+                self._apply(reaped)
+
+    def _apply(self, reaped: Reaped) -> None:
+        """Remove one record, or retired actors from it, if it is still the stated version."""
+        core = self._core
+        key = reaped.key
+        held = core.records.get(key)
+        if not held:
+            return
+        offset = record_offset(held)
+        if record_digest(held[offset:]) != reaped.version:
+            return
+        counters = core.env.counters
+        if reaped.retired:
+            kept = without_actors(held[offset:], reaped.retired)
+            if own_dot(held)[:ACTOR_BYTES] in reaped.retired:
+                held_head = held[:4] + NO_OWN + held[20:offset]
+            else:
+                held_head = held[:offset]
+            core.records.write(key, held, held_head + kept)
+            core.records.done(core.records.many_actors, key)
+            counters.retired_actors += len(reaped.retired)
+        else:
+            core.records.forget(key, held)
+            counters.reaped_records += 1
+        core.generations.note_reaped(key, reaped.version)
+
+    def _answer(self, raiser: int, message: ReapStatement | ReapCommitted) -> None:
+        """Answer the member that raised the round, perhaps this node, when the log is on disk."""
+        core = self._core
+        if raiser != self.me:
+            core.when_durable.then(partial(core.env.send, raiser, message))
+        elif isinstance(message, ReapStatement):
+            core.when_durable.then(partial(self.on_statement, raiser, message))
+        else:
+            core.when_durable.then(partial(self.on_committed, raiser, message))
+
+    # Ends.
+
+    def _end(self, round_: Round, proven: bool) -> None:
+        """End a round. ``proven`` says that it has removed something; if not, pause."""
+        core = self._core
+        partition = round_.partition
+        self._rounds.pop(partition, None)
+        if self._to_look:
+            core.background.wake(self)  # There is room for another round.
+        if proven or (len(round_.statements) > len(round_.others) and not round_.reaped):
+            self._blocked.pop(partition, None)
+            many_actors = core.records.many_actors.get(partition, {})
+            for key in round_.keys:
+                many_actors.pop(key, None)  # No more can be removed now; the next write notes it.
+        if proven:
+            self._pauses.pop(partition, None)
+            self._to_look[partition] = None  # It may have more notes.
+            core.background.wake(self)
+            self._scan.go_on(partition)
+            return
+        core.env.counters.reap_rounds_void += 1
+        last = self._pauses.get(partition)
+        intervals = 1 if last is None else min(2 * last.intervals, PAUSE_MAX)
+        until = core.env.now + intervals * self._interval
+        jitter = self._random.randrange(self._interval)
+        self._pauses[partition] = Pause(intervals, until + jitter)

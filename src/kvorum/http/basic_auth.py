@@ -1,0 +1,52 @@
+"""Logins over HTTP: name and key by Basic authentication (RFC 7617), inside TLS."""
+
+from binascii import Error as Base64Invalid
+from binascii import a2b_base64
+from typing import TYPE_CHECKING
+
+from kvorum.http.errors import HttpProblem
+from kvorum.http.headers import Headers
+from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
+from kvorum.protocol.request_handlers import Need
+
+if TYPE_CHECKING:
+    from kvorum.http.connection import HttpConnection
+
+NO_LOGIN = "this cluster wants a login: a user's name and key, as in curl --user shop.1:KEY"
+
+
+def admit(
+    access: Access, connection: "HttpConnection", headers: Headers, need: Need
+) -> Caller | None:
+    """Return who sends a request with this need; None if nobody has to log in.
+
+    Counts the request. Raises ``HttpProblem`` for a login that is missing, wrong or not enough, and
+    for one that anybody on the way could have read.
+    """
+    header = headers.get(b"authorization")
+    encrypted = connection.proven_name() is not None
+    if header is None:
+        if encrypted and access.is_required:
+            raise HttpProblem("login_required", NO_LOGIN)
+        return None
+    if not encrypted:
+        raise HttpProblem("not_allowed", "a key came without TLS: use https, and another key")
+    scheme, _, encoded = header.strip().partition(b" ")
+    try:
+        login = a2b_base64(encoded) if scheme.lower() == b"basic" else b""
+    except Base64Invalid:
+        login = b""
+    name, _, key = login.decode("utf-8", "replace").partition(":")
+    caller = access.log_in(name, key, connection.peer_name())
+    if caller is None:
+        raise HttpProblem("login_required", WRONG_LOGIN)
+    check(access, caller, need)
+    return caller
+
+
+def check(access: Access, caller: Caller, need: Need) -> None:
+    """Count a request; raise ``HttpProblem`` unless the caller may do what it needs, and now."""
+    if text := access.refusal(caller, need):
+        raise HttpProblem("not_allowed", text)
+    if early := access.count(caller):
+        raise HttpProblem("throttled", str(early), wait_ms=early.wait_ms)

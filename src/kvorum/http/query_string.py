@@ -1,0 +1,70 @@
+"""Queries and percent-encoded text.
+
+What is not exactly right is refused: half a percent escape, a parameter that the path does not know
+or that is given twice. Reading one key as another would be worse.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+from urllib.parse import unquote_to_bytes
+
+from kvorum.http.errors import HttpProblem
+
+_HEX: Final = frozenset(b"0123456789abcdefABCDEF")
+
+
+def percent_decoded(text: bytes) -> bytes:
+    """Return the bytes that ``text`` stands for; every ``%`` must begin a whole escape."""
+    position = text.find(b"%")
+    if position < 0:
+        return text
+    while position >= 0:
+        escape = text[position + 1 : position + 3]
+        if len(escape) != 2 or escape[0] not in _HEX or escape[1] not in _HEX:
+            raise HttpProblem(
+                "bad_path", f"{shown(text[position : position + 3])} is not a percent-encoded byte"
+            )
+        position = text.find(b"%", position + 3)
+    return unquote_to_bytes(text)
+
+
+def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
+    """Return the parameters by name, decoded; each must be ``known`` and stand once."""
+    found: dict[str, bytes] = {}
+    if not query:
+        return found
+    for part in query.split(b"&"):
+        if not part:
+            continue
+        name, _, value = part.partition(b"=")
+        text = percent_decoded(name).decode("latin-1")
+        if text not in known:
+            options = ", ".join(known) or "none"
+            raise HttpProblem("bad_query", f"parameter {text[:50]!r} is unknown here: {options}")
+        if text in found:
+            raise HttpProblem("bad_query", f"parameter {text!r} is given twice")
+        # As forms have it; a plus sign itself is written %2B.
+        found[text] = percent_decoded(value.replace(b"+", b" "))
+    return found
+
+
+def whole_number(
+    name: str, found: Mapping[str, bytes | str], least: int, most: int, otherwise: int
+) -> int:
+    """Return a parameter that is a number between two others."""
+    text = found.get(name)
+    if text is None:
+        return otherwise
+    # At most twenty digits, and nothing else that int() would take, such as signs and spaces.
+    number = int(text) if text.isdigit() and text.isascii() and len(text) <= 20 else -1
+    if not least <= number <= most:
+        given = text if isinstance(text, str) else text.decode("latin-1")
+        raise HttpProblem(
+            "bad_query", f"{name}={given[:50]}: a whole number from {least} to {most}"
+        )
+    return number
+
+
+def shown(path: bytes) -> str:
+    """Return the beginning of a path for a message."""
+    return path[:100].decode("ascii", "backslashreplace")

@@ -1,0 +1,357 @@
+"""Requests out of the bytes of one connection, each limit enforced before memory is spent.
+
+httptools (llhttp) parses; what it lets through and is not plainly right is refused here, before
+anything of a request is acted upon. The node is not called from within the parser: a broken
+invariant in it must end the process, and the parser would swallow it.
+
+Bounded are the head, by bytes and count; the body, by what its route takes and by what all bodies
+together may have; and what stands around it, since a byte can be sent in a chunk of ten.
+"""
+
+import re
+from io import BytesIO
+from typing import TYPE_CHECKING, Final
+
+import httptools
+
+from kvorum.http.errors import HttpProblem
+from kvorum.http.exchange import Exchange, Fixed
+from kvorum.http.headers import Headers, without_authority
+
+if TYPE_CHECKING:
+    from kvorum.http.connection import HttpConnection
+
+TARGET_BYTES_MAX: Final = 16_384
+HEADERS_MAX: Final = 64
+LINE_BYTES: Final = 4  # of a header line, beside name and value
+HOSTS_KNOWN_MAX: Final = 64
+THROWN_AWAY_MAX: Final = 65_536  # of a body that says nothing
+FINAL: Final = ("http_version", "unsupported", "too_large", "expectation_failed", "stopping")
+NO_BODY: Final = "this request takes no body"
+FRAMING_BYTES: Final = 65_536  # what chunk heads may have beside ...
+FRAMING_FACTOR: Final = 8  # ... so many bytes for each byte of the body
+BODY_RATE: Final = 16_384  # bytes a second that a slow body must reach in the long run
+REPEATABLE: Final = (b"accept", b"accept-encoding", b"if-none-match")
+KNOWN_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
+SINGLE: Final = (
+    b"host", b"content-type", b"content-encoding", b"expect", b"content-length",
+    b"transfer-encoding",
+)  # fmt: skip
+
+
+_request_line = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+) [^ \r\n]+ HTTP/1\.[01]\r\n").match
+
+
+class RequestReader:
+    """The callbacks of the HTTP parser, which put the requests of one connection together.
+
+    Whole requests are appended to the connection's queue. After a request that ends the
+    connection, by its own wish or by what is wrong with it, nothing more is looked at.
+    """
+
+    __slots__ = (
+        "_connection", "_fresh", "_head_bytes", "_headers", "_in_head", "_parser", "_plain_head",
+        "_raw_bytes", "_request", "_server", "_url", "began", "body", "body_bytes",
+        "body_bytes_max", "continue_wanted", "ended", "in_message",
+    )  # fmt: skip
+
+    def __init__(self, connection: "HttpConnection") -> None:
+        self._connection = connection
+        self._server = connection.server
+        self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
+        self.ended = False
+        self.in_message = False  # a request has begun to arrive
+        self.began = 0  # when it did
+        self.continue_wanted = False  # its sender waits for a word before the body
+        self._in_head = False
+        self._fresh = False  # it began within the read that is being parsed
+        self._raw_bytes = 0  # of the reads since then
+        self._head_bytes = 0
+        self._url = b""
+        self._headers: Headers = {}
+        self._request: Exchange | None = None
+        self._plain_head = b""  # of a request with a body that offers another protocol
+        self.body: bytes | BytesIO = b""  # The latter gives its bytes away without a copy.
+        self.body_bytes = 0
+        self.body_bytes_max = 0
+
+    def feed(self, data: bytes) -> None:
+        """Take in one read. Raises only what is a fault of ours."""
+        parser = self._parser
+        assert parser is not None
+        try:
+            try:
+                parser.feed_data(data)
+            except httptools.HttpParserUpgrade as offer:
+                self._pass_over(offer, data)
+        except httptools.HttpParserCallbackError as error:
+            raise error.__context__ or error from None
+        except httptools.HttpParserError as error:
+            request_line = _request_line(data)
+            if (
+                isinstance(error, httptools.HttpParserInvalidMethodError)
+                and request_line is not None
+                and request_line[1] not in KNOWN_METHODS
+            ):
+                method = request_line[1][:50].decode()
+                self.fail(HttpProblem("unsupported", f"the method {method} is unknown"))
+            else:
+                self._on_malformed(str(error))
+        if self.in_message and not self.ended:
+            if self._fresh:
+                self._fresh = False  # Much of this read may have been requests before it.
+            else:
+                self._raw_bytes += len(data)
+                self._check_bounds()
+
+    def _pass_over(self, offer: httptools.HttpParserUpgrade, data: bytes) -> None:
+        """Parse what follows a request that offers another protocol, as if it had not.
+
+        A server may ignore such an offer (RFC 9110, section 7.8). The parser stops behind the
+        head and takes the body for the other protocol's; so a new one is given the head again,
+        without the offer, and then the body.
+        """
+        rest = memoryview(data)
+        while not self.ended:
+            rest = rest[offer.args[0] :]
+            self._parser = parser = httptools.HttpRequestParser(self)
+            if self._plain_head:
+                head, began = self._plain_head, self.began
+                self._plain_head = b""
+                parser.feed_data(head)
+                self.began = began
+            try:
+                parser.feed_data(rest)
+            except httptools.HttpParserUpgrade as another:
+                offer = another
+            else:
+                return
+
+    def close(self) -> None:
+        """Let go of the parser, which holds us as we hold it."""
+        self.ended = True
+        self._forget()
+        self._parser = None
+
+    def _on_malformed(self, text: str) -> None:
+        if self.ended:
+            return  # What follows the last request is nobody's.
+        connection = self._connection
+        env = connection.turns.env
+        env.counters.bad_frames += 1
+        env.report("bad_frames", peer=connection.peer_name(), reason=text)
+        self.fail(HttpProblem("malformed", text))
+
+    def fail(self, problem: HttpProblem) -> None:
+        """Answer the request that is arriving, and take nothing more on this connection."""
+        if self.ended:
+            return
+        refused = Fixed(self._connection, self._server.answer_problem(problem))
+        if (request := self._request) is not None:
+            refused.head_only = request.head_only
+            refused.version_1_0 = request.version_1_0
+        self._end_with(refused)
+
+    def _end_with(self, request: Exchange) -> None:
+        """Answer a request, and take nothing more on this connection."""
+        request.close = True
+        self.ended = True
+        self._forget()
+        self._connection.queue.append(request)
+
+    def _forget(self) -> None:
+        """Forget the request that was arriving, and what its body took of the bounds."""
+        self.in_message = False
+        self.continue_wanted = False
+        self._request = None
+        self.body = b""
+        self._server.forget_body(self.body_bytes)
+        self.body_bytes = 0
+
+    def _check_bounds(self) -> None:
+        """Bound what the parser gathers, or passes over, without telling us."""
+        if self._in_head:
+            limit = self._server.config.http_head_bytes_max
+            if self._raw_bytes > limit:
+                text = f"more than {limit} bytes, and no end of it"
+                self.fail(HttpProblem("head_too_large", text))
+        elif self._raw_bytes > FRAMING_BYTES + FRAMING_FACTOR * self.body_bytes:
+            self.fail(HttpProblem("malformed", "the body has more framing than content"))
+
+    def is_late(self, now: int) -> bool:
+        """Return whether the request that is arriving should be here by now."""
+        patience = self._server.config.http_request_timeout_ms * 1000
+        return now - self.began > patience + self.body_bytes * 1_000_000 // BODY_RATE
+
+    # What the parser calls.
+
+    def on_message_begin(self) -> None:
+        self.in_message = self._in_head = self._fresh = True
+        self._raw_bytes = self._head_bytes = 0
+        self._url = b""
+        self._headers = {}
+        self.began = self._connection.turns.env.now
+
+    def on_url(self, url: bytes) -> None:
+        self._url = url if not self._url else self._url + url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self.ended or not self._in_head:
+            return  # Trailers say nothing that we would heed.
+        name = name.lower()
+        headers = self._headers
+        self._head_bytes += len(name) + len(value) + LINE_BYTES
+        limit = self._server.config.http_head_bytes_max
+        if len(headers) >= HEADERS_MAX or self._head_bytes > limit:
+            text = f"more than {HEADERS_MAX} headers, or than {limit} bytes of them"
+            self.fail(HttpProblem("head_too_large", text))
+        elif name not in headers:
+            headers[name] = value.strip()
+        elif name in SINGLE or name in self._server.single_headers:
+            self.fail(HttpProblem("bad_header", f"{name.decode()} is given twice"))
+        elif name in REPEATABLE:
+            headers[name] += b", " + value
+
+    def on_headers_complete(self) -> None:
+        self._in_head = False
+        if self.ended:
+            return
+        parser = self._parser
+        assert parser is not None
+        headers = self._headers
+        version = parser.get_http_version()
+        method = parser.get_method()
+        host = headers.setdefault(b"host", b"")
+        if not self._url.startswith(b"/"):
+            named, self._url = without_authority(self._url)
+            if named:
+                headers[b"host"] = host = named
+        length = 0
+        chunked = False
+        if len(headers) > 1:
+            length = int(headers.get(b"content-length", b"0"))
+            chunked = b"transfer-encoding" in headers
+        has_body = chunked or length > 0
+        if has_body and parser.should_upgrade() and method != b"CONNECT":
+            self._plain_head = self._without_offer(method, version, parser.should_keep_alive())
+            return
+        request: Exchange
+        is_last = False
+        try:
+            self._judge(version, method, host, chunked)
+            request = self._server.exchange(self._connection, method, self._url, headers)
+            if has_body:
+                self.body_bytes_max = request.body_bytes_max
+                if length:
+                    self._check_length(length)
+                self.continue_wanted = b"expect" in headers and version == "1.1"
+        except HttpProblem as problem:
+            request = Fixed(self._connection, self._server.answer_problem(problem))
+            # A small body is read and thrown away, so that the connection can go on.
+            request.body_bytes_max = self.body_bytes_max = THROWN_AWAY_MAX
+            is_last = problem.code in FINAL or (
+                has_body and (length > THROWN_AWAY_MAX or b"expect" in headers)
+            )
+        request.head_only = method == b"HEAD"
+        request.version_1_0 = version == "1.0"
+        if is_last:
+            self._end_with(request)
+        else:
+            self._request = request
+            request.close = not parser.should_keep_alive()
+
+    def _without_offer(self, method: bytes, version: str, keep_alive: bool) -> bytes:
+        """Return the head that was just read, without its offer of another protocol."""
+        lines = [b"%b %b HTTP/%b" % (method, self._url, version.encode())]
+        for name, value in self._headers.items():
+            if name != b"connection" and name != b"upgrade":
+                lines.append(b"%b: %b" % (name, value))
+        lines.append(b"connection: keep-alive" if keep_alive else b"connection: close")
+        return b"\r\n".join([*lines, b"", b""])
+
+    def _judge(self, version: str, method: bytes, host: bytes, chunked: bool) -> None:
+        """Refuse what the parser lets through and we do not understand for certain."""
+        headers = self._headers
+        server = self._server
+        if version != "1.1" and version != "1.0":
+            raise HttpProblem("http_version", f"HTTP/{version}")
+        if len(self._url) > TARGET_BYTES_MAX:
+            text = f"{len(self._url)} bytes; the limit is {TARGET_BYTES_MAX}"
+            raise HttpProblem("uri_too_long", text)
+        if not host:
+            if version == "1.1":
+                raise HttpProblem("bad_header", "Host is missing")
+        elif host not in server.hosts_known:
+            self._check_host(host)
+        if chunked and (version == "1.0" or headers[b"transfer-encoding"].lower() != b"chunked"):
+            raise HttpProblem("unsupported", "the only Transfer-Encoding is chunked, in HTTP/1.1")
+        if method == b"CONNECT":
+            raise HttpProblem("unsupported", "this node is not a proxy")
+        if len(headers) > 1 and headers.get(b"expect", b"100-continue").lower() != b"100-continue":
+            raise HttpProblem("expectation_failed", "Expect is not 100-continue")
+        if server.closing:
+            raise HttpProblem("stopping", "the node is stopping")
+
+    def _check_host(self, host: bytes) -> None:
+        server = self._server
+        if not server.knows_host(host):
+            if server.is_open(self._url):
+                return
+            shown = host[:100].decode("ascii", "backslashreplace")
+            raise HttpProblem("misdirected", f"Host is {shown}")
+        if len(server.hosts_known) < HOSTS_KNOWN_MAX:
+            server.hosts_known[host] = None
+
+    def _check_length(self, length: int) -> None:
+        limit = self.body_bytes_max
+        if not limit:
+            raise HttpProblem("bad_body", NO_BODY)
+        if length > limit:
+            text = f"the body has {length} bytes; the limit is {limit}"
+            raise HttpProblem("too_large", text)
+
+    def on_body(self, data: bytes) -> None:
+        if self.ended:
+            return
+        size = self.body_bytes + len(data)
+        if size > self.body_bytes_max:
+            if not self.body_bytes_max:
+                self.fail(HttpProblem("bad_body", NO_BODY))
+                return
+            text = f"the body has more than {self.body_bytes_max} bytes, which is the limit"
+            self.fail(HttpProblem("too_large", text))
+            return
+        if not self._server.keep_body(len(data)):
+            text = "too many bytes of requests are arriving; nothing was written"
+            self.fail(HttpProblem("overloaded", text))
+            return
+        if not self.body_bytes:
+            self.body = data
+        elif isinstance(self.body, BytesIO):
+            self.body.write(data)
+        else:
+            first = self.body
+            self.body = BytesIO()
+            self.body.write(first)
+            self.body.write(data)
+        self.body_bytes = size
+
+    def on_message_complete(self) -> None:
+        if self.ended:
+            return
+        request = self._request
+        if request is None:
+            assert self._plain_head  # The request is read again, and its body then.
+            return
+        if self.body_bytes:
+            body = self.body
+            request.body = body if isinstance(body, bytes) else body.getvalue()
+            request.body_bytes = self.body_bytes  # The request answers for them from now on.
+            self.body_bytes = 0
+            self.body = b""
+        self.continue_wanted = False
+        self.in_message = False
+        self._request = None
+        self._connection.queue.append(request)
+        if request.close:
+            self.ended = True

@@ -1,0 +1,66 @@
+"""The history that a topology carries: which epochs there were, when, by whom, and why.
+
+What an epoch has changed follows from two topologies, so nobody has to say it. Each change that
+somebody has asked for has a line. The epochs that carry it out share that: a move takes dozens.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.topology import EpochNote, Member, Topology
+
+NOTES_MAX: Final = 200  # the oldest ones go
+_STEP: Final = re.compile(r"copies (move to|go on)|the disks of members|\S+ is gone(; |$)")
+RECOVERY: Final = "recovered without most voters"
+STATES: Final = {"leaving": "leaves", "lost": "is given up as lost", "": "stays"}
+
+
+def with_note(before: Topology, after: Topology, wall: int) -> Topology:
+    """Return ``after`` with a line about what it changes. ``wall``: now, in microseconds."""
+    by = next((each.name for each in before.members if each.id == after.planner), "")
+    lost = after.removals[len(before.removals) :]
+    members = [each for each in after.members if each.region not in lost]
+    changes = [removal_note(region) for region in lost]
+    changes += _member_changes(before.members, members)
+    if after.epoch > before.epoch + 1:
+        changes.insert(0, RECOVERY)
+    notes = before.history
+    if changes:
+        notes = (*notes, EpochNote(after.epoch, wall, by, "; ".join(changes)))
+    elif notes:
+        grown = msgspec.structs.replace(notes[-1], last_epoch=after.epoch, until=wall)
+        notes = (*notes[:-1], grown)
+    return msgspec.structs.replace(after, history=notes[-NOTES_MAX:])
+
+
+def removal_note(region: str) -> str:
+    """Return the reason of an epoch in which a region was given up."""
+    return f"the region {region_name(region)} {STATES['lost']}"
+
+
+def is_step(note: EpochNote) -> bool:
+    """Return whether a line only tells how a change was carried out, as older nodes write them."""
+    return _STEP.match(note.why) is not None
+
+
+def _member_changes(before: Sequence[Member], after: Sequence[Member]) -> list[str]:
+    known = {member.id: member for member in before}
+    found = []
+    for member in after:
+        old = known.get(member.id)
+        if old is None:
+            found.append(f"{member.name} joins at {member.address}")
+            continue
+        if old.state != member.state:
+            found.append(f"{member.name} {STATES[member.state]}")
+        if old.address != member.address:
+            found.append(f"{member.name} moves to {member.address}")
+        if old.zone != member.zone:
+            found.append(f"{member.name} moves to zone {member.zone or 'none'}")
+        if old.weight != member.weight:
+            found.append(f"{member.name} gets weight {member.weight}")
+    return found

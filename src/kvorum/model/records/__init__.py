@@ -1,0 +1,1 @@
+"""Records and their versions, and the rules for merging them."""

@@ -1,0 +1,165 @@
+"""The context that a client carries from a get to a put, opaque to it.
+
+    u8 format | u8 zero | u16 entries | u16 runs | u16 zero | key digest 12 | clock u64 |
+    entries * 16 | runs * 20 | u32 CRC-32 of all before                    (little-endian)
+
+It says what its client has seen of one key: a set of dots, and the highest hybrid clock, above
+which an lww table writes the next value. It contains a digest of the key and a checksum, so a
+context of another key, or a damaged one, is refused.
+"""
+
+from struct import Struct
+from typing import Final
+from zlib import crc32
+
+from librt.strings import BytesWriter, read_i64_le, write_i64_le
+
+from kvorum.model.binary import Unpack, write_u32
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET
+from kvorum.model.records.record import HEAD_BYTES as RECORD_HEAD_BYTES
+from kvorum.model.records.record import LWW, head_of, highest_clock
+from kvorum.model.records.version_vector import (
+    ACTOR_BYTES,
+    DOT_BYTES,
+    ENTRY_BYTES,
+    RUN_BYTES,
+    Seen,
+    descends,
+    is_canonical,
+)
+
+FORMAT: Final = 1
+HEAD_BYTES: Final = 28
+DIGEST_BYTES: Final = 12
+CHECKSUM_BYTES: Final = 4
+NO_SORT_KEY: Final = b"\0\0\0\0"  # checksum of an empty sort key
+# The context of a put that wants the key to have no value, for atomic tables. Older nodes refuse it
+# as cut short.
+ABSENT: Final = b"absent"
+FIRST_COUNTER: Final = b"\0\0\0\1"
+# The CRC-32 of any bytes that end with their own CRC-32, little-endian. No other ending gives it.
+CRC_OF_WHOLE: Final = 0x2144DF1C
+
+_head: Final = Struct("<BBHHH12sQ")
+_pack_head: Final = _head.pack
+_unpack_head: Final[Unpack[tuple[int, int, int, int, int, bytes, int]]] = _head.unpack_from
+_pack_checksum: Final = Struct("<I").pack
+_unpack_checksum: Final[Unpack[tuple[int]]] = Struct("<I").unpack_from
+_crc32: Final = crc32  # Compiled code finds this faster than an imported name.
+
+
+class ContextInvalid(ValueError):
+    """The context is damaged, or belongs to another key; the text says which."""
+
+
+def key_digest(engine_key: bytes) -> bytes:
+    """Return twelve bytes that identify a key, made of hashes of its two parts."""
+    if len(engine_key) == SORT_KEY_OFFSET:
+        return engine_key[SECOND_HASH_OFFSET:] + NO_SORT_KEY
+    sort_key_sum = crc32(engine_key[SORT_KEY_OFFSET:])
+    return engine_key[SECOND_HASH_OFFSET:SORT_KEY_OFFSET] + _pack_checksum(sort_key_sum)
+
+
+def context_of_record(engine_key: bytes, data: bytes, clock: int, at: int = 0) -> bytes:
+    """Return the context for a get of the record at ``at``: all that the record has seen."""
+    counts = read_i64_le(data, at) & 0xFFFF_FFFF_0000  # at the same place in both heads
+    start = at + RECORD_HEAD_BYTES
+    end = start + ENTRY_BYTES * (counts >> 16 & 0xFFFF) + RUN_BYTES * (counts >> 32)
+    made = BytesWriter()
+    write_i64_le(made, FORMAT | counts)
+    if len(engine_key) == SORT_KEY_OFFSET:
+        write_i64_le(made, read_i64_le(engine_key, SECOND_HASH_OFFSET))
+        made.write(NO_SORT_KEY)
+    else:
+        made.write(key_digest(engine_key))
+    write_i64_le(made, clock)
+    made.write(data[start:end])
+    write_u32(made, _crc32(made.getvalue()))
+    return made.getvalue()
+
+
+def context_of_seen(engine_key: bytes, seen: Seen, clock: int) -> bytes:
+    """Return the context of a set of dots."""
+    entry_count, run_count, encoded = seen.encode()
+    digest = key_digest(engine_key)
+    body = _pack_head(FORMAT, 0, entry_count, run_count, 0, digest, clock) + encoded
+    return body + _pack_checksum(crc32(body))
+
+
+def context_of_dot(engine_key: bytes, dot: bytes, clock: int) -> bytes:
+    """Return the context of somebody who has seen one write, and nothing else."""
+    counter = dot[ACTOR_BYTES:DOT_BYTES]
+    is_first = counter == FIRST_COUNTER  # A vector says "all up to here".
+    head = _pack_head(FORMAT, 0, is_first, not is_first, 0, key_digest(engine_key), clock)
+    body = head + dot + (b"" if is_first else counter)
+    return body + _pack_checksum(crc32(body))
+
+
+def check_context(engine_key: bytes, context: bytes) -> None:
+    """Raise ``ContextInvalid`` unless ``context`` is undamaged and belongs to this key."""
+    if context == ABSENT:
+        raise ContextInvalid(
+            "only an atomic table can refuse a put because the key has a value; create one with "
+            "resolution atomic"
+        )
+    if len(context) < HEAD_BYTES + CHECKSUM_BYTES:
+        raise ContextInvalid("the context is cut short; pass on what a get or put returned")
+    form, zero, entry_count, run_count, more, digest, _ = _unpack_head(context, 0)
+    if form != FORMAT:
+        raise ContextInvalid(f"context format {form} is unknown here (known: {FORMAT})")
+    end = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
+    if (
+        len(context) != end + CHECKSUM_BYTES
+        or zero
+        or more
+        or crc32(context[:end]) != _unpack_checksum(context, end)[0]
+    ):
+        raise ContextInvalid("the context is damaged; pass on what a get or put returned")
+    if not is_canonical(context, HEAD_BYTES, entry_count, run_count):
+        raise ContextInvalid("the context is damaged; pass on what a get or put returned")
+    if digest != key_digest(engine_key):
+        raise ContextInvalid("the context belongs to another key or table")
+
+
+def is_whole(context: bytes) -> bool:
+    """Return whether the checksum of a context is right."""
+    return _crc32(context) == CRC_OF_WHOLE
+
+
+def context_clock(context: bytes) -> int:
+    """Return the highest hybrid clock in the context."""
+    clock: int = _unpack_head(context, 0)[6]
+    return clock
+
+
+def context_seen(context: bytes) -> Seen:
+    """Return the set of dots in the context."""
+    _, _, entry_count, run_count, _, _, _ = _unpack_head(context, 0)
+    return Seen.decode(context, HEAD_BYTES, entry_count, run_count)
+
+
+def has_seen(record: bytes, context: bytes) -> bool:
+    """Return whether a record (empty: none) has seen all that an undamaged context has.
+
+    A record of a last-write-wins table has seen what is not later than its value.
+    """
+    _, _, entry_count, run_count, _, _, clock = _unpack_head(context, 0)
+    if not record:
+        return not clock and not entry_count and not run_count
+    _, flags, entries, runs, _ = head_of(record)
+    if flags & LWW:
+        return highest_clock(record) >= clock
+    return descends(
+        record, RECORD_HEAD_BYTES, entries, runs, context, HEAD_BYTES, entry_count, run_count
+    )
+
+
+def same_seen(context: bytes, record: bytes) -> bool:
+    """Return whether context and record have seen the same, as in a read-modify-write."""
+    if context[2:6] != record[2:6]:
+        return False
+    seen = context[HEAD_BYTES:-CHECKSUM_BYTES]
+    return seen == record[RECORD_HEAD_BYTES : RECORD_HEAD_BYTES + len(seen)]
+
+
+assert _head.size == HEAD_BYTES

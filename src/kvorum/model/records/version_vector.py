@@ -1,0 +1,237 @@
+"""Sets of dots: what somebody has seen of one key.
+
+Every write is a **dot**: an actor and a counter. What somebody has seen of a key is a set of dots.
+It is kept as a version vector, which gives for each actor the counter up to which nothing is
+missing, and the few dots beyond a gap. When a gap closes, the dots move into the vector. This is
+the dot context of delta-CRDTs (Almeida, Shoker, Baquero 2018), after the dotted version vectors of
+Preguiça et al.; it refines the vector clocks of section 4.4 of the Dynamo paper. Dots beyond a gap
+are kept as runs (actor, first, last). Otherwise a client that writes on without reading a sibling
+would carry one more dot after each put.
+
+An actor has twelve bytes: a store id (8) and a stamp (4). A dot is an actor and a counter (4).
+Numbers are big-endian, so that the order of bytes is the canonical order. The same sixteen bytes
+serve as an entry of a vector, where the counter means "all up to here".
+
+Records and contexts contain such a set encoded: entries (16 bytes each), then runs (20 each), both
+sorted. ``descends`` compares two encoded sets without decoding them. ``Seen`` is the decoded set,
+for the slow path.
+"""
+
+from bisect import bisect_right
+from struct import Struct
+from typing import Final
+
+from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i64_be
+
+from kvorum.model.binary import Unpack
+
+ACTOR_BYTES: Final = 12
+DOT_BYTES: Final = 16
+ENTRY_BYTES: Final = 16  # of a vector: actor, counter
+RUN_BYTES: Final = 20  # actor, first, last
+COUNTER_MAX: Final = 0xFFFFFFFF
+NO_ACTOR: Final = b"\0" * ACTOR_BYTES
+
+_counter: Final = Struct(">I")
+_pack_counter: Final = _counter.pack
+_unpack_counter: Final[Unpack[tuple[int]]] = _counter.unpack_from
+_run: Final = Struct(">II")
+_pack_run: Final = _run.pack
+_unpack_run: Final[Unpack[tuple[int, int]]] = _run.unpack_from
+
+
+def make_actor(store_id: bytes, stamp: int) -> bytes:
+    """Return the actor of a store id (8 bytes) and a stamp."""
+    return store_id + _pack_counter(stamp)
+
+
+def make_dot(actor: bytes, counter: int) -> bytes:
+    """Return the dot of an actor and a counter."""
+    return actor + _pack_counter(counter)
+
+
+def next_dot(dot: bytes) -> bytes:
+    """Return the dot after this one, of the same actor."""
+    made = BytesWriter()
+    write_i64_be(made, read_i64_be(dot, 0))
+    write_i64_be(made, read_i64_be(dot, 8) + 1)
+    return made.getvalue()
+
+
+def counter_of(dot: bytes) -> int:
+    """Return the counter of a dot."""
+    counter: int = read_i32_be(dot, ACTOR_BYTES)
+    return counter & COUNTER_MAX
+
+
+def find_entry(encoded: bytes, offset: int, entry_count: int, actor: bytes) -> int:
+    """Return the offset of an actor's entry in the encoded vector at ``offset``, or -1."""
+    position = encoded.find(actor, offset, offset + ENTRY_BYTES * entry_count)
+    while position >= 0 and (position - offset) % ENTRY_BYTES:
+        # These bytes span two entries by chance; search on.
+        position = encoded.find(actor, position + 1, offset + ENTRY_BYTES * entry_count)
+    return position
+
+
+def descends(
+    newer: bytes, newer_offset: int, newer_entries: int, newer_runs: int,
+    older: bytes, older_offset: int, older_entries: int, older_runs: int,
+) -> bool:  # fmt: skip
+    """Return whether the encoded set ``newer`` contains every dot of the encoded set ``older``.
+
+    The offsets are those of the first entries.
+    """
+    if newer_runs or older_runs:
+        return Seen.decode(newer, newer_offset, newer_entries, newer_runs).covers_all(
+            Seen.decode(older, older_offset, older_entries, older_runs)
+        )
+    if older_entries > newer_entries:
+        return False
+    position = newer_offset
+    end = newer_offset + ENTRY_BYTES * newer_entries
+    older_position = older_offset
+    older_end = older_offset + ENTRY_BYTES * older_entries
+    while older_position < older_end:
+        entry = older[older_position : older_position + ENTRY_BYTES]
+        candidate = b""
+        while position < end:
+            candidate = newer[position : position + ENTRY_BYTES]
+            position += ENTRY_BYTES
+            if candidate >= entry:
+                break
+        if candidate < entry or candidate[:ACTOR_BYTES] != entry[:ACTOR_BYTES]:
+            return False
+        older_position += ENTRY_BYTES
+    return True
+
+
+def is_canonical(encoded: bytes, offset: int, entry_count: int, run_count: int) -> bool:
+    """Return whether an encoded set is canonical.
+
+    For bytes from outside this process, which must be long enough for all entries and runs.
+    """
+    if not run_count:
+        # A plain vector, as nearly all are: actors ascend, and counters begin at 1.
+        last_actor = b""
+        for position in range(offset, offset + ENTRY_BYTES * entry_count, ENTRY_BYTES):
+            actor = encoded[position : position + ACTOR_BYTES]
+            if actor <= last_actor:
+                return False
+            if encoded[position + ACTOR_BYTES : position + ENTRY_BYTES] == b"\0\0\0\0":
+                return False
+            last_actor = actor
+        return True
+    seen = Seen()
+    seen.merge(Seen.decode(encoded, offset, entry_count, run_count))
+    for runs in seen.runs.values():
+        for first, last in runs:
+            if first < 1 or last < first:
+                return False
+    end = offset + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
+    return seen.encode() == (entry_count, run_count, encoded[offset:end])
+
+
+class Seen:
+    """A decoded set of dots: for each actor the runs of counters that have been seen.
+
+    Invariant: the runs of an actor are sorted and not empty, and between two of them at least one
+    counter is missing. So equal sets have equal fields, and ``encode`` returns equal bytes for
+    them.
+    """
+
+    __slots__ = ("runs",)
+
+    def __init__(self) -> None:
+        self.runs: dict[bytes, list[tuple[int, int]]] = {}  # actor -> (first, last) seen
+
+    @staticmethod
+    def decode(encoded: bytes, offset: int, entry_count: int, run_count: int) -> "Seen":
+        """Return the encoded set at ``offset``."""
+        seen = Seen()
+        for _ in range(entry_count):
+            last = int(_unpack_counter(encoded, offset + ACTOR_BYTES)[0])
+            seen.runs[encoded[offset : offset + ACTOR_BYTES]] = [(1, last)]
+            offset += ENTRY_BYTES
+        for _ in range(run_count):
+            first, last = _unpack_run(encoded, offset + ACTOR_BYTES)
+            actor = encoded[offset : offset + ACTOR_BYTES]
+            seen.runs.setdefault(actor, []).append((int(first), int(last)))
+            offset += RUN_BYTES
+        return seen
+
+    def encode(self) -> tuple[int, int, bytes]:
+        """Return (number of entries, number of runs, the encoded set)."""
+        entries: list[bytes] = []
+        runs: list[bytes] = []
+        for actor in sorted(self.runs):
+            for first, last in self.runs[actor]:
+                if first == 1:
+                    entries.append(actor + _pack_counter(last))
+                else:
+                    runs.append(actor + _pack_run(first, last))
+        return len(entries), len(runs), b"".join(entries + runs)
+
+    def covers(self, dot: bytes) -> bool:
+        """Return whether the set contains a dot."""
+        runs = self.runs.get(dot[:ACTOR_BYTES])
+        if runs is None:
+            return False
+        counter = counter_of(dot)
+        position = bisect_right(runs, (counter, COUNTER_MAX))  # of the first run that is later
+        return position > 0 and runs[position - 1][1] >= counter
+
+    def covers_all(self, other: "Seen") -> bool:
+        """Return whether the set contains every dot of ``other``."""
+        for actor, theirs in other.runs.items():
+            ours = self.runs.get(actor, [])
+            position = 0
+            for first, last in theirs:
+                while position < len(ours) and ours[position][1] < last:
+                    position += 1
+                # Runs never touch, so their run is within one of ours, or not all of it is seen.
+                if position == len(ours) or ours[position][0] > first:
+                    return False
+        return True
+
+    def add(self, dot: bytes) -> None:
+        """Add a dot."""
+        counter = counter_of(dot)
+        self._join(dot[:ACTOR_BYTES], [(counter, counter)])
+
+    def merge(self, other: "Seen") -> None:
+        """Add every dot of ``other``."""
+        for actor, runs in other.runs.items():
+            self._join(actor, runs)
+
+    def without(self, dots: list[bytes]) -> "Seen":
+        """Return this set without ``dots``."""
+        less = Seen()
+        taken: dict[bytes, list[int]] = {}
+        for dot in sorted(dots):
+            taken.setdefault(dot[:ACTOR_BYTES], []).append(counter_of(dot))
+        for actor, runs in self.runs.items():
+            kept: list[tuple[int, int]] = []
+            counters = taken.get(actor, [])
+            position = 0
+            for first, last in runs:
+                while position < len(counters) and counters[position] <= last:
+                    counter = counters[position]
+                    position += 1
+                    if first <= counter:
+                        if first < counter:
+                            kept.append((first, counter - 1))
+                        first = counter + 1
+                if first <= last:
+                    kept.append((first, last))
+            if kept:
+                less.runs[actor] = kept
+        return less
+
+    def _join(self, actor: bytes, runs: list[tuple[int, int]]) -> None:
+        joined: list[tuple[int, int]] = []
+        for first, last in sorted(self.runs.get(actor, []) + runs):
+            if joined and first <= joined[-1][1] + 1:
+                joined[-1] = (joined[-1][0], max(last, joined[-1][1]))
+            else:
+                joined.append((first, last))
+        self.runs[actor] = joined

@@ -1,0 +1,121 @@
+"""The lag monitor of a region: probes all members, and tells them the region's watermarks."""
+
+from itertools import count
+from typing import Final
+
+from kvorum.model.cluster.regions import region_at
+from kvorum.model.cluster.topology import Topology
+from kvorum.protocol.anti_entropy.watermark import Watermark
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import first_number
+from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
+
+PROBE_INTERVAL_US: Final = 250_000
+PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000  # Limits the monitor's work in a large cluster.
+
+
+def monitor_of(topology: Topology, region: str) -> int:
+    """Return the member that is the lag monitor of a region.
+
+    No other member takes over when the monitor is down, because the watermarks of a region stand
+    still while any of its members is down.
+    """
+    return min(
+        member.id for member in topology.staying or topology.members if member.region == region
+    )
+
+
+class LagMonitor:
+    """Keeps a ``Watermark`` from this node's region to each other region."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._tasks = count(first_number(core.env) + 1)
+        self._watermarks: dict[str, Watermark] = {}  # by target region
+        self._region_of: dict[int, str] = {}  # by member
+        # By member: its last report, and when that arrived.
+        self._reports: dict[int, tuple[LagReport, int]] = {}
+        self._is_stopped = False
+        self.on_topology()
+        self._schedule()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+
+    def on_topology(self) -> None:
+        """Follow the regions and members of the topology in force."""
+        ring = self._core.ring
+        topology = ring.topology
+        before = self._region_of
+        self._region_of = {
+            member.id: region_at(topology, member.id) if member.state else member.region
+            for member in topology.members
+            if member.state != "lost"
+        }
+        self._reports = {
+            member: last for member, last in self._reports.items() if member in self._region_of
+        }
+        members: dict[str, dict[int, None]] = {region: {} for region in topology.regions}
+        for member, region in self._region_of.items():
+            members[region][member] = None
+        sources = members.pop(ring.region)
+        # A third region that is gone may have sent some writes only to this one.
+        has_lost_region = any(region not in topology.regions for region in before.values())
+        known, self._watermarks = self._watermarks, {}
+        for region, targets in members.items():
+            watermark = known.get(region) or Watermark(sources, targets, self._tasks)
+            watermark.on_topology(sources, targets)
+            if has_lost_region:
+                watermark.note_gap()
+            self._watermarks[region] = watermark
+
+    def _schedule(self) -> None:
+        interval = max(PROBE_INTERVAL_US, PROBE_INTERVAL_PER_MEMBER_US * len(self._region_of))
+        self._core.timers.at(self._core.env.now + interval, self._probe_all)
+
+    def _probe_all(self) -> None:
+        if self._is_stopped:
+            return
+        core, env = self._core, self._core.env
+        for watermark in self._watermarks.values():
+            watermark.advance(env.now)
+        for member in self._region_of:
+            if member == core.me:
+                self.on_report(member, core.exchange.lag.on_probe(member, self._probe_for(member)))
+            elif core.abilities.reports_lag.get(member):
+                env.send(member, self._probe_for(member))
+            elif member in env.on_call and (link := env.link_to(member)) is not None:
+                link.call()  # The handshake will tell whether the member understands probes.
+        self._schedule()
+
+    def _probe_for(self, member: int) -> LagProbe:
+        ring = self._core.ring
+        report, arrived_at = self._reports.get(member, (None, 0))
+        targets = [
+            TargetState(
+                region,
+                None if report is None or watermark.time is None else arrived_at - watermark.time,
+                watermark.is_revoked,
+                watermark.step,
+                watermark.task,
+            )
+            for region, watermark in self._watermarks.items()
+            if self._region_of[member] in (ring.region, region)
+        ]
+        nonce, reported_at = (b"", 0) if report is None else (report.nonce, report.reported_at)
+        return LagProbe(self._core.env.now, ring.epoch, ring.region, nonce, reported_at, targets)
+
+    def on_report(self, member: int, report: LagReport) -> None:
+        """Take a member's answer to a probe."""
+        now = self._core.env.now
+        last = self._reports.get(member)
+        is_outdated = last is not None and report.probe_sent_at <= last[0].probe_sent_at
+        if member not in self._region_of or is_outdated or report.probe_sent_at > now:
+            return
+        self._reports[member] = report, now
+        if report.epoch != self._core.ring.epoch:
+            return  # The member may stream to other regions, or own other partitions.
+        for progress in report.targets:
+            watermark = self._watermarks.get(progress.region)
+            if watermark is not None:
+                watermark.on_report(member, report, progress)

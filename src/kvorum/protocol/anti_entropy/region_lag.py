@@ -1,0 +1,230 @@
+"""The replication lag between regions, as one node knows it.
+
+The lag from a source region to a target region is an upper bound: the target region has every
+write, of any kind of table, that the source region acknowledged longer ago than the lag.
+
+One node of each region, its lag monitor (``lag_monitor.py``), probes all members of the cluster and
+computes a watermark for each target region (``watermark.py``). This module is every member's side.
+It answers the probes, carries out the steps of a verification, and remembers the watermarks that
+the probes bring. The lag is the age of a watermark, so it grows by itself when no probes arrive.
+Nodes of the target region learn the watermark too, and so can tell what a failover would lose.
+
+No wall clock is used. The monitor gives a watermark relative to the member's own last report.
+"""
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvorum.protocol.anti_entropy.comparison import Comparison
+from kvorum.protocol.anti_entropy.lag_monitor import LagMonitor, monitor_of
+from kvorum.protocol.anti_entropy.region_stream import RegionStream
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.partition_state import Part
+from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
+
+CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is taken to deliver all writes.
+
+Route = tuple[str, str]  # a source region and a target region
+
+
+class _Known(NamedTuple):
+    """A watermark on this node's clock."""
+
+    watermark: int
+    heard_at: int  # when the source region's monitor last sent a probe
+
+
+class _Task(NamedTuple):
+    """This node's work for one step of a verification."""
+
+    number: int
+    is_done: Callable[[], bool]
+    comparison: Comparison | None = None
+
+
+class Lag:
+    """This node's part in measuring the replication lag."""
+
+    __slots__ = ("_core", "_known", "_monitor", "_streams", "_tasks")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._streams: dict[str, RegionStream] = {}  # by target region
+        self._known: dict[Route, _Known] = {}
+        self._tasks: dict[Route, _Task] = {}
+        self._monitor: LagMonitor | None = None
+        self.on_topology()
+
+    def on_topology(self) -> None:
+        """Follow the topology in force. Monitors restart their verifications under it."""
+        core, ring = self._core, self._core.ring
+        regions = ring.topology.regions
+        self._streams = {
+            region: self._streams.get(region) or RegionStream()
+            for region in regions
+            if region != ring.region
+        }
+        self._known = {
+            (source, target): known
+            for (source, target), known in self._known.items()
+            if source in regions and target in regions
+        }
+        self._tasks.clear()
+        is_monitor = bool(ring.far) and monitor_of(ring.topology, ring.region) == core.me
+        if self._monitor is not None and is_monitor:
+            self._monitor.on_topology()
+        elif self._monitor is not None:
+            self._monitor.stop()
+            self._monitor = None
+        elif is_monitor:
+            self._monitor = LagMonitor(core)
+
+    # The lag. All results are microseconds, or None if the lag is unknown.
+
+    def between(self, source: str, target: str) -> int | None:
+        """Return the lag from ``source`` to ``target``, one of which is this node's region."""
+        known = self._known.get((source, target))
+        return None if known is None else self._core.env.now - known.watermark
+
+    def last_heard(self, source: str) -> int | None:
+        """Return what the lag from ``source`` to this region was when ``source`` last reported."""
+        known = self._known.get((source, self._core.ring.region))
+        return None if known is None else known.heard_at - known.watermark
+
+    # Streamed writes.
+
+    def stream_to(self, member: int) -> RegionStream:
+        """Return the stream to the region of a remote owner."""
+        owner = self._core.ring.member(member)
+        stream = None if owner is None else self._streams.get(owner.region)
+        if stream is None:
+            self.note_unsent()  # The write goes to an owner of an earlier topology.
+            return RegionStream()
+        return stream
+
+    def is_streaming_to(self, member: int) -> bool:
+        """Return whether writes are in flight to a member's region, and neither region lags."""
+        ring = self._core.ring
+        peer = ring.member(member)
+        stream = None if peer is None else self._streams.get(peer.region)
+        if peer is None or stream is None or not stream.in_flight_for(self._core.env.now):
+            return False
+        lags = self.between(ring.region, peer.region), self.between(peer.region, ring.region)
+        return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
+
+    def note_unsent(self) -> None:
+        """Note that a write may be acknowledged without being streamed to the other regions."""
+        for stream in self._streams.values():
+            stream.missed += 1
+
+    # Messages.
+
+    def on_report(self, member: int, report: LagReport) -> None:
+        if self._monitor is not None:
+            self._monitor.on_report(member, report)
+
+    def on_probe(self, member: int, probe: LagProbe) -> LagReport:
+        """Learn the watermarks in a monitor's probe, work on its steps, and return the report."""
+        core, store = self._core, self._core.store
+        progress: list[TargetProgress] = []
+        if probe.epoch == core.ring.epoch:
+            for target in probe.targets:
+                self._learn(probe, target)
+                progress.append(self._progress(probe.source, target))
+        return LagReport(
+            probe_sent_at=probe.sent_at,
+            epoch=core.ring.epoch,
+            nonce=store.nonce,
+            reported_at=core.env.now,
+            losses=core.catch_up.losses,
+            is_new_store=store.volatile or store.start_count == 1,
+            is_complete=self._is_complete(),
+            targets=progress,
+        )
+
+    def _is_complete(self) -> bool:
+        awaiting = self._core.partitions.awaiting.values()
+        return all(partition.complete for partition in awaiting if partition.part == Part.OWNER)
+
+    def _learn(self, probe: LagProbe, target: TargetState) -> None:
+        route, now = (probe.source, target.region), self._core.env.now
+        known = self._known.pop(route, None)
+        if target.revoked:
+            return
+        watermarks = [] if known is None else [known.watermark]
+        if target.lag is not None and probe.nonce == self._core.store.nonce:
+            watermarks.append(min(probe.reported_at - target.lag, now))
+        if watermarks:
+            self._known[route] = _Known(max(watermarks), now)
+
+    def _progress(self, source: str, target: TargetState) -> TargetProgress:
+        route, now = (source, target.region), self._core.env.now
+        task = self._tasks.get(route)
+        if task is None or task.number != target.task:
+            task = self._tasks[route] = self._begin(target)
+        finished = task.number if task.is_done() else 0
+        stream = self._streams.get(target.region)
+        if stream is None:  # This node is in the target region.
+            return TargetProgress(target.region, 0, 0, finished)
+        stream.expire(now)
+        return TargetProgress(target.region, stream.missed, stream.in_flight_for(now), finished)
+
+    # The steps of a verification.
+
+    @property
+    def comparisons(self) -> list[Comparison]:
+        """The comparisons that verifications need from this node's anti-entropy."""
+        return [task.comparison for task in self._tasks.values() if task.comparison is not None]
+
+    def _begin(self, target: TargetState) -> _Task:
+        if target.region == self._core.ring.region:
+            if target.step == Step.SYNC:
+                return self._sync(target.task)
+        elif target.step == Step.DRAIN:
+            return self._drain(target.task)
+        elif target.step == Step.GATHER:
+            return self._compare(target.task, self._local_owners())
+        elif target.step == Step.COMPARE:
+            return self._compare(target.task, self._remote_owners(target.region))
+        return _Task(target.task, lambda: False)  # The step is for other members.
+
+    def _drain(self, number: int) -> _Task:
+        """Wait until the writes that this node keeps as hints or in logs are stored as records."""
+        hints = self._core.hints
+        pending = [part.drain_writes() for part in self._core.parts]
+        pending.append(lambda: hints.loaded and hints.count == 0)
+
+        def is_done() -> bool:
+            pending[:] = [is_drained for is_drained in pending if not is_drained()]
+            return not pending
+
+        return _Task(number, is_done)
+
+    def _local_owners(self) -> dict[int, tuple[int, ...]]:
+        """Return the owners of the moving partitions that this node holds but does not own."""
+        return {
+            partition.number: partition.owners
+            for partition in self._core.partitions.held()
+            if partition.part in (Part.KEEPER, Part.TAKER)
+        }
+
+    def _remote_owners(self, region: str) -> dict[int, tuple[int, ...]]:
+        """Return, for each partition that this node owns, its anti-entropy peers in a region."""
+        core = self._core
+        there = {member.id for member in core.ring.topology.members if member.region == region}
+        return {
+            partition: tuple(
+                peer for peer in core.exchange.counterparts(partition) if peer in there
+            )
+            for partition in core.ring.partitions_of(core.me)
+        }
+
+    def _compare(self, number: int, peers: dict[int, tuple[int, ...]]) -> _Task:
+        comparison = Comparison(peers)
+        self._core.exchange.hasten(comparison)
+        return _Task(number, comparison.is_done, comparison)
+
+    def _sync(self, number: int) -> _Task:
+        store = self._core.store
+        position = store.position
+        return _Task(number, lambda: store.volatile or store.durable_position >= position)

@@ -1,0 +1,128 @@
+"""A shipment: several records sent to one peer by exchange, until each has its answer.
+
+A peer that lacks much takes **runs**: many records of one partition in one entry of a batch, which
+it stores without a look at each key.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.record_sender import Delivery
+from kvorum.wire.batch_client import OK, STALE_GENERATION, ReplyHandler
+from kvorum.wire.record_runs import pack_run
+
+RUN_BYTES: Final = 32 << 10  # a run takes no further record beyond this
+
+
+class Shipment:
+    """The records sent to one peer."""
+
+    __slots__ = (
+        "_done", "_run", "_run_bytes", "_run_generation", "_run_partition", "core",
+        "failed", "in_runs", "left", "peer", "sent",
+    )  # fmt: skip
+
+    def __init__(self, core: Core, peer: int, in_runs: bool = False) -> None:
+        self.core = core
+        self.peer = peer
+        self.in_runs = in_runs
+        self._done: Callable[[], None] | None = None
+        self._run: list[tuple[bytes, bytes]] = []
+        self._run_bytes = 0
+        self._run_partition = 0
+        self._run_generation = 0
+        self.left = 0  # records without an answer
+        self.sent = 0  # records delivered
+        self.failed = 0  # records refused or lost
+
+    def add(self, key: bytes, copy: bytes, generation: int) -> int:
+        """Send one record, perhaps in one message with the next ones; return its size."""
+        self.left += 1
+        copy = with_own(copy, NO_OWN)
+        size = len(key) + len(copy)
+        if self.core.env.faults.hit("exchange.record_lost"):
+            self.finish(False)
+        elif self.in_runs and size < RUN_BYTES:
+            partition = self.core.ring.partition_of_engine_key(key)
+            if partition != self._run_partition or generation != self._run_generation:
+                self._send_run()
+                self._run_partition, self._run_generation = partition, generation
+            self._run.append((key, copy))
+            self._run_bytes += size
+            if self._run_bytes >= RUN_BYTES:
+                self._send_run()
+        elif not _RecordDelivery(self, key).send(copy, generation):
+            self.finish(False)
+        return size
+
+    def _send_run(self) -> None:
+        rows, self._run = self._run, []
+        self._run_bytes = 0
+        if rows:
+            generation = self._run_generation
+            epoch = self.core.ring.epoch_for(self.peer, self._run_partition)
+            link = self.core.env.links[self.peer]
+            handler = _RunDelivery(self, rows[0][0], len(rows))
+            if not link.put_entry(pack_run(rows, epoch, generation), handler):
+                self.finish(False, len(rows))
+
+    def seal(self, done: Callable[[], None]) -> None:
+        """End the shipment: no record will be added. Calls ``done`` when each has its answer."""
+        self._send_run()
+        self._done = done
+        if not self.left:
+            done()
+
+    def finish(self, taken: bool, count: int = 1) -> None:
+        """Count the answer for one record, or for the ``count`` of a run."""
+        self.left -= count
+        if taken:
+            self.sent += count
+        else:
+            self.failed += count
+        if self._done is not None and not self.left:
+            self._done()
+
+
+class _RecordDelivery(Delivery):
+    """One record of a shipment."""
+
+    __slots__ = ("_shipment",)
+
+    def __init__(self, shipment: Shipment, key: bytes) -> None:
+        core = shipment.core
+        epoch = core.ring.epoch_for(shipment.peer, core.ring.partition_of_engine_key(key))
+        super().__init__(core, shipment.peer, key, epoch)
+        self._shipment = shipment
+
+    def on_end(self, status: int) -> None:
+        self._shipment.finish(status == OK)
+
+
+class _RunDelivery(ReplyHandler):
+    """A run of records of a shipment. What is refused is found, and sent, by the next descent."""
+
+    __slots__ = ("_count", "_key", "_shipment")
+
+    def __init__(self, shipment: Shipment, key: bytes, count: int) -> None:
+        self.wants_disk = False
+        self._shipment = shipment
+        self._key = key
+        self._count = count
+
+    def on_ok(self, peer: int) -> None:
+        self._shipment.finish(True, self._count)
+
+    def on_record(self, peer: int, generation: int, record: bytes) -> None:
+        self._shipment.finish(False, self._count)
+
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        if status == STALE_GENERATION:
+            # This enters the higher one.
+            self._shipment.core.generations.read_again(self._key, payload, hinted=False)
+        self._shipment.finish(False, self._count)
+
+    def on_lost(self, peer: int) -> None:
+        self._shipment.finish(False, self._count)

@@ -1,0 +1,550 @@
+"""Anti-entropy: compares this node's records with those of other owners, all the time.
+
+The two nodes of a pair take turns in sending one hash over everything that both own. If it is
+equal, the round ends with that one small message. If not, the receiver starts a descent through the
+hash trees (``merkle_diff.py``), which finds the records that differ. Each side sends the other what it
+lacks, as ordinary puts, which merge. Exchange never deletes anything. (Dynamo paper, section 4.7.)
+
+Regions compare their copies in pairs by place: the first owner here with the first one there, the
+second with the second. What a cut has kept apart should cross once, and then be passed on here. So
+a pair first makes equal what both own first, and the rest only when that is done.
+
+A round follows soon after a connection is made and after a difference was found, otherwise every
+``exchange_interval_ms``. If a peer fails during a descent, the next round starts a new one, with
+less left to do. Everything but the comparison of two hashes is background work.
+
+To verify the replication lag (``region_lag.py``), a node can request a ``Comparison``. Rounds then follow
+each other quickly until the requested partitions have been compared completely.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from kvorum.model.merkle import spans_of
+from kvorum.protocol.anti_entropy.comparison import Comparison
+from kvorum.protocol.anti_entropy.merkle_diff import Descent, Reading
+from kvorum.protocol.anti_entropy.region_lag import Lag
+from kvorum.protocol.anti_entropy.responder import Answerer
+from kvorum.protocol.background_scheduler import Task
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import first_number
+from kvorum.protocol.replicas.partition_state import Part, is_set
+from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
+from kvorum.wire.messages.anti_entropy import (
+    BlocksQuery,
+    EntriesQuery,
+    ExchangeDigest,
+    Exchanging,
+    LeavesQuery,
+    StretchesQuery,
+    WholeCopies,
+)
+
+SOON: Final = 100_000  # from a new connection to the next round
+CHECK: Final = 500_000  # from the end of a descent to the round that verifies its result
+STEP_PATIENCE: Final = 10_000_000  # for an answer; without one a descent is given up
+PATIENCE_DOUBLINGS: Final = 3  # after as many failures in a row: the peer may just be slow
+FEW: Final = 100  # records that a descent finds under load, though no cut has kept copies apart
+# Descents of either side after which two regions compare everything, however many records differ.
+FIRSTS_DESCENTS_MAX: Final = 4
+NO_COPIES: Final = WholeCopies(b"", b"")
+
+
+class Session:
+    """The exchange with one peer. It outlives connections."""
+
+    __slots__ = (
+        "_due",
+        "_exchange",
+        "_partitions",
+        "_spans",
+        "busy_leaves",
+        "compared",
+        "comparisons",
+        "descent",
+        "epoch",
+        "equal_since",
+        "failures",
+        "firsts",
+        "firsts_descents",
+        "has_deferred",
+        "is_far",
+        "losses",
+        "member",
+        "peer_descent",
+        "shared",
+        "told",
+    )  # fmt: skip
+
+    def __init__(self, exchange: "Exchange", member: int, is_far: bool = False) -> None:
+        self._exchange = exchange
+        self.member = member
+        self.is_far = is_far  # in another region
+        self.firsts = is_far  # the next descent compares only what both own first
+        self.firsts_descents = 0  # descents of either side since ``firsts`` was set
+        self.has_deferred = False  # The last descent was skipped (``Exchange._defers``).
+        self.peer_descent = -1  # the number of the member's latest descent
+        self.compared: list[int] = []  # partitions that the present descent compares
+        self.comparisons: list[Comparison] = []  # the requests that the present descent serves
+        self.told = NO_COPIES  # how complete the member's copies are
+        self.shared: dict[int, None] = {}  # partitions; changed by ``share``
+        self._partitions: list[int] = []  # the same in order; empty until it is needed
+        self._spans: list[tuple[int, int]] = []  # their leaves; the same
+        self.descent: Descent | None = None
+        self.busy_leaves: dict[int, int] = {}  # leaf -> descents in which it was busy
+        self.losses = 0  # ``CatchUp.losses`` when the descent began
+        self.epoch = 0  # the topology epoch when it began
+        self.equal_since = NOT_COMPARED  # first of the latest equal rounds; or UNEQUAL
+        self.failures = 0  # descents in a row that failed
+        self._due = -1  # time of the next round; -1: none is planned
+
+    def share(self, partition: int, is_shared: bool) -> None:
+        """Note whether both nodes hold a partition now."""
+        if is_shared:
+            self.shared[partition] = None
+        else:
+            del self.shared[partition]
+        self._partitions = []
+        self._spans = []
+        self.equal_since = NOT_COMPARED
+
+    @property
+    def partitions(self) -> list[int]:
+        """All partitions that both nodes hold, in the order of the ring."""
+        if not self._partitions:
+            self._partitions = sorted(self.shared)
+        return self._partitions
+
+    @property
+    def spans(self) -> list[tuple[int, int]]:
+        """The leaves of these partitions, in as few runs as possible."""
+        if not self._spans:
+            self._spans = spans_of(self.partitions, self._exchange.shift)
+        return self._spans
+
+    @property
+    def equal_for(self) -> int:
+        """For how many microseconds all shared records have been equal; or why that is unknown.
+
+        In the latter case ``UNEQUAL`` or ``NOT_COMPARED``.
+        """
+        since = self.equal_since
+        return self._exchange.env.now - since if since >= 0 else since
+
+    def count_descent(self) -> None:
+        """Count a descent of either side, so that a steady load cannot keep ``firsts`` set."""
+        self.firsts_descents += 1
+        if self.firsts_descents >= FIRSTS_DESCENTS_MAX:
+            self.firsts = False
+
+    def due(self, time: int) -> None:
+        """Plan the next round for ``time``."""
+        self._due = time
+        self._exchange.timers.at(time, self.on_timer)
+
+    def sooner(self, time: int) -> None:
+        """Plan the next round for ``time``, unless one comes earlier."""
+        if self._due < 0 or time < self._due:
+            self.due(time)
+
+    def on_timer(self) -> None:
+        """Begin the next round, unless it was put off."""
+        if 0 <= self._due <= self._exchange.env.now:
+            self._due = -1
+            self._exchange.on_due(self)
+
+
+class Exchange(Task):
+    """This node's exchange sessions with all other owners of its partitions."""
+
+    __slots__ = (
+        "_answerer", "_core", "_interval", "_number", "_reading", "_ready", "_sharers",
+        "env", "lag", "sessions", "shift", "timers",
+    )  # fmt: skip
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.env = core.env
+        self.timers = core.timers
+        self._reading = Reading(core)
+        self._interval = core.config.exchange_interval_ms * 1000
+        self._number = first_number(core.env)
+        self._ready: deque[Descent] = deque()  # descents with a step to do
+        self._answerer = Answerer(self._reading)
+        self.sessions: dict[int, Session] = {}
+        self.lag = Lag(core)
+        self._sharers: dict[int, tuple[int, ...]] = {}  # by partition: with whom it is compared
+        self.shift = core.ring.shift
+        self.on_topology(range(core.ring.partitions))
+
+    def on_topology(self, changed: Sequence[int]) -> None:
+        """Share with each member what the topology says, after a change of these partitions.
+
+        Descents under way go on.
+        """
+        sessions, known = self.sessions, self._sharers
+        added: dict[int, list[int]] = {}  # by member
+        for partition in changed:
+            before, now = known.get(partition, ()), self._find_sharers(partition)
+            if now == before:
+                continue
+            known[partition] = now
+            for member in before:
+                if member not in now:
+                    sessions[member].share(partition, False)
+            for member in now:
+                if member not in before:
+                    added.setdefault(member, []).append(partition)
+        for member in [each for each in sessions if not (sessions[each].shared or each in added)]:
+            self._drop(sessions[member])
+            self._answerer.forget(member)
+            del sessions[member]
+        for member in self._core.ring.member_ids:
+            partitions = added.get(member, ())
+            session = sessions.get(member)
+            if session is None and partitions:
+                session = sessions[member] = Session(self, member, self._core.ring.is_far(member))
+            if session is None:
+                continue
+            for partition in partitions:
+                session.share(partition, True)
+            if self.env.links[member].connected:
+                session.sooner(self.env.now + self._spread(SOON))
+
+    def _find_sharers(self, partition: int) -> tuple[int, ...]:
+        """Return the members with which this node compares its copy of a partition, if any.
+
+        Takers do so with each other and with keepers.
+        """
+        core = self._core
+        part = core.partitions.part_in(partition)
+        if part in (Part.NONE, Part.FALLBACK):
+            return ()
+        members = core.ring.takers(partition)
+        if part != Part.KEEPER:
+            members += core.ring.keepers(partition)
+        if part == Part.OWNER:
+            members += self.counterparts(partition)
+        return tuple([each for each in members if each != core.me])
+
+    def counterparts(self, partition: int) -> tuple[int, ...]:
+        """Return the owners in other regions that have this node's place there.
+
+        Where one side has fewer owners, each of them has several places.
+        """
+        core = self._core
+        near = core.ring.owners(partition)
+        found: list[int] = []
+        for entries in core.ring.far:
+            far = entries[partition].owners
+            least = min(len(near), len(far))
+            place = near.index(core.me) % least
+            found += [owner for at, owner in enumerate(far) if at % least == place]
+        return tuple(found)
+
+    def _is_first(self, partition: int, member: int) -> bool:
+        """Return whether this node and a member of another region own the partition first."""
+        ring = self._core.ring
+        return ring.owners(partition)[0] == self._core.me and any(
+            entries[partition].owners[0] == member for entries in ring.far
+        )
+
+    def _wake(self) -> None:
+        self._core.background.wake(self)
+
+    # Requested comparisons.
+
+    def hasten(self, comparison: Comparison) -> None:
+        """Begin a round soon with each peer that a new comparison needs."""
+        for session in self.sessions.values():
+            if comparison.partitions_for(session.member):
+                session.sooner(self.env.now + self._spread(SOON))
+
+    def _requested(self, session: Session) -> list[int]:
+        """Return the partitions that should be compared completely with a peer, in order."""
+        return sorted(
+            {
+                partition
+                for comparison in self.lag.comparisons
+                for partition in comparison.partitions_for(session.member)
+            }
+        )
+
+    # Rounds.
+
+    def on_open(self, member: int) -> None:
+        """Begin a round soon: a connection is new, so either side may have missed writes."""
+        session = self.sessions.get(member)
+        if session is not None:
+            session.failures = 0
+            session.sooner(self.env.now + self._spread(SOON))
+
+    def on_new_path(self, member: int) -> None:
+        """Give up a descent, and begin a round soon: a control connection with a member is new.
+
+        Queries go on the connection to the member, and answers come on the one from it. So the last
+        query, or its answer, may have been lost.
+        """
+        session = self.sessions.get(member)
+        if session is not None and session.descent is not None:
+            session.descent = None
+            session.due(self.env.now + self._spread(SOON))
+
+    def on_lost(self, member: int) -> None:
+        """Give up what was under way with a member whose connection has ended."""
+        session = self.sessions.get(member)
+        if session is not None:
+            session.equal_since = NOT_COMPARED
+            session.firsts = session.is_far
+            session.firsts_descents = 0
+            session.told = NO_COPIES
+            self._drop(session)
+            self._answerer.forget(member)
+
+    def on_due(self, session: Session) -> None:
+        """Begin a round, or give up a descent that has had no answer for too long."""
+        env = self.env
+        if self.sessions.get(session.member) is not session:
+            return  # Nothing is shared with the member any more.
+        descent = session.descent
+        if descent is not None:
+            patience = STEP_PATIENCE << min(session.failures, PATIENCE_DOUBLINGS)
+            if env.now - descent.heard_at < patience:
+                session.due(descent.heard_at + patience)
+                return
+            self._drop(session)
+        member = session.member
+        digest = self._digest(session)
+        waits = self._core.catch_up.waits_for(member)
+        is_requested = bool(self._requested(session))
+        asks = waits or is_requested
+        message = ExchangeDigest(self._core.ring.epoch, digest or 0, digest is not None, asks)
+        if env.send(member, message):
+            env.counters.exchange_rounds += 1
+        # Normally the peer begins the next round, after half of this time.
+        # It is not compared either as long as one of the two has an older topology.
+        again = is_requested or (waits and (digest is None or bool(self._core.partitions.unmet)))
+        session.due(env.now + self._spread(CHECK if again else 2 * self._interval))
+
+    def _spread(self, time: int) -> int:
+        """Return ``time`` varied by an eighth, so that the rounds of many pairs do not coincide."""
+        return time - time // 8 + self.env.random.randrange(time // 4 + 1)
+
+    def _digest(self, session: Session) -> int | None:
+        """Return the hash over all that this node shares with the peer.
+
+        None while it is unknown.
+        """
+        trees = self._reading.trees
+        if trees.stale_count and any(
+            trees.first_stale(first, end) >= 0 for first, end in session.spans
+        ):
+            return None
+        copied = self._core.partitions.copied
+        if self._core.partitions.initialising and any(copied[p] < 0 for p in session.partitions):
+            return None
+        return trees.digest(session.spans)
+
+    def on_message(self, member: int, message: Exchanging) -> None:
+        """Take a message of exchange."""
+        session = self.sessions.get(member)
+        if session is None:
+            return
+        match message:
+            case ExchangeDigest():
+                self._on_digest(session, message)
+            case WholeCopies():
+                session.told = message
+            case BlocksQuery() | LeavesQuery() | EntriesQuery() | StretchesQuery():
+                if message.number != session.peer_descent:
+                    session.peer_descent = message.number
+                    session.count_descent()
+                if session.is_far and member < self._core.me:
+                    self._yield_to(session)
+                self._answerer.queue_query(member, message)
+                self._wake()
+            case _:
+                descent = session.descent
+                if descent is not None and descent.number == message.number:
+                    descent.on_answer(message)
+                    self.go_on(descent)
+
+    def _yield_to(self, session: Session) -> None:
+        """Give up a descent that began while the peer's first query was on its way here.
+
+        Both would send the same records over the sea.
+        """
+        descent, waits = session.descent, self._core.catch_up.waits_for(session.member)
+        if descent is not None and not (descent.found or waits or session.comparisons):
+            session.descent = None
+
+    def _on_digest(self, session: Session, theirs: ExchangeDigest) -> None:
+        env, epoch = self.env, self._core.ring.epoch
+        if theirs.epoch != epoch:
+            return  # The two may share other partitions now; gossip spreads the newer topology.
+        digest = self._digest(session)
+        if theirs.asks:
+            if self._core.ring.far:
+                env.send(session.member, self._whole_copies(session))
+            env.send(session.member, ExchangeDigest(epoch, digest or 0, digest is not None))
+        if theirs.known and theirs.digest == digest:
+            session.descent = None  # Its answer may have been lost with a connection of the peer.
+            env.counters.exchange_equal += 1
+            if session.equal_since < 0:
+                session.equal_since = env.now
+            for comparison in self.lag.comparisons:
+                comparison.note_compared(session.member, session.partitions)
+            session.failures = 0
+            session.firsts = False
+            if self._core.catch_up.busy:
+                self._caught_up(session, session.partitions, self._core.catch_up.losses, epoch)
+            session.due(env.now + self._spread(self._interval))
+            return
+        if session.descent is not None:
+            return
+        if theirs.known and digest is not None:
+            session.equal_since = UNEQUAL
+        if not theirs.asks:  # A peer that asks starts the descent itself.
+            self._begin_descent(session)
+
+    def _whole_copies(self, session: Session) -> WholeCopies:
+        """Return how complete this node's copies are."""
+        partitions = self._core.partitions
+        taken = [each for each in session.partitions if partitions.taken[each] >= 0]
+        return WholeCopies(
+            partitions.bit_map(each for each in taken if not partitions.behind[each]),
+            partitions.bit_map(each for each in taken if partitions.lacks_far_only(each)),
+        )
+
+    # Descents.
+
+    def _begin_descent(self, session: Session) -> None:
+        """Start a descent, unless the peer has one under way, or it can wait for a later round."""
+        env = self.env
+        waits = self._core.catch_up.waits_for(session.member)
+        requested = [] if session.firsts else self._requested(session)
+        thorough = waits or bool(requested)
+        if not thorough and (self._answerer.is_asked_by(session.member) or self._defers(session)):
+            session.sooner(env.now + self._interval)
+            return
+        self._number += 1
+        spans, session.compared = session.spans, session.partitions
+        if session.firsts and not thorough:
+            session.compared = [
+                each for each in session.partitions if self._is_first(each, session.member)
+            ]
+            spans = spans_of(session.compared, self.shift)
+        elif requested and not waits:
+            spans, session.compared = spans_of(requested, self.shift), requested
+        session.comparisons = self.lag.comparisons if thorough else []
+        descent = Descent(
+            self._reading, session.member, session.busy_leaves, self._number, spans,
+            thorough, self.go_on, self._first_partition(session) if waits else 0,
+        )  # fmt: skip
+        session.descent = descent
+        session.losses = self._core.catch_up.losses
+        session.epoch = self._core.ring.epoch
+        env.counters.exchange_narrowed += 1
+        session.due(env.now + STEP_PATIENCE)
+        self.go_on(descent)
+
+    def _defers(self, session: Session) -> bool:
+        """Decide whether to skip this descent with a peer in another region.
+
+        Under load the digests of two regions always differ by the writes in flight, and a descent
+        sends many hashes to find nothing. So while streaming works, every second descent is
+        skipped. The others still find lasting differences, such as damaged records.
+        """
+        may_defer = not session.has_deferred and not session.firsts
+        session.has_deferred = may_defer and self.lag.is_streaming_to(session.member)
+        return session.has_deferred
+
+    def _first_partition(self, session: Session) -> int:
+        """Return where to begin with a peer that may have what this node lacks.
+
+        It is another place for each peer, so that no two of them send the same records.
+        """
+        place = list(self.sessions).index(session.member)
+        return session.partitions[len(session.partitions) * place // len(self.sessions)]
+
+    def go_on(self, descent: Descent) -> None:
+        """Queue the next step of a descent, after its pause if it has one."""
+        session = self.sessions.get(descent.member)
+        if session is None or session.descent is not descent:
+            return
+        if descent.pause_until > self.env.now:
+            self.timers.at(descent.pause_until, partial(self.go_on, descent))
+            return
+        if descent not in self._ready:
+            self._ready.append(descent)
+        self._wake()
+
+    def work_for(self, allowance: int) -> int:
+        cost = self._answerer.work_for(allowance)
+        if cost:
+            return cost
+        while self._ready:
+            descent = self._ready.popleft()
+            session = self.sessions.get(descent.member)
+            if session is None or session.descent is not descent:
+                continue
+            reached = descent.reached
+            cost = descent.work_for(allowance)
+            if self._core.catch_up.busy and descent.reached > reached:
+                passed = descent.settled(session.compared, reached)
+                self._caught_up(session, passed, session.losses, session.epoch)
+            if descent.over:
+                self._end(session, descent)
+            elif not descent.waiting:
+                self.go_on(descent)
+            return cost
+        return 0
+
+    def _end(self, session: Session, descent: Descent) -> None:
+        env = self.env
+        session.descent = None
+        if descent.broken or descent.undelivered:
+            session.failures += 1
+            session.due(env.now + self._spread(min(SOON << session.failures, self._interval)))
+            return
+        session.failures = 0
+        session.told = NO_COPIES
+        was_part, session.firsts = session.firsts, session.firsts and descent.found > FEW
+        session.count_descent()
+        for comparison in session.comparisons:
+            comparison.note_compared(session.member, descent.settled(session.compared))
+        is_unfinished = (descent.uncertain and self._core.catch_up.busy) or self._requested(session)
+        if descent.found or was_part or is_unfinished:
+            session.due(env.now + self._spread(CHECK))
+        else:
+            session.due(env.now + self._spread(self._interval))
+
+    def _caught_up(self, session: Session, partitions: list[int], losses: int, epoch: int) -> None:
+        whole = self._find_whole(session, partitions)
+        catch_up = self._core.catch_up
+        done = catch_up.settle(session.member, partitions, losses, epoch, whole)
+        if done:
+            self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
+
+    def _find_whole(self, session: Session, partitions: list[int]) -> dict[int, None]:
+        """Return those of which the member's copy was complete, so that this one is now, too.
+
+        If two regions have nothing but new copies, nobody can have more than both together.
+        """
+        told, copies, ring = session.told, self._core.partitions, self._core.ring
+        if told is NO_COPIES:
+            return {}
+        completes = len(ring.far) == 1 and ring.is_far(session.member)
+        return {
+            each: None
+            for each in partitions
+            if is_set(told.whole, each)
+            or (completes and copies.lacks_far_only(each) and is_set(told.all_met, each))
+        }
+
+    def _drop(self, session: Session) -> None:
+        if session.descent is not None:
+            session.descent = None
+            session.failures += 1

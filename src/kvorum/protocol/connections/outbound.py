@@ -1,0 +1,191 @@
+"""Sessions of the connections that a node opens to the other members.
+
+There is one for each role: batches of reads and writes, batches of large values, control messages,
+and forwarded requests.
+"""
+
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Final
+
+from kvorum.protocol.connections.session import Session, SessionConnection
+from kvorum.wire.codec import decode_control, decode_reply, encode
+from kvorum.wire.framing import ANSWERS, MARK, REJECT, FrameInvalid
+from kvorum.wire.messages import (
+    GIVEN_UP,
+    ROLE_CONTROL,
+    ROLE_DATA,
+    ROLE_FORWARD,
+    ROLE_LARGE,
+    Reject,
+    Welcome,
+)
+
+if TYPE_CHECKING:
+    from kvorum.protocol.connections.peer_connector import Connector
+
+ANSWER_BYTES_MIN: Final = 8  # kind, code and request number
+
+
+class OpenedSession(Session):
+    """The session of one connection to a member."""
+
+    __slots__ = ("_connector", "_opened_at", "is_welcomed", "role", "target")
+
+    def __init__(self, connection: SessionConnection, connector: "Connector") -> None:
+        super().__init__(connector.peers.node, connection)
+        self._connector = connector
+        self._opened_at = 0
+        self.target = connector.member.id
+        self.role = connector.role
+        self.is_welcomed = False  # the handshake has succeeded
+        if self.role == ROLE_CONTROL:  # A ``Succeeded`` has a whole topology.
+            self.reader.payload_bytes_max = self.node.config.frame_bytes_max
+
+    def begin(self) -> None:
+        node = self.node
+        self._opened_at = node.env.now
+        self.connection.send(encode(node.handshakes.hello(self.target, self.role)))
+
+    def handle_frames(self, payloads: list[bytes]) -> None:
+        if not payloads:
+            return
+        if not self.is_welcomed:
+            self._greet(payloads.pop(0))
+            if self.connection.closed:
+                return
+        self._connector.was_held_up = False
+        self.on_frames(payloads)
+
+    def _greet(self, payload: bytes) -> None:
+        """Take the answer to this node's ``Hello``."""
+        if not self._connector.peers.knows(self.target):
+            self.connection.end()  # The member has left in this very turn.
+            return
+        reply = decode_reply(payload)
+        if isinstance(reply, Reject):
+            self.node.on_reject(self.target, reply)
+            # After a region was given up, the next attempt is made with the newer topology. Who
+            # stands still has no connections, and has said why.
+            if self.node.standing.by is None:
+                self._connector.complain(reply.text, at_once=reply.code != GIVEN_UP)
+        else:
+            problem = self.node.handshakes.on_welcome(self.target, reply, self._opened_at)
+            if not problem:
+                self.reader.payload_bytes_max = self.node.config.frame_bytes_max
+                self._connector.on_welcomed(self.connection)
+                if not self.connection.closed:
+                    self.is_welcomed = True
+                    self.on_welcomed(reply)
+                return
+            self._connector.complain(problem, at_once=True)
+        self.connection.end()
+
+    def on_closed(self) -> None:
+        self._connector.on_closed(self.connection)
+        self.on_lost()
+
+    @abstractmethod
+    def on_welcomed(self, welcome: Welcome) -> None:
+        """Act on the new connection."""
+
+    @abstractmethod
+    def on_frames(self, payloads: list[bytes]) -> None:
+        """Take the frames that follow the ``Welcome``."""
+
+    def on_lost(self) -> None:
+        """Act on the end of the connection, whether it was welcomed or not."""
+
+
+class LinkSession(OpenedSession):
+    """Sends batches to a member, and takes their answers."""
+
+    __slots__ = ("_link",)
+
+    def __init__(self, connection: SessionConnection, connector: "Connector") -> None:
+        super().__init__(connection, connector)
+        env = self.node.env
+        links = env.links if self.role == ROLE_DATA else env.large_links
+        self._link = links[self.target]
+
+    def on_welcomed(self, welcome: Welcome) -> None:
+        self._link.open(self.node.env.now)
+        if self.role == ROLE_DATA:
+            self.node.on_data_open(self.target)
+        else:
+            self.node.on_large_open(self.target)
+
+    def on_frames(self, payloads: list[bytes]) -> None:
+        link = self._link
+        now = self.node.env.now
+        for payload in payloads:
+            kind = payload[0]
+            if kind == ANSWERS:
+                link.on_answers(payload, now)
+            elif kind == MARK:
+                link.on_mark(payload)
+            else:
+                raise FrameInvalid(f"a data connection carried a frame of kind {kind}")
+
+    def on_lost(self) -> None:
+        if self.is_welcomed:
+            self._link.close()
+            if self.role == ROLE_DATA:
+                self.node.on_data_closed(self.target)
+
+
+class ControlSession(OpenedSession):
+    """Sends control messages to a member, and takes their answers."""
+
+    __slots__ = ()
+
+    def on_welcomed(self, welcome: Welcome) -> None:
+        self.node.on_control_open(self.target)
+        following = self.node.following
+        if welcome.topology_epoch < following.newest.epoch:
+            # It may know nobody whom it could ask.
+            newer = following.topology_since(welcome.topology_epoch, self.target)
+            self.connection.send(encode(newer))
+
+    def on_frames(self, payloads: list[bytes]) -> None:
+        for payload in payloads:
+            reply = self.node.on_control(self.target, decode_control(payload))
+            if reply is not None and not self.connection.closed:
+                self.connection.send(encode(reply))
+
+
+class ForwardSession(OpenedSession):
+    """Forwards requests to a member, and takes their answers."""
+
+    __slots__ = ()
+
+    def on_welcomed(self, welcome: Welcome) -> None:
+        node = self.node
+        node.forwarder.on_open(self.target, welcome.steady - node.handshakes.steady)
+
+    def on_frames(self, payloads: list[bytes]) -> None:
+        forwarder = self.node.forwarder
+        for payload in payloads:
+            if payload[0] == REJECT:
+                # The member is stopping, and has not started what it has not answered.
+                forwarder.on_closed(self.target, begun=False)
+                self.connection.abort()
+                return
+            if len(payload) < ANSWER_BYTES_MIN:
+                raise FrameInvalid("an answer is cut short")
+            forwarder.on_answer(payload)
+
+    def on_lost(self) -> None:
+        if self.is_welcomed:
+            self.node.forwarder.on_closed(self.target)
+        else:
+            self.node.forwarder.on_not_opened(self.target)
+
+
+def open_session(connection: SessionConnection, connector: "Connector") -> OpenedSession:
+    """Return the session for a connection that is being opened."""
+    kinds: dict[str, type[OpenedSession]] = {
+        ROLE_DATA: LinkSession, ROLE_LARGE: LinkSession, ROLE_CONTROL: ControlSession,
+        ROLE_FORWARD: ForwardSession,
+    }  # fmt: skip
+    connection.confirms_writes = connector.role == ROLE_CONTROL
+    return kinds[connector.role](connection, connector)

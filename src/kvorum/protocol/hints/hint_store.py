@@ -1,0 +1,388 @@
+"""The hints of this node: records that it keeps for owners that did not answer.
+
+A hint is stored under the key of its record, in an engine space of its own. There is one hint for
+each key, however many puts and owners it stands for (``model/records/hint.py``). Handoff sends hints to
+their owners (``handoff.py``). For that an index in memory lists the keys that wait for each owner,
+oldest first; it is rebuilt in slices at every start.
+
+Hints are limited in bytes, in total and for each owner. Beyond a limit a new or longer hint is
+refused, and the coordinator looks for another fallback.
+"""
+
+from bisect import bisect_left, insort
+from collections import defaultdict
+from itertools import islice
+from typing import Final
+
+from kvorum.errors import OVERLOADED as REFUSED
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
+from kvorum.model.keyspace import BEYOND_HINTS
+from kvorum.model.records.hint import Hint, OtherKey, decode_hint, joined
+from kvorum.model.records.record import RecordInvalid
+from kvorum.model.records.stored_record import (
+    HEAD_BYTES,
+    NO_OWN,
+    checked_record_offset,
+    own_dot,
+    record_offset,
+)
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.scanner import Walk
+from kvorum.protocol.replicas.version_writer import NotWritten, Version
+from kvorum.storage.engine import EngineFailed
+from kvorum.wire.batch_client import MALFORMED, NOT_TAKEN, OK, OVERLOADED, UNWRITABLE
+from kvorum.wire.client_frames import PutRequest
+
+AGE_SHIFT: Final = 24  # microseconds >> 24: one group for 17 seconds
+
+
+class Backlog:
+    """The keys of the hints that wait for one owner, by age.
+
+    An owner that is away for hours can have a million hints waiting. So no call here walks through
+    all of them or sorts them. Keys are grouped by age, and only the groups are in order. The groups
+    hold nothing but bytes, which the garbage collector need not visit.
+    """
+
+    __slots__ = ("_ages", "_groups", "_since", "bytes")
+
+    def __init__(self) -> None:
+        self._since: dict[bytes, int] = {}
+        self._groups: dict[int, dict[bytes, None]] = {}  # age -> keys, in the order of arrival
+        self._ages: list[int] = []  # ascending
+        self.bytes = 0  # size of the hints; whoever changes one keeps it right
+
+    def __len__(self) -> int:
+        return len(self._since)
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._since
+
+    def add(self, key: bytes, since: int) -> None:
+        """Add a key, which must not be in the backlog, with the wall clock of its hint."""
+        age = since >> AGE_SHIFT
+        group = self._groups.get(age)
+        if group is None:
+            group = self._groups[age] = {}
+            insort(self._ages, age)
+        group[key] = None
+        self._since[key] = since
+
+    def remove(self, key: bytes) -> None:
+        """Remove a key, which must be in the backlog."""
+        age = self._since.pop(key) >> AGE_SHIFT
+        group = self._groups[age]
+        del group[key]
+        if not group:
+            del self._groups[age]
+            del self._ages[bisect_left(self._ages, age)]
+
+    def some(self, begin: int, count: int) -> list[bytes]:
+        """Return up to ``count`` keys, oldest first, after skipping ``begin`` keys."""
+        found: list[bytes] = []
+        for age in self._ages:
+            group = self._groups[age]
+            if begin >= len(group):
+                begin -= len(group)
+                continue
+            found += islice(group, begin, begin + count - len(found))
+            begin = 0
+            if len(found) >= count:
+                break
+        return found
+
+    @property
+    def oldest(self) -> int:
+        """Since when the oldest key has waited; 0 if there is none."""
+        for key in self.some(0, 1):
+            return self._since[key]
+        return 0
+
+
+MINTED_EXTRA: Final = 1024  # bytes that a new version can take beyond the old hint and the put
+LOAD_SLICE: Final = 128  # hints indexed in one step after a start
+FOREVER: Final = 1 << 60
+NO_BACKLOG: Final = Backlog()
+
+
+class Hints:
+    """All hints of one store. Callers name a hint by the engine key of its record."""
+
+    __slots__ = (
+        "_by_partition", "_bytes_max", "_bytes_per_peer_max", "_core", "_walk", "backlogs",
+        "bytes", "loaded", "outdated", "refusal", "refused_at",
+    )  # fmt: skip
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._bytes_max = core.config.hint_bytes_max
+        self._bytes_per_peer_max = core.config.hint_bytes_per_peer_max
+        self._by_partition: dict[int, dict[bytes, int]] = {}  # partition -> key -> size
+        # By owner: what waits for it. Others read it by ``backlog``, which makes no new ones.
+        self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
+        self.bytes = 0  # size of all hints
+        self.refusal = ""  # why ``keep_hint`` has refused the last hint
+        self.refused_at = -FOREVER  # when a hint was last refused for lack of room
+        # Partitions whose hints may wait for members that do not own them any more, and the keys
+        # that are still to be looked at; None: all.
+        self.outdated: dict[int, list[bytes] | None] = {}
+        self._walk = Walk(core.store, SPACE_HINTS, BEYOND_HINTS)  # of ``load``
+        self.loaded = False  # the index is complete
+
+    # Reading.
+
+    def read(self, key: bytes, partition_key: bytes) -> bytes | None:
+        """Return the record in the hint for a key: None if there is none, empty if damaged."""
+        held = self._core.records.get_hinted(key)
+        if not held:
+            return held
+        offset = record_offset(held)
+        return held[offset:] if held[HEAD_BYTES:offset] == partition_key else b""
+
+    def hint(self, key: bytes) -> Hint | None:
+        """Return the hint for a key; None if there is none or it is damaged."""
+        stored = self._core.store.get(SPACE_HINTS + key[1:])
+        return decode_hint(stored) if stored else None
+
+    def holds(self, key: bytes) -> bool:
+        """Return whether there is a hint for a key, damaged or not."""
+        return self._core.store.get(SPACE_HINTS + key[1:]) is not None
+
+    def keys_of(self, partition: int) -> list[bytes]:
+        """Return the keys of all hints in one partition."""
+        if self.loaded:
+            return list(self._by_partition.get(partition, ()))
+        core = self._core
+        walk = Walk(core.store, *partition_range(partition, core.ring.shift, SPACE_HINTS))
+        keys: list[bytes] = []
+        while rows := walk.read(LOAD_SLICE):
+            keys += [SPACE_RECORDS + key[1:] for key, _ in rows]
+        return keys
+
+    @property
+    def count(self) -> int:
+        """The number of hints that this node keeps."""
+        return sum(map(len, self._by_partition.values()))
+
+    def backlog(self, owner: int) -> Backlog:
+        """Return the keys of the hints that wait for an owner."""
+        return self.backlogs.get(owner, NO_BACKLOG)
+
+    # Writing.
+
+    def keep_hint(self, key: bytes, owner: int, w: int, disks: int, copy: bytes) -> int:
+        """Keep a record for an owner. Returns ``OK`` or the status of a refusal.
+
+        ``w`` and ``disks`` are what the put has asked for; eviction respects them.
+        """
+        core = self._core
+        partition = core.ring.partition_of_engine_key(key)
+        if owner not in core.ring.takers(partition):
+            self.refusal = f"member {owner} does not own the key's partition"
+            return NOT_TAKEN
+        if core.me not in core.ring.fallbacks(partition):
+            self.refusal = "this node is no listed fallback of the key's partition"
+            return NOT_TAKEN
+        try:
+            checked_record_offset(copy)
+        except RecordInvalid as error:
+            self.refusal = str(error)
+            return MALFORMED
+        if copy[4:HEAD_BYTES] != NO_OWN:
+            self.refusal = "a record must be sent without the sender's local actor"
+            return MALFORMED
+        stored = core.store.get(SPACE_HINTS + key[1:])
+        made = Hint(w, disks, core.env.wall, (owner,), copy)
+        if stored:
+            held = decode_hint(stored)
+            own = own_dot(held.copy)
+            if own != NO_OWN:
+                core.minter.check_received(own, copy[record_offset(copy) :])
+            try:
+                made = joined(held, made)
+            except OtherKey:
+                core.env.report("key_mismatch", engine_key=key.hex())
+                self.refusal = "another key has the same hash; this key cannot be stored"
+                return NOT_TAKEN
+        elif stored is not None:
+            self.refusal = core.store.buffer.away
+            if self.refusal:
+                return UNWRITABLE
+            made.owners = tuple(sorted({*self._owners_by_index(key), owner}))
+        encoded = made.encode()
+        if not self.has_room(key, made.owners, len(encoded)):
+            self.note_refusal()
+            self.refusal = "no more hints fit here; the owners they are for have been away too long"
+            return OVERLOADED
+        core.env.counters.hints_taken += 1
+        if encoded != stored:
+            self._write(key, made.owners, made.created, encoded)
+            core.env.faults.crash("hint.before_ack")
+        return OK
+
+    def mint(
+        self, key: bytes, table: TableSettings, context: bytes, ttl: int, put: PutRequest, w: int,
+        disks: int,
+    ) -> Version:  # fmt: skip
+        """Store the new value of a put that this node coordinates as a fallback.
+
+        The hint gets a local actor of its own, and waits for all owners. Raises ``NotWritten``.
+        """
+        core = self._core
+        stored = core.store.get(SPACE_HINTS + key[1:])
+        held = decode_hint(stored) if stored else None
+        if held is None and stored is not None:
+            core.minter.check_readable()
+        copy = held.copy if held is not None else b""
+        owners = tuple(sorted(core.ring.takers(core.ring.partition_of_engine_key(key))))
+        if not self.has_room(key, owners, len(copy) + len(put.payload) + MINTED_EXTRA):
+            self.note_refusal()
+            text = "no owner of the key answers, and no more hints fit here"
+            raise NotWritten(REFUSED, text)
+        version = core.minter.mint_beside(copy, key, table, context, ttl, put)
+        created = core.env.wall
+        if held is not None:
+            w, disks = max(w, held.w), max(disks, held.disks)
+            created = min(created, held.created)
+        core.env.counters.fallback_puts += 1
+        core.env.counters.hints_taken += 1
+        self._write(key, owners, created, Hint(w, disks, created, owners, version.copy).encode())
+        return version
+
+    def on_topology(self, changed: list[int]) -> None:
+        """Note that these partitions have changed hands; ``reassign`` is to be called for them."""
+        self.outdated |= dict.fromkeys(each for each in changed if each in self._by_partition)
+
+    def reassign(self, key: bytes, held: Hint) -> None:
+        """Keep a hint for all present owners, if one that it waits for is none any more."""
+        core = self._core
+        partition = core.ring.partition_of_engine_key(key)
+        takers = core.ring.takers(partition)
+        owners = [each for each in held.owners if each in takers]
+        if len(owners) < len(held.owners):
+            owners += [each for each in core.ring.owners(partition) if each != core.me]
+            self._keep_for(sorted({*owners}), key, held)
+
+    def drop(self, partition: int) -> None:
+        """Remove all hints of a partition that this node holds no more."""
+        for key in self.keys_of(partition):
+            self.forget(key)
+
+    def note_refusal(self) -> None:
+        """Note that a hint was refused for lack of room, and try to evict others."""
+        self._core.env.counters.hints_refused += 1
+        self.refused_at = self._core.env.now
+        self._core.eviction.look()
+
+    def has_room(self, key: bytes, owners: tuple[int, ...], size: int) -> bool:
+        """Return whether there is room for a hint of ``size`` bytes in place of the present one."""
+        partition = self._core.ring.partition_of_engine_key(key)
+        size += len(key)
+        before = self._by_partition.get(partition, {}).get(key, 0)
+        backlogs = [self.backlog(owner) for owner in owners]
+        if size <= before and all(key in each for each in backlogs):
+            return True
+        return self.bytes + size - before <= self._bytes_max and all(
+            each.bytes + size - (before if key in each else 0) <= self._bytes_per_peer_max
+            for each in backlogs
+        )
+
+    def _owners_by_index(self, key: bytes) -> list[int]:
+        """Return the owners that the hint for a key waits for, without reading the hint."""
+        return [owner for owner, keys in self.backlogs.items() if key in keys]
+
+    # Removing.
+    def settle(self, key: bytes, owner: int, copy: bytes) -> bool:
+        """Remove an owner from a hint: it has ``copy`` on its disk.
+
+        Returns False, and changes nothing, if the hint has received another write meanwhile.
+        """
+        held = self.hint(key)
+        if held is None or owner not in held.owners:
+            return True
+        if held.copy[HEAD_BYTES:] != copy[HEAD_BYTES:]:
+            return False
+        self._core.env.faults.crash("hint.before_drop")
+        self._core.env.counters.hints_handed += 1
+        self._keep_for([other for other in held.owners if other != owner], key, held)
+        return True
+
+    def _keep_for(self, owners: list[int], key: bytes, held: Hint) -> None:
+        """Keep a hint for these owners; remove it if there are none."""
+        held.owners = tuple(owners)
+        if owners:
+            self._write(key, held.owners, held.created, held.encode())
+        else:
+            self.forget(key)
+
+    def give_up(self, key: bytes) -> None:
+        """Remove a damaged hint. Exchange brings its owners up to date."""
+        if self._core.store.buffer.away:
+            return  # It is not damaged.
+        self._core.env.counters.hints_damaged += 1
+        self.forget(key)
+
+    def evict(self, key: bytes) -> None:
+        """Remove a hint that enough owners cover, though the one it waits for does not."""
+        self._core.env.counters.hints_shed += 1
+        self._core.env.faults.crash("hint.before_shed")
+        self.forget(key)
+
+    def forget(self, key: bytes) -> None:
+        """Remove a hint."""
+        self._core.store.delete(SPACE_HINTS + key[1:])
+        self._account(key, (), 0, 0)
+
+    def _write(self, key: bytes, owners: tuple[int, ...], created: int, encoded: bytes) -> None:
+        self._core.store.put(SPACE_HINTS + key[1:], encoded)
+        self._account(key, owners, created, len(key) + len(encoded))
+
+    def _account(self, key: bytes, owners: tuple[int, ...], created: int, size: int) -> None:
+        """Update the index: the hint for ``key`` has ``size`` bytes and waits for ``owners``."""
+        partition = self._core.ring.partition_of_engine_key(key)
+        sizes = self._by_partition.setdefault(partition, {})
+        before = sizes.pop(key, 0)
+        if size:
+            sizes[key] = size
+        elif not sizes:
+            del self._by_partition[partition]
+        self.bytes += size - before
+        concerned = dict.fromkeys((*self._core.ring.takers(partition), *owners))
+        if partition in self.outdated:
+            concerned |= dict.fromkeys(self.backlogs)
+        for owner in concerned:
+            backlog = self.backlogs[owner]
+            if key in backlog:
+                backlog.bytes -= before
+                if owner not in owners:
+                    backlog.remove(key)
+            elif owner in owners:
+                backlog.add(key, created)
+            if owner in owners:
+                backlog.bytes += size
+
+    # After a start.
+    def load(self) -> None:
+        """Index the next slice of hints; ``loaded`` is set after the last one."""
+        core = self._core
+        try:
+            rows = self._walk.read(LOAD_SLICE)
+        except EngineFailed:
+            return
+        for stored_key, stored in rows:
+            hint = decode_hint(stored)
+            key = SPACE_RECORDS + stored_key[1:]
+            self._account(key, hint.owners, hint.created, len(key) + len(stored))
+            partition = core.ring.partition_of_engine_key(key)
+            takers = core.ring.takers(partition)
+            if any(owner not in takers for owner in hint.owners):
+                self.outdated[partition] = None  # The topology has changed before this start.
+        if rows:
+            return
+        damaged = [key for key in core.store.buffer.quarantined() if key[:1] == SPACE_HINTS]
+        if damaged and not core.store.writable:
+            return
+        for stored_key in damaged:  # They are in no backlog, and would block reap rounds.
+            self.give_up(SPACE_RECORDS + stored_key[1:])
+        self.loaded = True

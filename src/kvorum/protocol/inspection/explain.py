@@ -1,0 +1,148 @@
+"""Answers queries about what is stored: local reads and ``explain``.
+
+A local read returns a node's own copy of a key and its hint, without repairing anything.
+``explain`` collects local reads from all owners and listed fallbacks of the key, and names those
+that do not answer.
+"""
+
+from functools import partial
+from typing import Final
+
+from kvorum.errors import BadRequest
+from kvorum.model.key_hashing import SPACE_RECORDS, TABLE_ID_BYTES, engine_key
+from kvorum.model.records.stored_record import own_dot, record_of
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import (
+    LOCAL_KEYS_MAX,
+    ExplainAnswer,
+    ExplainQuery,
+    LocalAnswer,
+    LocalQuery,
+    LocalRead,
+    LocalRecord,
+)
+
+EXPLAIN_PATIENCE: Final = 1_000_000
+
+
+class _Explanation:
+    """One ``explain``, until all members have answered or a second has passed."""
+
+    __slots__ = ("answer", "client", "missing")
+
+    def __init__(self, client: ClientPort, answer: ExplainAnswer) -> None:
+        self.client = client
+        self.answer = answer
+        self.missing: dict[int, None] = {}
+
+
+class Inspection:
+    """Answers queries about keys."""
+
+    __slots__ = ("_core", "_gathering", "_number")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._number = 0
+        self._gathering: dict[int, _Explanation] = {}  # by the number of its query to members
+
+    def local_read(self, request: int, key: bytes) -> LocalRecord:
+        """Return this node's own copy of a key, and its hint."""
+        found = self._own_copy(request, key)
+        hint = self._core.hints.hint(key) if key[:1] == SPACE_RECORDS else None
+        if hint is not None:
+            found.hint = record_of(hint.copy)
+            found.hint_for = list(hint.owners)
+            found.hint_age = max(self._core.env.wall - hint.created, 0)
+        return found
+
+    def _own_copy(self, request: int, key: bytes) -> LocalRecord:
+        core = self._core
+        # Other spaces hold no records, so nothing is read there.
+        held = core.store.get(key) if key[:1] == SPACE_RECORDS else None
+        if held is None:
+            return LocalRecord(request, core.me, None)
+        if not held:
+            return LocalRecord(request, core.me, None, quarantined=True)
+        store = core.store
+        on_disk = not store.volatile and store.durable_position >= store.position
+        own = own_dot(held)
+        local_dot = b"" if own[:8] != store.store_id else own
+        copy = LocalRecord(request, core.me, record_of(held), False, on_disk, local_dot)
+        copy.volatile = store.volatile
+        return copy
+
+    def on_local_query(self, client: ClientPort, query: LocalQuery) -> None:
+        """Answer with this node's own copies of some keys."""
+        if len(query.table_id) != TABLE_ID_BYTES or len(query.keys) > LOCAL_KEYS_MAX:
+            raise BadRequest(
+                f"a table id has {TABLE_ID_BYTES} bytes, and at most {LOCAL_KEYS_MAX} keys are "
+                "looked up at once"
+            )
+        hash_key = self._core.ring.hash_key
+        copies = [
+            self.local_read(0, engine_key(hash_key, query.table_id, partition_key, sort_key))
+            for partition_key, sort_key in query.keys
+        ]
+        client.send(encode(LocalAnswer(query.request, copies)))
+
+    def on_explain(self, client: ClientPort, query: ExplainQuery) -> None:
+        """Ask all owners and fallbacks for their copies of a key."""
+        core = self._core
+        ring = core.ring
+        if len(query.table_id) != TABLE_ID_BYTES:
+            raise BadRequest(f"a table id has {TABLE_ID_BYTES} bytes, not {len(query.table_id)}")
+        key = engine_key(ring.hash_key, query.table_id, query.partition_key, query.sort_key)
+        partition = ring.partition_of_engine_key(key)
+        owners = ring.owners(partition)
+        table = core.registry.by_id(query.table_id)
+        self._number += 1
+        answer = ExplainAnswer(
+            query.request,
+            key[1:17],
+            partition,
+            ring.partition_epoch(partition),
+            list(owners),
+            [],
+            [],
+            resolution=0 if table is None else table.resolution,
+        )
+        explanation = _Explanation(client, answer)
+        for owner in owners:
+            answer.replicas.append(self._ask_for_copy(owner, key, explanation))
+        for fallback in ring.fallbacks(partition):
+            answer.fallbacks.append(self._ask_for_copy(fallback, key, explanation))
+        self._gathering[self._number] = explanation
+        core.timers.at(core.env.now + EXPLAIN_PATIENCE, partial(self._finish, self._number))
+        if not explanation.missing:
+            self._finish(self._number)
+
+    def _ask_for_copy(self, member: int, key: bytes, explanation: _Explanation) -> LocalRecord:
+        """Ask a member for its copy; return what the answer says until the member replies."""
+        if member == self._core.me:
+            return self.local_read(0, key)
+        if not self._core.env.send(member, LocalRead(self._number, key)):
+            return LocalRecord(0, member, None, text="not connected")
+        explanation.missing[member] = None
+        return LocalRecord(0, member, None, text="no answer within 1 s")
+
+    def on_local_record(self, record: LocalRecord) -> None:
+        """Take a member's copy."""
+        explanation = self._gathering.get(record.request)
+        if explanation is None or record.member not in explanation.missing:
+            return
+        for copies in (explanation.answer.replicas, explanation.answer.fallbacks):
+            for place, one in enumerate(copies):
+                if one.member == record.member:
+                    copies[place] = record
+        del explanation.missing[record.member]
+        if not explanation.missing:
+            self._finish(record.request)
+
+    def _finish(self, number: int) -> None:
+        """Answer the client, unless that has been done."""
+        explanation = self._gathering.pop(number, None)
+        if explanation is not None and not explanation.client.closed:
+            explanation.client.send(encode(explanation.answer))

@@ -1,0 +1,591 @@
+"""Creates the new version of a put: the one step in which a put becomes a write.
+
+``Minter.mint`` reads this node's record of the key, removes the values that the client's context
+has seen, adds the new value under a new dot, and stores the result. A dot names one write event for
+ever: an actor and the actor's counter. If a dot were ever used twice, replicas would take two
+different writes for one, and lose one of them silently. Five rules prevent that:
+
+1. *One step.* Read, merge, draw the dot and store in one call, never split by a wait. The whole
+   resulting record is replicated.
+2. *Actors belong to a store.* An actor is a store id and a stamp. A store id is on disk before a
+   dot is created under it, and its stamps only count up.
+3. *Only the local actor is continued.* Each stored entry has a field for the actor that this store
+   uses for the key. It is never sent, and void once the store id has changed. Without it the store
+   draws a new stamp; it never continues an actor that it merely finds in a record.
+4. *A store that may have forgotten a write gets a new id.* That is so after an unclean stop; when a
+   context or record shows a later write of this store than it holds; and when no other member has
+   answered since the start, since this store could be a copy.
+5. *A repeated put creates no second version* where its id is remembered (``protocol/requests/deduplication.py``)
+   or its value is found. If it can come under another id, its new value replaces the equal ones.
+
+"Rule 3" elsewhere in the code means the third of these.
+"""
+
+from typing import Final
+
+from mypy_extensions import mypyc_attr
+from xxhash import xxh3_128_digest
+
+from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, TOO_LARGE, TOO_MANY_SIBLINGS
+from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.records.causal_context import (
+    CHECKSUM_BYTES,
+    ContextInvalid,
+    check_context,
+    context_clock,
+    context_of_dot,
+    context_of_record,
+    context_of_seen,
+    context_seen,
+    is_whole,
+    same_seen,
+)
+from kvorum.model.records.causal_context import HEAD_BYTES as CONTEXT_HEAD_BYTES
+from kvorum.model.records.crdt_counter import amount_of, cleared, counted
+from kvorum.model.records.crdt_set_map import changed, decode_change
+from kvorum.model.records.hybrid_clock import HybridClock
+from kvorum.model.records.merge import (
+    context_after_put,
+    merge,
+    take_place_of_equals,
+    update,
+    update_lww,
+)
+from kvorum.model.records.record import (
+    EXPIRES,
+    HAS_TOMBSTONE,
+    NO_PUT_ID,
+    RecordInvalid,
+    Value,
+    count_siblings,
+    entry_counter,
+    first_record,
+    head_of,
+    highest_clock,
+    pack_value,
+    split_values,
+)
+from kvorum.model.records.stored_record import (
+    NO_OWN,
+    extended,
+    is_own,
+    own_dot,
+    pack_copy,
+    partition_key_of,
+    record_of,
+    record_offset,
+    rewritten,
+)
+from kvorum.model.records.version_vector import (
+    ACTOR_BYTES,
+    COUNTER_MAX,
+    ENTRY_BYTES,
+    Seen,
+    counter_of,
+    make_actor,
+    make_dot,
+)
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.core import Core
+from kvorum.wire.client_frames import PutRequest
+
+SIBLINGS_TABLE: Final = Resolution.SIBLINGS
+MAP: Final = Resolution.MAP
+COUNTER: Final = Resolution.COUNTER
+# A record counts its entries and runs in 16 bits, and three replicas' records may be merged into
+# one. Only forged contexts could come near this limit.
+SEEN_MAX: Final = 16_384
+CONTEXT_BYTES_USUAL: Final = 4_096
+CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
+LARGE: Final = 1024  # bytes; longer records are not kept with the puts that are remembered
+OTHER_KEY: Final = "another key has the same hash; this key cannot be stored"
+
+
+class NotWritten(Exception):
+    """A request is refused, and nothing was written. ``code`` is one of ``errors.py``."""
+
+    def __init__(self, code: int, text: str) -> None:
+        super().__init__(text)
+        self.code = code
+        self.text = text
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
+class Version:
+    """The new version of a key that a put has created, as long as the put is remembered."""
+
+    __slots__ = ("_answer", "_made", "_write", "clock", "copy", "dot")
+
+    def __init__(self, dot: bytes, clock: int, copy: bytes) -> None:
+        """``clock`` is that of the new value, and ``copy`` the entry with all that the key has."""
+        self.dot = dot
+        self.clock = clock
+        self.copy = copy  # read anew if it was outdated when a peer received it, or was released
+        self._made = copy
+        # What is left of it after ``release``.
+        self._answer = (b"", 0)
+        self._write = (False, b"", b"")
+
+    @property
+    def record(self) -> bytes:
+        """The record that the put has made; empty once it was released."""
+        return record_of(self._made) if self._made else b""
+
+    def answer(self, key: bytes, wall: int) -> tuple[bytes, int]:
+        """Return what the client is told: a context, and how many values stand beside the new one.
+
+        The context says what the client had seen, and its own new value.
+        """
+        made = self._made
+        if not made:
+            return self._answer
+        at = record_offset(made)
+        if made[at + 6] == 1 and not made[at + 7]:  # one value
+            return context_of_record(key, made, self.clock, at), 0
+        record = made[at:]
+        seen = context_after_put(record, self.dot)
+        return context_of_seen(key, seen, self.clock), count_siblings(record, self.dot, wall)
+
+    def release(self, key: bytes, wall: int) -> None:
+        """Free the record of an answered put. It is read again if it has to be sent again."""
+        self._answer = self.answer(key, wall)
+        self._write = self._written()
+        self._made = self.copy = b""
+
+    def keep_change(self, put: PutRequest, key: bytes) -> None:
+        """Remember the change that made the record. Its writer has seen no other."""
+        self._answer = context_of_dot(key, self.dot, self.clock), 0
+        self._made = b""
+        self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
+
+    def is_of(self, put: PutRequest) -> bool:
+        """Return whether ``put`` is the same write as this one: same kind, type and value."""
+        if put.is_record or put.is_touch:
+            return True  # It may be done any number of times.
+        return self._written() == (put.is_delete, put.content_type, xxh3_128_digest(put.value))
+
+    def _written(self) -> tuple[bool, bytes, bytes]:
+        """Return what was written: whether it is a tombstone, the content type, a digest."""
+        for encoded in split_values(self.record) if self._made else ():
+            if encoded.startswith(self.dot):
+                value = Value(encoded)
+                return value.tombstone, value.content_type, xxh3_128_digest(value.data)
+        return self._write
+
+
+class Minter:
+    """Creates versions for one store."""
+
+    __slots__ = (
+        "_core", "_env", "_overdue", "_record_bytes_max", "_records", "_store", "clock",
+        "confirmed", "plain_clock",
+    )  # fmt: skip
+
+    def __init__(self, core: Core) -> None:
+        clock = core.clock
+        self._core = core
+        self._env = core.env
+        self._store = core.store
+        self._records = core.records
+        self.clock = clock
+        # The clock of tables that keep siblings, where it decides nothing. It is a second one so
+        # that a wall clock that was wrong for a while does not push ``clock`` ahead.
+        self.plain_clock = HybridClock(clock.last, clock.max_clock_skew)
+        # An id drawn at this start is unique; an older one may also be in use by a copy of the
+        # disk.
+        self.confirmed = not core.store.clean_start
+        self._record_bytes_max = core.config.record_bytes_max  # more no peer could receive
+        self._overdue = ""  # why the store id must be renewed before the next version
+
+    def mint(
+        self, key: bytes, table: RequestSettings, context: bytes, ttl: int, put: PutRequest
+    ) -> Version:
+        """Store the new value of a put. Raises ``NotWritten``.
+
+        ``context`` is what the client sent, or empty. ``ttl`` is in microseconds, 0 for none.
+        """
+        if not self.confirmed:
+            self._draw_unconfirmed()
+        held = self._records.get(key)
+        if held and len(context) >= CONTEXT_BYTES_MIN and table.resolution is SIBLINGS_TABLE:
+            version = self._replace(held, key, context, ttl, put)
+            if version is not None:
+                return version
+        return self._mint_slowly(held, key, table, context, ttl, put)
+
+    def _replace(
+        self, held: bytes, key: bytes, context: bytes, ttl: int, put: PutRequest
+    ) -> Version | None:
+        """Do the usual read-modify-write on the encoded bytes; return None if this is not one."""
+        wall = self._env.wall
+        clock = self.plain_clock.tick(wall)
+        expiry = wall + ttl if ttl and not put.is_delete else 0
+        if is_own(held, self._store.store_id):
+            copy = rewritten(
+                held, put.partition_key, context, clock, expiry, put.put_id, put.is_delete,
+                put.content_type, put.value,
+            )  # fmt: skip
+        else:
+            copy = self._joined(held, context, clock, expiry, put)
+        if copy is None:
+            return None
+        self._records.write(key, held, copy)
+        return Version(own_dot(copy), clock, copy)
+
+    def _joined(
+        self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
+    ) -> bytes | None:
+        """Return the entry that a plain put makes of one without a local actor, which gets one."""
+        store = self._store
+        if not store.upcoming_stamp:
+            return None
+        dot = make_dot(make_actor(store.store_id, store.upcoming_stamp), 1)
+        value = pack_value(
+            dot, clock, expiry, put.put_id, put.is_delete, put.content_type, put.value
+        )
+        flags = (HAS_TOMBSTONE if put.is_delete else 0) | (EXPIRES if expiry else 0)
+        seen = context[CONTEXT_HEAD_BYTES:-CHECKSUM_BYTES]
+        copy = extended(held, put.partition_key, seen, flags, value)
+        if copy is None or not is_whole(context):
+            return None
+        store.next_stamp()
+        return copy
+
+    def _mint_slowly(
+        self, held: bytes | None, key: bytes, table: RequestSettings, context: bytes, ttl: int,
+        put: PutRequest,
+    ) -> Version:  # fmt: skip
+        """Do the general case of ``mint``."""
+        if held is not None and not held:
+            self.check_readable()
+        if held and put.put_id in held:
+            found = self._find_written(held, put)
+            if found is not None:
+                return found
+        version = self._make(held, key, table.settings, context, ttl, put)
+        self._records.write(key, held, version.copy)
+        return version
+
+    def mint_beside(
+        self, held: bytes, key: bytes, table: TableSettings, context: bytes, ttl: int,
+        put: PutRequest,
+    ) -> Version:  # fmt: skip
+        """Create a version of ``held``, which is not this node's record but a hint's.
+
+        A hint has a local actor of its own. The caller stores the version's copy in the same step.
+        Raises ``NotWritten``.
+        """
+        if not self.confirmed:
+            self._draw_unconfirmed()
+        return self._make(held, key, table, context, ttl, put)
+
+    def adopt(self, key: bytes, partition_key: bytes, record: bytes) -> Version:
+        """Merge a whole record of a backup into this node's. Raises ``NotWritten``.
+
+        No version is created: the values keep the dots that they had. The entry gets no local
+        actor, even if the record names one of this store. The backup is older than that actor's
+        last writes, so to continue it from here would use their dots a second time.
+        """
+        held = self._store.get(key)
+        if held is not None and not held:
+            self.check_readable()
+        own, merged = NO_OWN, record
+        if held:
+            if partition_key_of(held) != partition_key:
+                raise NotWritten(BAD_REQUEST, OTHER_KEY)
+            own = own_dot(held)
+            self.check_received(own, record)
+            merged = merge(record_of(held), record)
+        copy = pack_copy(own, partition_key, merged)
+        if copy != held:
+            self._records.write(key, held, copy)
+        first = Value(split_values(record)[0])
+        return Version(first.dot, first.clock, copy)
+
+    def check_readable(self) -> None:
+        """Raise ``NotWritten`` if a record that looks damaged may be whole: the engine is away."""
+        away = self._store.buffer.away
+        if away:
+            raise NotWritten(OVERLOADED, away)
+
+    def _find_written(self, held: bytes, put: PutRequest) -> Version | None:
+        """Return the version if another node has written this put, and its value is here (rule 5).
+
+        A put with the same id but another value is a different write and is stored.
+        """
+        if put.put_id == NO_PUT_ID or partition_key_of(held) != put.partition_key:
+            return None
+        write = (put.is_delete, put.content_type, put.value)
+        record = record_of(held)
+        for encoded in split_values(record):
+            each = Value(encoded)
+            if each.put_id == put.put_id and each.write[1:] == write:
+                self._env.counters.retries_found += 1
+                return Version(each.dot, each.clock, held)
+        return None
+
+    def _make(
+        self, held: bytes | None, key: bytes, table: TableSettings, context: bytes, ttl: int,
+        put: PutRequest,
+    ) -> Version:  # fmt: skip
+        """Draw a dot and compute the record with the new value; the caller stores it."""
+        record = b""
+        own = NO_OWN
+        if held:
+            if partition_key_of(held) != put.partition_key:
+                raise NotWritten(BAD_REQUEST, OTHER_KEY)
+            record = record_of(held)
+            own = own_dot(held)
+        if table.resolution is COUNTER:
+            return self._count(record, own, table, context, put)
+        if table.resolution >= Resolution.SET and not put.is_delete:
+            return self._change(record, own, table, context, ttl, put)
+        if context:
+            try:
+                check_context(key, context)
+            except ContextInvalid as error:
+                raise NotWritten(BAD_CONTEXT, str(error)) from error
+            if len(context) > CONTEXT_BYTES_USUAL:
+                self._check_bounded(record, context)
+        wall = self._env.wall
+        dot = self._live_dot(own, record, context)
+        lww = table.resolution == Resolution.LWW
+        if lww:
+            self._tick_lww(
+                highest_clock(record) if record else 0, context_clock(context) if context else 0
+            )
+            # What was written later than the value that this one is a copy of wins over it, too.
+            clock = put.after + 1 if put.after else self.clock.last
+        else:
+            clock = self.plain_clock.tick(wall)
+        expiry = wall + ttl if ttl and not put.is_delete else 0
+        encoded = pack_value(
+            dot, clock, expiry, put.put_id, put.is_delete, put.content_type, put.value
+        )
+        if lww:
+            made = update_lww(record or None, encoded)
+        else:
+            made = self._with_siblings(record, context, encoded)
+            if head_of(made)[4] > 1:
+                self._check_size(record, made, table)
+        return Version(dot, clock, pack_copy(dot, put.partition_key, made))
+
+    def _change(
+        self, record: bytes, own: bytes, table: TableSettings, read: bytes, ttl: int,
+        put: PutRequest,
+    ) -> Version:  # fmt: skip
+        """Return the version that a change of elements makes of a record.
+
+        ``read`` is the record that a read has found before, or empty.
+        """
+        try:
+            elements = decode_change(put.value, table.resolution)
+        except RecordInvalid as error:
+            raise NotWritten(BAD_REQUEST, str(error)) from error
+        if read and read != record:
+            self.check_received(own, read)
+            if not self.confirmed:
+                self._draw_unconfirmed()
+        wall = self._env.wall
+        dot = self._live_dot(own, record, b"", len(elements))
+        if table.resolution is MAP:
+            self._tick_lww(
+                highest_clock(record) if record else 0, highest_clock(read) if read else 0
+            )
+            clock = put.after + 1 if put.after else self.clock.last
+        else:
+            clock = self.plain_clock.tick(wall)
+        made, dot = changed(
+            record, read, table.resolution, elements, dot, clock, wall + ttl if ttl else 0,
+            put.put_id, wall,
+        )  # fmt: skip
+        self._check_elements(max(record, read, key=len), made, table)
+        return Version(dot, clock, pack_copy(dot, put.partition_key, made))
+
+    def _count(
+        self, record: bytes, own: bytes, table: TableSettings, read: bytes, put: PutRequest
+    ) -> Version:
+        """Return the version that an add to a counter, or its delete after a read, makes."""
+        if read and read != record:
+            self.check_received(own, read)
+            if not self.confirmed:
+                self._draw_unconfirmed()
+        dot = self._live_dot(own, record, b"")
+        clock = self.plain_clock.tick(self._env.wall)
+        try:
+            if put.is_delete:
+                made = cleared(record, read, dot, clock)
+            else:
+                made = counted(record, amount_of(put.value), dot, clock)
+        except ValueError as error:
+            raise NotWritten(BAD_REQUEST, str(error)) from error
+        self._check_elements(record, made, table)
+        return Version(dot, clock, pack_copy(dot, put.partition_key, made))
+
+    def _check_elements(self, record: bytes, made: bytes, table: TableSettings) -> None:
+        """Raise ``NotWritten`` if a changed record breaks the table's limits."""
+        count = head_of(made)[4]
+        most = min(table.max_record_bytes, self._record_bytes_max)
+        if count > table.max_siblings and count > (head_of(record)[4] if record else 0):
+            text = f"the key would have {count} elements, its table allows "
+            text += f"{table.max_siblings} (max_siblings)"
+        elif len(made) > most and len(made) > len(record):
+            text = f"the key's elements would have {len(made)} bytes, {most} are allowed"
+        else:
+            return
+        text += ": remove some, or write to a second key; nothing was written"
+        raise NotWritten(TOO_LARGE, text)
+
+    def _check_bounded(self, record: bytes, context: bytes) -> None:
+        """Raise ``NotWritten`` if a context would bring the record to ``SEEN_MAX``."""
+        known = 0
+        if record:
+            if same_seen(context, record):
+                return
+            _, _, entries, runs, _ = head_of(record)
+            known = entries + runs
+        if known + len(context) // ENTRY_BYTES > SEEN_MAX:
+            text = "the context has more gaps than a record can hold: read the key again"
+            raise NotWritten(TOO_LARGE, text)
+
+    def _tick_lww(self, floor: int, read: int) -> None:
+        """Advance the clock beyond the record's and the context's. Raises ``NotWritten``.
+
+        It must stay within the lease on disk. A record or context that is too far ahead is refused,
+        unless this node's own clock has been that far: refusing would then only block the key.
+        """
+        clock = self.clock
+        wall = self._env.wall
+        limit = wall + clock.lease_span
+        if floor > clock.last and clock.is_ahead(floor, limit):
+            raise NotWritten(
+                OVERLOADED,
+                "the key was written at a time too far ahead of this node's clock: one of the "
+                "nodes' clocks is, or was, wrong",
+            )
+        floor = max(floor, read)
+        if floor > clock.last and clock.is_ahead(floor, limit):
+            text = "the context's time lies too far ahead of this node's clock"
+            raise NotWritten(BAD_CONTEXT, text)
+        # A wall clock beyond the lease may be hours ahead, so it must not advance the clock yet.
+        if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
+            raise NotWritten(OVERLOADED, "this node's clock lease is not on disk yet; try again")
+
+    def _live_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
+        """Return the next dot: of the local actor if it is valid, else of a new one (rule 3).
+
+        The actor has ``count`` dots left, from this one on. Raises ``NotWritten``.
+        """
+        store = self._store
+        try:
+            if own[:8] == store.store_id:
+                counter = counter_of(own)
+                actor = own[:ACTOR_BYTES]
+                if self._is_ahead(actor, counter, record, context):
+                    self.renew_store_id("a context or record knows a later write of this store's")
+                elif counter <= COUNTER_MAX - count:
+                    return make_dot(actor, counter + 1)
+            stamp = store.next_stamp()
+        except OSError as error:
+            raise _no_new_id(error) from error
+        # Drawing a stamp may renew the store id, so the id is read afterwards.
+        return make_dot(make_actor(store.store_id, stamp), 1)
+
+    def _is_ahead(self, actor: bytes, counter: int, record: bytes, context: bytes) -> bool:
+        """Return whether record or context know a later write of the local actor (rule 4)."""
+        if record and entry_counter(record, actor) > counter:
+            return True
+        if not context or (record and same_seen(context, record)):
+            return False
+        runs = context_seen(context).runs.get(actor)
+        return runs is not None and runs[-1][1] > counter
+
+    def _with_siblings(self, record: bytes, context: bytes, encoded: bytes) -> bytes:
+        """Return the record with the new value in place of those that the context has seen."""
+        if not record:
+            if not context and encoded[ACTOR_BYTES:16] == b"\0\0\0\x01":
+                return first_record(encoded)
+            return update(None, context_seen(context) if context else None, encoded)
+        seen: Seen | None = context_seen(context) if context else None
+        seen, encoded = take_place_of_equals(record, seen, encoded)
+        return update(record, seen, encoded)
+
+    def _check_size(self, record: bytes, made: bytes, table: TableSettings) -> None:
+        """Raise ``NotWritten`` if the new record breaks a limit.
+
+        The table's limits apply only to a put that adds a sibling, so that a put that merges
+        siblings always passes. No record may grow beyond what peers can receive.
+        """
+        if len(made) > len(record) and len(made) > self._record_bytes_max:
+            raise NotWritten(
+                TOO_LARGE,
+                f"the record would have {len(made)} bytes, this node's settings allow "
+                f"{self._record_bytes_max}: read it, merge the values, and put with the context",
+            )
+        before = head_of(record)[4] if record else 0
+        after = head_of(made)[4]
+        if after <= before:
+            return
+        if after > table.max_siblings:
+            raise NotWritten(
+                TOO_MANY_SIBLINGS,
+                f"the key has {before} siblings already, its table allows {table.max_siblings}: "
+                "read it, merge the values, and put the result with the context",
+            )
+        if len(made) > table.max_record_bytes:
+            raise NotWritten(
+                TOO_LARGE,
+                f"the record would have {len(made)} bytes, its table allows "
+                f"{table.max_record_bytes}: read it, merge the values, and put with the context",
+            )
+        self._env.counters.siblings_made += 1
+
+    def check_received(self, own: bytes, record: bytes) -> None:
+        """Renew the store id if a received record knows a later write than ``own`` (rule 4)."""
+        if own[:8] == self._store.store_id and not record[1] & 1:
+            actor = own[:ACTOR_BYTES]
+            if entry_counter(record, actor) > counter_of(own):
+                self.renew_store_id_soon("a replica sent a later write of this store's own")
+
+    def renew_store_id(self, reason: str, lost: bool = True) -> None:
+        """Draw a new store id, which is on disk when this returns, and report it.
+
+        ``lost`` says that the store may lack something that it once wrote.
+
+        Raises ``OSError`` if the disk does not take it; no version is created until it does.
+        """
+        self.confirmed = False
+        self._overdue = reason
+        if lost:
+            self._core.catch_up.forget_marks()
+        self._store.renew(reason)
+        self._overdue = ""
+        self.confirmed = True  # A new id is unique.
+        self._env.counters.incarnations_ended += 1
+        self._env.report("incarnation_ended", reason=reason, store_id=self._store.store_id.hex())
+
+    def renew_store_id_soon(self, reason: str) -> None:
+        """Renew the store id now or, if the disk fails, before the next version is created."""
+        try:
+            self.renew_store_id(reason)
+        except OSError as error:
+            self._env.report("incarnation_not_ended", reason=reason, error=str(error))
+
+    def confirm(self) -> None:
+        """Note that another member has answered and knows of no copy of this store."""
+        self.confirmed = not self._overdue
+
+    def _draw_unconfirmed(self) -> None:
+        """Renew a store id that is overdue or unconfirmed. Raises ``NotWritten``."""
+        try:
+            if self._overdue:
+                self.renew_store_id(self._overdue)
+            else:
+                self.renew_store_id("no other member has answered since the start", lost=False)
+        except OSError as error:
+            raise _no_new_id(error) from error
+
+
+def _no_new_id(error: OSError) -> NotWritten:
+    """Return the refusal of a put that no durable store id is there for."""
+    return NotWritten(OVERLOADED, f"this node's data directory cannot be written: {error}")

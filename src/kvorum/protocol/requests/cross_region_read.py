@@ -1,0 +1,86 @@
+"""Asks another region for what the owners of this one may lack.
+
+A get needs this only if too few near owners count: their disks or the whole region are new, or they
+have just started. One far owner that lacks nothing is enough. What it says is merged, and does not
+count for ``r``, so the answer to the client says that it may miss acknowledged writes.
+"""
+
+from typing import TYPE_CHECKING
+
+from kvorum.protocol.requests.replica_set import Owner
+from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, ReplyHandler
+
+if TYPE_CHECKING:
+    from kvorum.protocol.requests.get import GetCoordinator
+
+
+class FarRead(ReplyHandler):
+    """The question of one get to the owners in other regions, one after the other."""
+
+    __slots__ = ("_epoch", "_left", "_owner", "get")
+
+    def __init__(self, get: "GetCoordinator", epoch: int) -> None:
+        self.wants_disk = False
+        self.get = get
+        self._epoch = epoch
+        regions = get.replicas.regions
+        self._left: list[Owner] = [owner for owners in regions for owner in owners]
+        self._owner: Owner | None = None  # who is asked now
+
+    def ask_next(self) -> None:
+        """Ask the next owner that answers; end the help if there is none."""
+        while self._left:
+            owner = self._owner = self._left.pop(0)
+            if owner.answers and self.get.ask_far(owner.link, self._epoch, self):
+                return
+        self._owner = None
+        self.get.on_no_help()
+
+    def on_ok(self, peer: int) -> None:
+        self._end()
+
+    def on_record(self, peer: int, generation: int, record: bytes) -> None:
+        if self.get.answered:
+            return
+        if not record or self.get.merge_remote(generation, record):
+            self._end()
+        else:
+            self._fail(peer)
+
+    def _end(self) -> None:
+        self._owner = None
+        self._left = []
+        self.get.on_help()
+
+    def on_later(self, peer: int) -> None:
+        """Ask a busy owner again. Giving up would let the read return without its records."""
+        owner = self._owner
+        if owner is None or owner.member != peer or self.get.answered:
+            return
+        if not self.get.ask_far(owner.link, self._epoch, self):
+            self.ask_next()
+
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        owner = self._owner
+        if (
+            status == ELSEWHERE
+            and owner is not None
+            and owner.member == peer
+            and self.get.ask_far(owner.large_link, self._epoch, self)
+        ):
+            return
+        if status == STALE_GENERATION:
+            self._owner = None  # The get begins anew under the higher one.
+            self.get.on_refusal(peer, status, payload)
+            return
+        self._fail(peer)
+
+    def on_lost(self, peer: int) -> None:
+        self._fail(peer)
+
+    def on_unresponsive(self, peer: int) -> None:
+        self._fail(peer)
+
+    def _fail(self, peer: int) -> None:
+        if self._owner is not None and self._owner.member == peer:
+            self.ask_next()

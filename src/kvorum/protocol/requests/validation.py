@@ -1,0 +1,213 @@
+"""The texts of refusals: what is wrong with a client's request, and what to do.
+
+``admission.py`` and ``put.py`` find the request invalid; these functions explain why.
+"""
+
+from typing import Final
+
+from kvorum.config import NodeConfig
+from kvorum.errors import BAD_REQUEST, TOO_LARGE
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_counter import amount_of
+from kvorum.model.records.crdt_set_map import decode_change
+from kvorum.model.records.record import LWW, RecordInvalid, check_record, head_of
+from kvorum.model.tables import LONGEST_TTL_SECONDS, TableSettings
+from kvorum.protocol.replicas.version_writer import SEEN_MAX, NotWritten
+from kvorum.wire.client_frames import CHANGE, DEFAULT, MOMENT, REPEATABLE, WHOLE_RECORD, PutRequest
+
+DURABILITY_MAX: Final = 3
+TTL_MAX: Final = LONGEST_TTL_SECONDS * 1_000_000
+FULL: Final = "too many requests are in flight here"
+OTHER_PUT: Final = "the put's id has been used for another key or value; this one was not written"
+WAS_FORWARDED: Final = "this node has passed the put on, which it could not take then; read the key"
+READ_TOO_LATE: Final = "reading it first took all the time there was; nothing was written"
+TOO_LATE: Final = "this put was first sent too long ago to be written now; read the key"
+ELEMENTS_LIVE_ON: Final = (
+    "touch does not work on sets, maps and counters. To extend the expiry of a set or map, "
+    "write an element again, with ttl_seconds if needed; counters do not expire"
+)
+FROM_THE_FUTURE: Final = (
+    "the put's id comes from the future; connect again to learn this node's clock"
+)
+
+
+def size_problem(
+    config: NodeConfig, key_length: int, sort_length: int, context_length: int, value_bytes: int
+) -> str:
+    """Return which of its limits a request breaks; empty if none."""
+    if key_length > config.partition_key_bytes_max:
+        return _too_long("partition key", key_length, config.partition_key_bytes_max)
+    if sort_length > config.sort_key_bytes_max:
+        return _too_long("sort key", sort_length, config.sort_key_bytes_max)
+    if value_bytes > config.value_bytes_max:
+        return _too_long("value", value_bytes, config.value_bytes_max)
+    if context_length > config.context_bytes_max:
+        return _too_long("context", context_length, config.context_bytes_max)
+    return ""
+
+
+def time_left(ttl: int, wall: int) -> int:
+    """Return the time to live that a put asks for, also where it names the moment of expiry.
+
+    Never returns 0 for a moment: it would stand for none.
+    """
+    return ttl if ttl < MOMENT else ttl - MOMENT - wall or -1
+
+
+def is_late(put: PutRequest) -> bool:
+    """Return whether a put that is older than a request may be has been on its way all the time.
+
+    A node finds such puts after a pause. Nobody waits for them any more, and they would undo what
+    has been written since. A put that was sent again is young, however old its id.
+    """
+    return not put.again and not put.flags & REPEATABLE
+
+
+def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
+    """Raise ``NotWritten`` unless the put is a whole record or a change of elements.
+
+    Nodes that do not know these refuse them, as they look like deletes with a value.
+    """
+    put.is_record = put.flags & WHOLE_RECORD != 0
+    put.is_change = put.flags & CHANGE != 0
+    if put.is_change:
+        _check_change(config, n, put, table)
+    elif put.is_record:
+        _check_record(config, n, put, table)
+    else:
+        raise NotWritten(*bad_put(config, n, put))
+    put.is_delete = False
+
+
+def bad_put(config: NodeConfig, n: int, put: PutRequest) -> tuple[int, str]:
+    """Return a code and a text that say what is wrong with a put that breaks a limit."""
+    text = size_problem(
+        config, put.key_length, put.sort_length, put.context_length, put.value_bytes
+    )
+    if text:
+        return TOO_LARGE, text
+    return BAD_REQUEST, put_problem(n, put.key_length, put.w, put.durability, put.ttl)
+
+
+def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
+    """Raise ``NotWritten`` if a whole record cannot be put."""
+    record = put.value
+    text = size_problem(config, put.key_length, put.sort_length, 0, 0)
+    limit = config.value_bytes_max + config.context_bytes_max
+    if not text and len(record) > limit:
+        text = _too_long("record", len(record), limit)
+    if text:
+        raise NotWritten(TOO_LARGE, text)
+    if not put.key_length or put.w > n or DURABILITY_MAX < put.durability != DEFAULT:
+        text = put_problem(n, put.key_length, put.w, put.durability, 0)
+    elif put.context_length or put.ttl or put.reads_first:
+        text = "a whole record has its context and expiry in itself"
+    else:
+        text = _record_problem(record, table)
+    if text:
+        raise NotWritten(BAD_REQUEST, text)
+
+
+def _record_problem(record: bytes, table: TableSettings) -> str:
+    """Return what is wrong with the bytes of a whole record; empty if nothing."""
+    try:
+        check_record(record)
+    except RecordInvalid as error:
+        return str(error)
+    _, flags, entries, runs, values = head_of(record)
+    if not values or entries + runs > SEEN_MAX:
+        return "a whole record has a value, and no more gaps than a put may make"
+    if bool(flags & LWW) is not (table.resolution is Resolution.LWW):
+        return "the record is of a table with another resolution"
+    return ""
+
+
+def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
+    """Raise ``NotWritten`` if elements cannot be changed so; find out if the put reads first.
+
+    A remove reads the key first, since it takes only what has been seen. So does a write to a map,
+    as a later one must win, and one that expires, as it must not bring back what has expired.
+    """
+    sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
+    unfit = DURABILITY_MAX < put.durability != DEFAULT or TTL_MAX < put.ttl < MOMENT
+    if not put.key_length or put.w > n or unfit or size_problem(config, *sizes):
+        raise NotWritten(*bad_put(config, n, put))
+    if table.resolution < Resolution.SET:
+        raise NotWritten(
+            BAD_REQUEST,
+            f"table {table.name!r} has plain values, not elements: put a value instead. "
+            "Adding to a number with table.add() needs a table with resolution atomic; "
+            "client.sets(), maps() and counters() need resolution set, map or counter",
+        )
+    if put.content_type not in (b"", table.resolution.name.lower().encode()):
+        raise NotWritten(BAD_REQUEST, plain_put_problem(table))
+    try:
+        if table.resolution is Resolution.COUNTER:
+            _check_add(put, table)
+            return
+        elements = decode_change(put.value, table.resolution)
+    except ValueError as error:
+        raise NotWritten(BAD_REQUEST, str(error)) from None
+    put.reads_first = (
+        table.resolution is Resolution.MAP
+        or not all(elements.values())
+        or put.ttl > 0
+        or table.ttl_seconds > 0
+    )
+
+
+def _check_add(put: PutRequest, table: TableSettings) -> None:
+    """Raise ``ValueError`` if an add to a counter cannot be made.
+
+    A slot has the sums of one store alone, so another node would count a repeated add twice.
+    """
+    if put.flags & REPEATABLE:
+        raise ValueError(
+            "an add to a counter cannot be repeated elsewhere: leave out retry, or use "
+            f"client.counters({table.name!r})"
+        )
+    if put.ttl:
+        raise ValueError("counters do not expire: leave out the time to live")
+    amount_of(put.value)
+
+
+def plain_put_problem(table: TableSettings) -> str:
+    """Return what to do instead of a plain put, or a change of another kind, to elements."""
+    kind = table.resolution.name.lower()
+    elements = {Resolution.MAP: "NAME=VALUE", Resolution.COUNTER: "NUMBER"}
+    element = elements.get(table.resolution, "ELEMENT")
+    return (
+        f"table {table.name!r} has a {kind} under each key, to which one adds: "
+        f"client.{kind}s({table.name!r}), kvorum add KEY {element} --table {table.name}, or POST"
+    )
+
+
+def bad_get(
+    config: NodeConfig, n: int, key_length: int, sort_length: int, r: int
+) -> tuple[int, str]:
+    """Return the code and text of a refusal if a get is impossible."""
+    text = size_problem(config, key_length, sort_length, 0, 0)
+    if text:
+        return TOO_LARGE, text
+    if not key_length:
+        return BAD_REQUEST, "the partition key is empty"
+    return BAD_REQUEST, f"r={r}: must lie between 1 and n={n}"
+
+
+def put_problem(n: int, key_length: int, w: int, durability: int, ttl: int) -> str:
+    """Explain why a put within all size limits is invalid."""
+    if not key_length:
+        return "the partition key is empty"
+    if w > n:
+        return f"w={w}: must lie between 1 and n={n}"
+    if durability > DURABILITY_MAX and durability != DEFAULT:
+        return f"durability {durability} is unknown: 0 to 3, or {DEFAULT} for the table's"
+    if ttl >= MOMENT:
+        return f"it expires later than in {LONGEST_TTL_SECONDS} seconds, which is the most"
+    if ttl > TTL_MAX:
+        return f"a time to live of {ttl} us; at most {TTL_MAX}"
+    return "a delete carries no value"
+
+
+def _too_long(what: str, length: int, limit: int) -> str:
+    return f"the {what} has {length} bytes; the limit is {limit}"

@@ -1,0 +1,155 @@
+"""Refuses what comes too early for a limit of its user or of its table.
+
+Limits hold at each node, for what its own clients ask. A request that another node forwards was
+counted there, and what nodes do among themselves is never counted.
+
+The limits of users are looked at by ``protocol/connections/authorization.py``, which knows who asks. Those of
+tables hold for everybody, with and without security.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from kvorum.errors import THROTTLED, Throttled
+from kvorum.model.key_hashing import TABLE_ID_BYTES
+from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, Allowance, limit_text
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.outcomes import count_refusal
+from kvorum.wire.client_frames import (
+    GET_HEAD_BYTES,
+    PUT_HEAD_BYTES,
+    REQUEST_NUMBER_OFFSET,
+    TABLE_IN_GET,
+    TABLE_IN_PUT,
+    refused_frame,
+    unpack_request_number,
+)
+from kvorum.wire.codec import decode_control
+from kvorum.wire.framing import CONTROL, GET, PUT
+
+Gate = Callable[[ClientPort, bytes], ClientPort | None]  # as ``Limits.admit``
+
+
+def table_in(payload: bytes) -> bytes:
+    """Return the id of the table of a get or put; empty for all else, and if it is cut short."""
+    if payload[0] == GET and len(payload) >= GET_HEAD_BYTES:
+        return payload[TABLE_IN_GET : TABLE_IN_GET + TABLE_ID_BYTES]
+    if payload[0] == PUT and len(payload) >= PUT_HEAD_BYTES:
+        return payload[TABLE_IN_PUT : TABLE_IN_PUT + TABLE_ID_BYTES]
+    return b""
+
+
+class CountingPort(ClientPort):
+    """Counts the bytes of one answer for the limit of a table, and passes it on to the client."""
+
+    __slots__ = ("_client", "_limits", "_subject")
+
+    def __init__(self, limits: "Limits", client: ClientPort, subject: str) -> None:
+        super().__init__()
+        self.in_flight = client.in_flight  # A client with too much under way is refused here, too.
+        client.in_flight += 1
+        self._client = client
+        self._limits = limits
+        self._subject = subject
+
+    def send(self, frame: bytes) -> None:
+        self._limits.count_bytes(self._subject, len(frame))
+        self._client.answer(frame)
+
+    def expect(self, size: int) -> None:
+        self._client.expect(size)
+
+
+class Limits:
+    """The rest of the limits of users and tables at one node."""
+
+    __slots__ = ("_allowances", "_core", "_gate", "limited_tables")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._allowances: dict[tuple[str, str], Allowance] = {}  # by whose it is and its kind
+        self._gate: Gate | None = None
+        # While there are none, nothing is counted.
+        self.limited_tables = core.tables.users.limited_tables
+
+    def count(self, subject: str, name: str) -> Throttled | None:
+        """Count a request for the limits of ``subject``, which errors call by ``name``.
+
+        Returns why it comes too early; None if it does not.
+        """
+        core = self._core
+        # How long the answer will be is not known yet. So whoever has bytes left may go on, and
+        # what is too much is waited for the next time.
+        now = core.env.now
+        for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
+            limit = core.tables.users.limit(subject, kind)
+            if limit and (wait := self._allowance(subject, kind).wait(now, limit, wanted)):
+                core.env.counters.throttled += 1
+                wait_ms = wait // 1000 + 1
+                text = f"{name} is over its limit of {limit_text(kind, limit)} at this node: "
+                return Throttled(f"{text}come back in {wait_ms} ms", wait_ms)
+        if limit:
+            self._allowance(subject, REQUESTS).left -= SECOND
+        return None
+
+    def count_bytes(self, subject: str, size: int) -> None:
+        """Count bytes that were sent or received for the limits of ``subject``."""
+        if self._core.tables.users.limit(subject, BYTES):
+            self._allowance(subject, BYTES).left -= size * SECOND
+
+    def takes(self, client: ClientPort, request: int, size: int, subject: str, name: str) -> bool:
+        """Count a request of ``size`` bytes, as ``count`` does; refuse it if it comes too early."""
+        early = self.count(subject, name)
+        if early is not None:
+            client.send(refused_frame(request, THROTTLED, str(early), early.wait_ms))
+            return False
+        self.count_bytes(subject, size)
+        return True
+
+    def _allowance(self, subject: str, kind: str) -> Allowance:
+        found = self._allowances.get((subject, kind))
+        if found is None:
+            found = self._allowances[subject, kind] = Allowance(self._core.env.now)
+        return found
+
+    def counts(self, question: Any) -> bool:
+        """Return whether limits hold for a question as for a get or put."""
+        asked = self._core.questions.get(type(question))
+        return asked is not None and asked.is_counted
+
+    def close(self, gate: Gate) -> None:
+        """Let ``gate`` admit all requests of clients, in place of the limits."""
+        self._gate = gate
+        self.limited_tables[b""] = ""
+
+    def open(self) -> None:
+        """End what ``close`` has begun."""
+        self._gate = None
+        del self.limited_tables[b""]
+
+    def admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
+        """Count a client's request for the limits of its table.
+
+        Returns where its answer goes; None if it came too early, which the client is told.
+        """
+        if self._gate is not None:
+            return self._gate(client, payload)
+        if client.forwards:
+            return client
+        if table_id := table_in(payload):
+            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
+        else:
+            question: Any = decode_control(payload) if payload[0] == CONTROL else None
+            if not self.counts(question):
+                return client
+            table_id, number = question.table_id, question.request
+        subject = self.limited_tables.get(table_id)
+        table = self._core.registry.live(table_id)
+        if subject is None or table is None:
+            return client
+        if not self.takes(client, number, len(payload), subject, f"table {table.name}"):
+            count_refusal(self._core, client, payload, THROTTLED)
+            return None
+        has_limit = self._core.tables.users.limit(subject, BYTES)
+        return CountingPort(self, client, subject) if has_limit else client

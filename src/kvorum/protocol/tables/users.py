@@ -1,0 +1,148 @@
+"""Adds, changes and removes users for clients."""
+
+from functools import partial
+
+import msgspec
+
+from kvorum.errors import BadRequest
+from kvorum.model.rate_limits import LIMITS
+from kvorum.model.users import (
+    KEYS_MAX,
+    USERS_MAX,
+    Level,
+    Register,
+    key_of,
+    register_problem,
+    removal_of,
+    rights_text,
+    secret_id_of,
+)
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.tables.table_service import Tables
+from kvorum.wire.codec import encode
+from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
+
+
+def is_for_backup(question: UserList | UserChange) -> bool:
+    """Return whether a request saves or restores users, which also works without TLS."""
+    return question.everything if isinstance(question, UserList) else question.what == "restore"
+
+
+def answer_for_backup(
+    tables: Tables, client: ClientPort, question: UserList | UserChange, secret_id: str = ""
+) -> None:
+    """Send all registers to a backup, or merge those of a restore. Raises ``Refused``."""
+    request = question.request
+    if isinstance(question, UserList):
+        answer = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
+        client.send(encode(answer))
+        return
+    tables.check_writable()
+    for register in question.registers:
+        if problem := register_problem(register):
+            raise BadRequest(problem)
+    tables.learn([], question.registers)
+    tables.tell(client, [], question.registers, partial(UserAnswer, request, []))
+
+
+class Accounts:
+    """Takes the questions of clients that are about users."""
+
+    __slots__ = ("_tables", "ca", "secret")
+
+    def __init__(self, tables: Tables, secret: bytes, ca: bytes) -> None:
+        self._tables = tables
+        self.secret = secret  # from which keys are computed
+        self.ca = ca  # by which programs know the cluster
+
+    def on_question(self, client: ClientPort, question: UserList | UserChange) -> None:
+        """Answer with all users, or make a change. Raises ``Refused`` if that is impossible."""
+        request = question.request
+        tables = self._tables
+        if is_for_backup(question):
+            answer_for_backup(tables, client, question, secret_id_of(self.secret))
+            return
+        if isinstance(question, UserList):
+            client.send(encode(UserAnswer(request, self._described(tables.users.users()))))
+            return
+        tables.check_writable()
+        changed = self._changed(question)
+        key, ca = "", b""
+        if question.what in ("add", "key"):
+            key, ca = key_of(self.secret, question.name, changed[0].last), self.ca
+        tables.learn([], changed)
+        answer = partial(self._answer, request, changed[0], key, ca)
+        tables.tell(client, [], changed, answer)
+
+    def _answer(
+        self, request: int, made: Register, key: str, ca: bytes, unreached: list[int]
+    ) -> UserAnswer:
+        """Return the user as it is by now, but with the new key as its last one."""
+        found = self._described([made.user])
+        if key and found and found[0].last > made.last:  # Others have made keys meanwhile.
+            if found[0].first > made.last:
+                key = ""  # They have ended this one, too.
+            else:
+                found[0] = msgspec.structs.replace(found[0], last=made.last)
+        return UserAnswer(request, found, unreached, key, ca)
+
+    def _described(self, names: list[str]) -> list[Register]:
+        """Return users, each followed by its rights."""
+        registry = self._tables.users
+        users = [user for name in names if (user := registry.user(name)) is not None]
+        return [each for user in users for each in (user, *registry.rights(user.user))]
+
+    def _changed(self, wish: UserChange) -> list[Register]:
+        """Return the registers that the change makes, the user itself first if it is among them.
+
+        Raises ``BadRequest`` for a change that cannot be made.
+        """
+        registry = self._tables.users
+        known = registry.known(wish.name)
+        user = registry.user(wish.name)
+        if wish.what == "add":
+            if user is not None:
+                rights = rights_text(registry.rights(wish.name))
+                raise BadRequest(f"there is a user {wish.name!r} already, who may {rights}")
+            if len(registry.users()) >= USERS_MAX:
+                raise BadRequest(f"there are {USERS_MAX} users already, which is the limit")
+            serial = 1 if known is None else known.base
+            user = Register(wish.name, "", serial, serial, serial)
+            return self._checked([user, *self._rights(user, wish)])
+        if user is None:
+            raise BadRequest(f"there is no user {wish.name!r}; kvorum user add makes one")
+        if wish.what == "set":
+            return self._checked(self._rights(user, wish))
+        if wish.what == "key":
+            if user.last - user.first + 1 >= KEYS_MAX:
+                text = f"{wish.name} has {KEYS_MAX} keys; end the old one first: "
+                raise BadRequest(f"{text}kvorum user key {wish.name} --end {user.first}")
+            return [msgspec.structs.replace(user, last=user.last + 1)]
+        if wish.what == "end":
+            if not user.first <= wish.serial < user.last:
+                raise BadRequest(f"{wish.name} keeps its last key, {user.last}; add one before")
+            return [msgspec.structs.replace(user, first=wish.serial + 1)]
+        if wish.what == "remove":
+            return [removal_of(user)]
+        raise BadRequest(f"{wish.what!r} is nothing that can be done with a user")
+
+    def _rights(self, user: Register, wish: UserChange) -> list[Register]:
+        registry = self._tables.users
+        made: list[Register] = []
+        for tables, level in wish.rights:
+            last = 0
+            if tables in LIMITS:
+                last, level = level, min(level, Level.READ)
+            if not 0 <= level <= Level.ADMIN:
+                raise BadRequest(f"{level} is not a right")
+            version = self._tables.next_version(registry.right(wish.name, tables))
+            made.append(Register(wish.name, tables, user.base, 0, last, Level(level), version))
+        return made
+
+    def _checked(self, changed: list[Register]) -> list[Register]:
+        for register in changed:
+            if problem := register_problem(register):
+                raise BadRequest(problem)
+        if not changed:
+            raise BadRequest("no right was given")
+        return changed

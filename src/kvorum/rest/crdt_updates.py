@@ -1,0 +1,79 @@
+"""``POST /tables/NAME/keys/KEY``: changes a set or map by its elements, or adds to a counter."""
+
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.client.api.crdt_types import map_change, set_change
+from kvorum.client.arguments import JSON
+from kvorum.errors import KvorumError
+from kvorum.http.errors import HttpProblem
+from kvorum.http.headers import require_json
+from kvorum.model.quorum import Resolution
+from kvorum.rest.keys import KeyPut
+from kvorum.rest.request_schemas import decode_body
+from kvorum.rest.url_parsing import Head
+
+
+class Change(msgspec.Struct, forbid_unknown_fields=True):
+    """The changes that a client asks for. Values are read by the codec that Python clients use."""
+
+    set: dict[str, msgspec.Raw] = {}
+    add: list[msgspec.Raw] | int = []  # elements of a set, or a number to a counter
+    remove: list[msgspec.Raw] = []
+
+
+_change = msgspec.json.Decoder(Change)
+TAKES: Final = {
+    Resolution.SET: 'a set takes {"add": [ELEMENT, ...], "remove": [ELEMENT, ...]}',
+    Resolution.MAP: 'a map takes {"set": {NAME: VALUE, ...}, "remove": [NAME, ...]}',
+    Resolution.COUNTER: 'a counter takes {"add": NUMBER}',
+}
+
+
+class KeyChange(KeyPut):
+    """A put of single elements, or of a number that is added."""
+
+    __slots__ = ()
+
+    def __init__(self, head: Head) -> None:
+        super().__init__(head)
+        require_json(head.headers)
+
+    def begin(self) -> None:
+        """Turn the document into what native clients send."""
+        table = self.api.table_named(self._head.table.decode("latin-1"))
+        resolution = table.resolution if table else Resolution.SET
+        # A table of plain values refuses every change, and says so better than a parser.
+        if resolution >= Resolution.SET:
+            self.body = encode_change(self.body, resolution)
+        super().begin()
+
+
+def encode_change(body: bytes, resolution: Resolution) -> bytes:
+    """Return the change that a document describes. Raises ``HttpProblem``."""
+    takes = TAKES[resolution]
+    try:
+        change = decode_body(_change, body)
+    except HttpProblem as problem:
+        raise HttpProblem("bad_body", f"{takes}: {problem.detail}") from None
+    if resolution is Resolution.COUNTER:
+        if change.set or change.remove or not isinstance(change.add, int):
+            raise HttpProblem("bad_body", takes)
+        return b"%d" % change.add
+    is_map = resolution is Resolution.MAP
+    if isinstance(change.add, int) or (change.add if is_map else change.set):
+        raise HttpProblem("bad_body", takes)
+    try:
+        remove: list[Any] = [JSON.decode(bytes(each)) for each in change.remove]
+        if is_map:
+            fields = {name: JSON.decode(bytes(value)) for name, value in change.set.items()}
+            encoded = map_change(JSON, fields, remove)
+        else:
+            elements = [JSON.decode(bytes(each)) for each in change.add]
+            encoded = set_change(JSON, elements, remove)
+    except (KvorumError, ValueError, RecursionError) as error:
+        raise HttpProblem("bad_body", str(error)) from None
+    if not encoded:
+        raise HttpProblem("bad_body", "it names no element")
+    return encoded

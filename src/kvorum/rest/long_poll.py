@@ -1,0 +1,72 @@
+"""``GET /tables/NAME/keys/KEY?wait=30``: a get that is answered as soon as there is something new.
+
+With ``If-None-Match`` the caller knows the record of that ETag, without it none. The node reads the
+key, and again whenever its mark has changed (``features/ranges/watch.py``).
+"""
+
+from kvorum.http.errors import HttpProblem
+from kvorum.http.exchange import Answer
+from kvorum.http.headers import etag_matches
+from kvorum.rest.keys import KeyGet
+from kvorum.rest.url_parsing import Head, Options
+from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+from kvorum.wire.messages.union import Control
+
+
+class WaitingGet(KeyGet):
+    """A get that is repeated until it finds what the caller does not know, or the time is over."""
+
+    __slots__ = ("_known", "_mark", "_reads", "_until")
+
+    def __init__(self, head: Head, options: Options) -> None:
+        super().__init__(head, options)
+        if self.traced:
+            raise HttpProblem("bad_header", "X-Kvorum-Trace: a GET that waits cannot be traced")
+        self._mark: int | None = None
+        self._reads = False  # the node is asked for the key now, else for its mark
+        self._until = self.connection.turns.env.now + options.wait * 1_000_000
+        self._known: Answer | None = None  # the last one, which tells the caller nothing new
+
+    def _ask(self) -> None:
+        if self._reads:
+            super()._ask()
+            return
+        head = self._head
+        wait_ms = 0  # The first mark is wanted at once.
+        if self._known is not None:
+            wait_ms = (self._until - self.connection.turns.env.now) // 1000
+        self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))
+
+    def on_message(self, message: Control) -> None:
+        if isinstance(message, WaitAnswer):
+            self._mark = message.mark
+            self._reads = True
+            self._ask()
+        elif self._known is not None:  # The node stops.
+            self.finish(self._known)
+        else:
+            super().on_message(message)
+
+    def on_answer(self, number: int, frame: bytes) -> None:
+        answer = self._answer_of(frame)
+        if self.connection.turns.env.now < self._until and self._tells_nothing_new(answer):
+            self._known = answer
+            self._reads = False
+            self._ask()
+        else:
+            self.finish(answer)
+
+    def _tells_nothing_new(self, answer: Answer) -> bool:
+        if self._condition is None:
+            return answer.status == 404
+        if answer.status == 300:  # which an If-None-Match does not change
+            etag = answer.fields.partition(b"\r\nETag: ")[2].partition(b"\r\n")[0]
+            return etag_matches(self._condition, etag)
+        return answer.status == 304
+
+    def on_eof(self) -> None:
+        """Answer now: the caller may have gone."""
+        self._until = 0
+        if self._known is not None and not self.done:
+            self.give_up()
+            self.finish(self._known)

@@ -1,0 +1,188 @@
+"""JSON documents: bytes, tables, and the requests of a batch.
+
+Bytes are ``{"text": ...}`` where they are UTF-8 and else ``{"base64": ...}``, as on the command
+line; what comes in may also be a plain string, which stands for its UTF-8 bytes.
+"""
+
+from typing import Annotated, Any, Final, Literal, TypeVar
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from kvorum.http.errors import HttpProblem
+from kvorum.http.headers import is_plain
+from kvorum.http.openapi_schemas import Bytes, documented
+from kvorum.model.quorum import DurabilityName
+from kvorum.model.rate_limits import limit_pairs
+from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
+from kvorum.model.tables import LONGEST_TTL_SECONDS, QUORUM_MAX, checked_options
+from kvorum.rest.headers import PutId, decode_context, parse_put_id
+from kvorum.rest.url_parsing import (
+    DELETE_OPTIONS,
+    DURABILITIES,
+    NUMBERS,
+    PUT_OPTIONS,
+    READ_OPTIONS,
+    TOUCH_OPTIONS,
+    Options,
+)
+from kvorum.text_encoding import as_utf8
+
+BATCH_REQUESTS_MAX: Final = 1000
+KEY_BYTES_MAX: Final = 0xFFFF
+
+T = TypeVar("T")
+
+
+Context = Annotated[str, documented(pattern="^[A-Za-z0-9_-]+={0,2}$")]
+PutIdText = Annotated[str, documented(pattern="^[0-9]{1,15}-[0-9a-fA-F]{32}$")]
+ContentType = Annotated[str, documented(maxLength=CONTENT_TYPE_BYTES_MAX, pattern="^[ -~]*$")]
+Quorum = Annotated[int, documented(minimum=1, maximum=QUORUM_MAX)]
+Lifetime = Annotated[int, documented(minimum=1, maximum=LONGEST_TTL_SECONDS)]
+
+
+class Operation(msgspec.Struct, forbid_unknown_fields=True):
+    """One request of a batch."""
+
+    op: Literal["get", "put", "touch", "delete"]
+    key: str | Bytes
+    sort_key: str | Bytes = ""
+    value: str | Bytes | UnsetType = UNSET
+    content_type: ContentType = ""
+    context: Context | UnsetType = UNSET
+    put_id: PutIdText | UnsetType = UNSET
+    r: Quorum | UnsetType = UNSET
+    w: Quorum | UnsetType = UNSET
+    durability: DurabilityName | UnsetType = UNSET
+    sloppy: bool | UnsetType = UNSET
+    ttl_seconds: Lifetime | UnsetType = UNSET
+    replace: bool = False
+
+
+# Fields that an operation does not take, and their defaults.
+FOREIGN: Final = {
+    op: [
+        (field.name, field.default)
+        for field in msgspec.structs.fields(Operation)
+        if field.name not in ("op", "key", "sort_key", *taken)
+    ]
+    for op, taken in {
+        "get": (*READ_OPTIONS, "content_type"),  # Some programs send it with all.
+        "put": (*PUT_OPTIONS, "value", "content_type", "context", "put_id"),
+        "touch": (*TOUCH_OPTIONS, "context", "put_id"),
+        "delete": (*DELETE_OPTIONS, "context", "put_id"),
+    }.items()
+}
+
+
+class Batch(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of a batch."""
+
+    requests: Annotated[list[Operation], documented(minItems=1, maxItems=BATCH_REQUESTS_MAX)]
+
+
+_batch = msgspec.json.Decoder(Batch)
+_object = msgspec.json.Decoder(dict[str, Any])
+
+
+def decode_batch(body: bytes) -> list[Operation]:
+    requests = decode_body(_batch, body).requests
+    if not 1 <= len(requests) <= BATCH_REQUESTS_MAX:
+        raise HttpProblem(
+            "bad_body", f"{len(requests)} requests; a batch has 1 to {BATCH_REQUESTS_MAX}"
+        )
+    return requests
+
+
+def decode_table(body: bytes) -> tuple[dict[str, Any], list[tuple[str, int]]]:
+    """Return the settings and limits of a table; an empty body asks for nothing in particular."""
+    wish = decode_body(_object, body) if body else {}
+    try:
+        limits = msgspec.convert(wish.pop("limits", {}), dict[str, int])
+        return checked_options(wish), limit_pairs(limits)
+    except msgspec.ValidationError as error:
+        raise HttpProblem("bad_body", f"limits: {error}") from None
+    except ValueError as error:
+        raise HttpProblem("bad_body", str(error)) from None
+
+
+def decode_body(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
+    try:
+        return decoder.decode(as_utf8(body))
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise HttpProblem("bad_body", str(error)) from None
+
+
+def json_bytes(what: str, given: str | Bytes) -> bytes:
+    try:
+        if isinstance(given, str):
+            return given.encode()
+        if isinstance(given.base64, bytes):
+            if given.text is not UNSET:
+                text = "bytes are given as text or as base64, not as both"
+                raise HttpProblem("bad_body", text)
+            return given.base64
+        if given.text is UNSET:
+            raise HttpProblem("bad_body", 'bytes are a string, {"text": ...} or {"base64": ...}')
+        return given.text.encode()
+    except UnicodeEncodeError:
+        raise HttpProblem("bad_body", f"{what}: a lone surrogate is not text") from None
+
+
+def json_key(what: str, given: str | Bytes) -> bytes:
+    key = json_bytes(what, given)
+    if len(key) > KEY_BYTES_MAX:
+        raise HttpProblem("too_large", f"{what} has {len(key)} bytes; {KEY_BYTES_MAX} is the most")
+    return key
+
+
+def check_fields(operation: Operation) -> None:
+    """Refuse a field that its operation does not take."""
+    for name, default in FOREIGN[operation.op]:
+        if getattr(operation, name) != default:
+            raise HttpProblem("bad_body", f"{name} means nothing to a {operation.op}")
+
+
+def operation_options(operation: Operation) -> Options:
+    options = Options()
+    for name in ("r", "w", "ttl_seconds"):
+        given = getattr(operation, name)
+        if given is not UNSET:
+            least, most = NUMBERS[name]
+            if not least <= given <= most:
+                text = f"{name}={given}: a whole number from {least} to {most}"
+                raise HttpProblem("bad_body", text)
+            setattr(options, name, given)
+    if operation.durability is not UNSET:
+        options.durability = DURABILITIES[operation.durability]
+    if operation.sloppy is not UNSET:
+        options.sloppy = int(operation.sloppy)
+    options.replace = operation.replace
+    return options
+
+
+def operation_context(operation: Operation) -> bytes:
+    if operation.context is UNSET:
+        return b""
+    return decode_context(_ascii("context", operation.context), "context")
+
+
+def operation_put_id(operation: Operation) -> PutId | None:
+    if operation.put_id is UNSET:
+        return None
+    return parse_put_id(_ascii("put_id", operation.put_id))
+
+
+def operation_content_type(operation: Operation) -> bytes:
+    content_type = _ascii("content_type", operation.content_type)
+    if len(content_type) > CONTENT_TYPE_BYTES_MAX or not is_plain(content_type):
+        raise HttpProblem(
+            "bad_body", f"content_type: at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters"
+        )
+    return content_type
+
+
+def _ascii(what: str, text: str) -> bytes:
+    if not text.isascii():
+        raise HttpProblem("bad_body", f"{what} holds more than ASCII")
+    return text.encode()

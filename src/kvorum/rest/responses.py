@@ -1,0 +1,367 @@
+"""Native answer frames as HTTP: status, header lines and body.
+
+An answer to a get becomes 200 with the value as its body, 300 with all siblings, or 404; of a
+delete standing beside one value a header tells. The ETag is a hash of what has been seen of the
+key and of the dots alive: the same on every node, and for every representation, hence weak.
+"""
+
+from collections.abc import Callable
+from datetime import timedelta
+from functools import lru_cache
+from hashlib import blake2b
+from struct import Struct
+from typing import Final
+
+import msgspec
+
+from kvorum.client.api.crdt_types import document_of
+from kvorum.client.arguments import BYTES
+from kvorum.client.ops.requests import decode_conflict, decode_failure, decode_found
+from kvorum.client.results import EPOCH, LEVEL_NAMES, Sibling
+from kvorum.errors import CONFLICT, REFUSALS
+from kvorum.http.errors import refusal_fields
+from kvorum.http.exchange import Answer, worth_packing
+from kvorum.http.headers import etag_matches, is_plain
+from kvorum.http.openapi_schemas import bytes_document
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.record import TOMBSTONE, VALUE_HEAD_BYTES
+from kvorum.rest import response_schemas
+from kvorum.rest.response_schemas import KINDS, Siblings, problem_body
+from kvorum.text_encoding import to_base64url
+from kvorum.wire.client_frames import (
+    ACK_BYTES,
+    FALLBACK_READ,
+    FOUND,
+    GET_OK_HEAD_BYTES,
+    MAY_MISS,
+    PUT_OK_HEAD_BYTES,
+    RESOLUTION_SHIFT,
+    unpack_ack,
+    unpack_failure,
+    unpack_get_ok,
+    unpack_put_ok,
+)
+from kvorum.wire.framing import GET_OK, LENGTH_BYTES, PUT_OK, UNKNOWN
+from kvorum.wire.messages.tracing import TraceEvent
+
+OCTETS: Final = b"application/octet-stream"
+JSON: Final = b"application/json"
+# What is stored is somebody's, and must not be taken for a page of this server.
+VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\n"
+ETAG_BYTES: Final = 12
+MERGE: Final = (
+    "These values were written beside each other, and all are kept. To settle it, PUT one value "
+    "with ?replace=true, or with the X-Kvorum-Context of this answer: that replaces exactly these."
+)
+NOTHING_TO_TOUCH: Final = "there is no value that could live longer"
+CACHED_MAX: Final = 4096
+
+# dot, clock, expiry, length, flags, content type length
+_unpack_value = Struct("<16sQQ16xIBB").unpack_from
+
+
+class Names:
+    """Members by name in header lines; what is asked again and again is kept."""
+
+    def __init__(self, name_of: Callable[[int], str]) -> None:
+        self.of = name_of
+        kept = lru_cache(CACHED_MAX)
+        self.ack_line = kept(self._ack_line)
+        self.reader_lines = kept(self._reader_lines)
+        self.coordinator_line = kept(self._coordinator_line)
+
+    def _ack_line(self, acks: bytes) -> bytes:
+        shown = []
+        for position in range(0, len(acks), ACK_BYTES):
+            member, level, fallback = unpack_ack(acks, position)
+            stands_in = ";fallback" if fallback else ""
+            shown.append(f"{self.of(member)};level={LEVEL_NAMES[level]}{stands_in}")
+        return f"X-Kvorum-Acks: {', '.join(shown)}\r\n".encode()
+
+    def _reader_lines(self, coordinator: int, replicas: bytes) -> bytes:
+        members = [replicas[at : at + 2] for at in range(0, len(replicas), 2)]
+        shown = ", ".join(self.of(int.from_bytes(each, "little")) for each in members)
+        return f"X-Kvorum-Replicas: {shown}\r\n".encode() + self.coordinator_line(coordinator)
+
+    def _coordinator_line(self, member: int) -> bytes:
+        return f"X-Kvorum-Coordinator: {self.of(member)}\r\n".encode()
+
+
+def trace_lines(events: list[TraceEvent], names: Names) -> bytes:
+    """Return the steps of a traced request, a header line for each."""
+    lines = []
+    for event in events:
+        detail = f';detail="{event.detail}"' if event.detail else ""
+        step = f'{names.of(event.member)};at_us={event.at};what="{event.what}"{detail}'
+        lines.append(f"X-Kvorum-Trace: {step}\r\n")
+    return "".join(lines).encode()
+
+
+def time_text(microseconds: int) -> str:
+    """Return a time as ISO 8601 has it, in UTC."""
+    second, fraction = divmod(microseconds, 1_000_000)
+    return f"{_second_text(second).decode()}.{fraction:06}Z"
+
+
+@lru_cache(CACHED_MAX)
+def _second_text(second: int) -> bytes:
+    try:
+        return (EPOCH + timedelta(seconds=second)).strftime("%Y-%m-%dT%H:%M:%S").encode()
+    except OverflowError:
+        return b"9999-12-31T23:59:59"  # Nothing keeps a node's clock from being absurd.
+
+
+def etag_of(context: bytes, dots: bytes) -> bytes:
+    """Return the ETag of a record of which ``context`` has been seen and ``dots`` are alive.
+
+    Without dots it is that of a key of an atomic table: the context, which If-Match can name.
+    """
+    if not dots:
+        return b'"%b"' % to_base64url(context)
+    digest = blake2b(context + dots, digest_size=ETAG_BYTES).digest()
+    return b'W/"%b"' % to_base64url(digest)
+
+
+def answer_get(frame: bytes, names: Names, condition: bytes | None, wants_json: bool) -> Answer:
+    """Return the answer to a GET.
+
+    ``condition`` is an If-None-Match. It counts only where the answer is a success without it
+    (RFC 9110, section 13.2.1), and so not where there are siblings.
+    """
+    if frame[LENGTH_BYTES] != GET_OK:
+        return answer_failure(frame, "timed_out", "")
+    _, flags, count, _, coordinator, replica_count, context_length = unpack_get_ok(
+        frame, LENGTH_BYTES
+    )
+    context_at = LENGTH_BYTES + GET_OK_HEAD_BYTES + 2 * replica_count
+    value_at = context_at + context_length
+    context = frame[context_at:value_at]
+    readers = names.reader_lines(coordinator, frame[LENGTH_BYTES + GET_OK_HEAD_BYTES : context_at])
+    if flags & (MAY_MISS | FALLBACK_READ):
+        readers += _reach_lines(flags)
+    if flags >> RESOLUTION_SHIFT >= Resolution.SET:
+        return _answer_elements(frame, condition, readers, context)
+    if count != 1:
+        return _answer_several(frame, condition, wants_json, readers, context)
+    dot, clock, expiry, length, value_flags, type_length = _unpack_value(frame, value_at)
+    if value_flags & TOMBSTONE:
+        found = bool(flags & FOUND)
+        return _answer_none(found, bool(flags & FALLBACK_READ), context, readers)
+    if expiry:
+        readers += expiry_line(expiry)
+    type_at = value_at + VALUE_HEAD_BYTES
+    data_at = type_at + type_length
+    if flags >> RESOLUTION_SHIFT == Resolution.ATOMIC:
+        dot = b""  # The context alone names the value.
+    return _answer_one(
+        context, dot, frame[type_at:data_at], frame[data_at : data_at + length], clock, readers,
+        condition,
+    )  # fmt: skip
+
+
+def _reach_lines(flags: int) -> bytes:
+    """Return the header lines about acknowledged writes that an answer may lack."""
+    lines = b"X-Kvorum-Fallback-Read: true\r\n" if flags & FALLBACK_READ else b""
+    return lines + (b"X-Kvorum-May-Miss-Acknowledged: true\r\n" if flags & MAY_MISS else b"")
+
+
+def expiry_line(expiry: int) -> bytes:
+    return f"X-Kvorum-Expires: {time_text(expiry)}\r\n".encode() if expiry else b""
+
+
+def _context_line(context: bytes) -> bytes:
+    return b"X-Kvorum-Context: %b\r\n" % to_base64url(context)
+
+
+def _answer_one(
+    context: bytes, dots: bytes, content_type: bytes, value: bytes, clock: int, readers: bytes,
+    condition: bytes | None,
+) -> Answer:  # fmt: skip
+    etag = etag_of(context, dots)
+    # What was stored by another port may hold anything; here it would end the header line.
+    shown = content_type if content_type and is_plain(content_type) else OCTETS
+    if condition is not None and etag_matches(condition, etag):
+        fields = b"ETag: %b\r\nCache-Control: no-cache\r\n%b%b" % (
+            etag, _context_line(context), readers,
+        )  # fmt: skip
+        if worth_packing(b"Content-Type: " + shown, len(value)):
+            fields += b"Vary: Accept-Encoding\r\n"  # As the answer with the value has it.
+        return Answer(304, fields)
+    second, fraction = divmod(clock, 1_000_000)
+    fields = b"Content-Type: %b\r\nETag: %b\r\n%bX-Kvorum-Context: %b\r\n%b%b" % (
+        shown,
+        etag,
+        b"X-Kvorum-Time: %b.%06dZ\r\n" % (_second_text(second), fraction) if dots else b"",
+        to_base64url(context),
+        readers,
+        VALUE_TAIL,
+    )
+    return Answer(200, fields, value, True)
+
+
+def nothing_found(known: bool, fallback_read: bool) -> tuple[str, str]:
+    """Return code and text of the problem that a key has no value; ``known``: it was deleted."""
+    code, text = ("deleted", "the key was deleted") if known else ("not_found", "there is no value")
+    if fallback_read:
+        text += " at the nodes that answered, and too few of the key's owners could be asked"
+    return code, text
+
+
+def _answer_none(known: bool, fallback_read: bool, context: bytes, readers: bytes) -> Answer:
+    code, text = nothing_found(known, fallback_read)
+    seen = _context_line(context) if known else b""
+    return Answer(404, refusal_fields(code) + seen + readers, problem_body(code, text))
+
+
+def _answer_several(
+    frame: bytes, condition: bytes | None, wants_json: bool, readers: bytes, context: bytes
+) -> Answer:  # fmt: skip
+    found = decode_found(frame[LENGTH_BYTES:])
+    siblings = found.siblings
+    if not found.values:
+        return _answer_none(found.known, found.fallback_read, context, readers)
+    dots = b"".join(sibling.dot for sibling in siblings)
+    if len(found.values) == 1:
+        only = next(sibling for sibling in siblings if sibling.value is not None)
+        readers += expiry_line(only.expiry)
+        if len(siblings) > 1:
+            readers += b"X-Kvorum-Concurrent-Delete: true\r\n"
+        content_type = only.content_type.encode("utf-8", "replace")
+        assert only.value is not None
+        return _answer_one(context, dots, content_type, only.value, only.clock, readers, condition)
+    etag = etag_of(context, dots)
+    if wants_json:
+        document = Siblings(
+            [sibling_document(each) for each in siblings], to_base64url(context).decode(),
+            etag.decode(), MERGE,
+        )  # fmt: skip
+        content_type = JSON
+        body = msgspec.json.encode(document) + b"\n"
+    else:
+        boundary, body = multipart(siblings)
+        content_type = b'multipart/mixed; boundary="%b"' % boundary
+    fields = b"Content-Type: %b\r\nETag: %b\r\nVary: Accept\r\n%b%b%b" % (
+        content_type, etag, _context_line(context), readers, VALUE_TAIL,
+    )  # fmt: skip
+    return Answer(300, fields, body, compressible=True)
+
+
+def _answer_elements(
+    frame: bytes, condition: bytes | None, readers: bytes, context: bytes
+) -> Answer:
+    """Return the answer to a GET of a set or map: all elements in one JSON document."""
+    found = decode_found(frame[LENGTH_BYTES:])
+    if not found.values:
+        return _answer_none(found.known, found.fallback_read, context, readers)
+    if found.expires_at is not None:
+        readers += expiry_line((found.expires_at - EPOCH) // timedelta(microseconds=1))
+    siblings = found.siblings
+    body = msgspec.json.encode(document_of(found)) + b"\n"
+    return _answer_one(
+        context, b"".join([each.dot for each in siblings]), JSON, body,
+        max(each.clock for each in siblings), readers, condition,
+    )  # fmt: skip
+
+
+def sibling_document(sibling: Sibling) -> response_schemas.Sibling:
+    """Return one of several versions as JSON has it."""
+    document = response_schemas.Sibling(dot=sibling.dot.hex(), time=time_text(sibling.clock))
+    if sibling.value is None:
+        document.deleted = True
+    show_version(document, sibling)
+    return document
+
+
+def show_version(
+    document: response_schemas.Sibling | response_schemas.Outcome, sibling: Sibling
+) -> None:
+    """Put a value into a document, and what is known of its write."""
+    if sibling.value is not None:
+        document.value = bytes_document(sibling.value)
+        document.content_type = sibling.content_type or OCTETS.decode()
+    document.dot = sibling.dot.hex()
+    document.time = time_text(sibling.clock)
+    if sibling.expiry:
+        document.expires = time_text(sibling.expiry)
+
+
+def multipart(siblings: tuple[Sibling, ...]) -> tuple[bytes, bytes]:
+    """Return (boundary, body). The boundary is a hash of the values, so that none can hold it."""
+    digest = blake2b(digest_size=18)
+    for sibling in siblings:
+        digest.update(sibling.dot)
+        digest.update(sibling.value or b"")
+    boundary = b"kvorum-" + to_base64url(digest.digest())
+    parts = [MERGE.encode() + b"\r\n"]  # before the first part, where programs pass over it
+    for sibling in siblings:
+        parts.append(b"--%b\r\n" % boundary)
+        if sibling.value is None:
+            parts.append(b"X-Kvorum-Deleted: true\r\n")
+        else:
+            kind = sibling.content_type.encode("utf-8", "replace")
+            parts.append(b"Content-Type: %b\r\n" % (kind if kind and is_plain(kind) else OCTETS))
+        parts.append(
+            b"%bX-Kvorum-Dot: %b\r\nX-Kvorum-Time: %b\r\n\r\n"
+            % (
+                expiry_line(sibling.expiry),
+                sibling.dot.hex().encode(),
+                time_text(sibling.clock).encode(),
+            )
+        )
+        parts.append(sibling.value or b"")
+        parts.append(b"\r\n")
+    parts.append(b"--%b--\r\n" % boundary)
+    return boundary, b"".join(parts)
+
+
+def answer_put(frame: bytes, names: Names, put_id: str) -> Answer:
+    if frame[LENGTH_BYTES] != PUT_OK:
+        return answer_failure(frame, "outcome_unknown", put_id)
+    _, siblings, ack_count, _, coordinator, w, _ = unpack_put_ok(frame, LENGTH_BYTES)
+    if not ack_count:
+        return answer_problem("not_found", NOTHING_TO_TOUCH)
+    acks_at = LENGTH_BYTES + PUT_OK_HEAD_BYTES
+    context_at = acks_at + ACK_BYTES * ack_count
+    context = frame[context_at:]
+    fields = (
+        b"%bX-Kvorum-Put-Id: %b\r\nX-Kvorum-W: %d\r\n%b%b"
+        % (
+            _context_line(context) if context else b"",  # Older nodes give none for elements.
+            put_id.encode(),
+            w,
+            names.ack_line(frame[acks_at:context_at]),
+            names.coordinator_line(coordinator),
+        )
+    )
+    if siblings:
+        fields += b"X-Kvorum-Sibling-Count: %d\r\n" % siblings
+    return Answer(204, fields)
+
+
+def problem_code(refusal: int) -> str:
+    """Return the code of the problem that stands for a node's refusal."""
+    return REFUSALS.get(refusal, "bad_request")
+
+
+def answer_failure(frame: bytes, unknown: str, put_id: str) -> Answer:
+    """Return the answer for a refusal, or for a write whose outcome is unknown."""
+    code, text = decode_failure(frame[LENGTH_BYTES:])
+    if frame[LENGTH_BYTES] == UNKNOWN:
+        return answer_problem(unknown, text, put_id)
+    wait_ms = unpack_failure(frame, LENGTH_BYTES)[2]
+    answer = answer_problem(problem_code(code), text, put_id, wait_ms=wait_ms)
+    if code == CONFLICT:
+        context = decode_conflict(frame[LENGTH_BYTES:], BYTES, b"").found.context
+        there = b"ETag: %b\r\n%b" % (etag_of(context, b""), _context_line(context))
+        return answer._replace(fields=answer.fields + there)
+    return answer
+
+
+def answer_problem(
+    code: str, text: str, put_id: str = "", allow: str = "", wait_ms: int = 0
+) -> Answer:
+    fields = refusal_fields(code, allow, wait_ms)
+    if put_id:
+        fields += b"X-Kvorum-Put-Id: %b\r\n" % put_id.encode()
+    body = problem_body(code, text, put_id)
+    return Answer(KINDS[code].status, fields, body)

@@ -1,0 +1,152 @@
+"""Request targets: which route, which table and key, which parameters.
+
+A path is split at its slashes before it is decoded, so a key may hold any byte, a slash among
+them as ``%2F``; nothing is normalised, and ``..`` is a key like any other. What is not exactly
+right is refused: half a percent escape, a parameter that the route does not know, one given
+twice.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from kvorum.http.errors import HttpProblem
+from kvorum.http.query_string import parse_query, percent_decoded, shown, whole_number
+from kvorum.model.quorum import Durability
+from kvorum.model.tables import LONGEST_TTL_SECONDS, QUORUM_MAX
+from kvorum.wire.client_frames import DEFAULT
+
+if TYPE_CHECKING:
+    from kvorum.http.connection import HttpConnection
+    from kvorum.http.headers import Headers
+    from kvorum.protocol.connections.authorization import Caller
+    from kvorum.rest.api import RestApi
+
+# The routes, each named by its path.
+INDEX: Final = "/"
+OPENAPI: Final = "/openapi.json"
+TABLES: Final = "/tables"
+TABLE: Final = "/tables/{table}"
+KEYS: Final = "/tables/{table}/keys"
+KEY: Final = "/tables/{table}/keys/{key}"
+BATCH: Final = "/tables/{table}/batch"
+CHANGES: Final = "/tables/{table}/changes"
+SERVER: Final = "*"  # the node itself, for OPTIONS
+
+WAIT_SECONDS_MAX: Final = 300  # proxies end a connection that is quiet for long
+# Options that are numbers, with the least and the most.
+NUMBERS: Final = {
+    "r": (1, QUORUM_MAX), "w": (1, QUORUM_MAX), "timeout_ms": (1, 86_400_000),
+    "wait": (0, WAIT_SECONDS_MAX), "ttl_seconds": (1, LONGEST_TTL_SECONDS),
+}  # fmt: skip
+DURABILITIES: Final = {durability.name.lower(): int(durability) for durability in Durability}
+_FLAGS: Final = {"true": 1, "1": 1, "false": 0, "0": 0}
+
+
+class Head:
+    """All that stands before the body of a request: its target, its headers, and who sends it.
+
+    ``query`` follows the question mark, and is not yet looked at.
+    """
+
+    __slots__ = (
+        "api", "caller", "connection", "headers", "key", "method", "query", "route", "sort_key",
+        "table",
+    )  # fmt: skip
+
+    def __init__(
+        self, route: str, table: bytes = b"", key: bytes = b"", sort_key: bytes = b"",
+        query: bytes = b"",
+    ) -> None:  # fmt: skip
+        self.route = route
+        self.table = table
+        self.key = key
+        self.sort_key = sort_key
+        self.query = query
+        # A target does not have the rest.
+        self.api: RestApi
+        self.connection: HttpConnection
+        self.method: bytes
+        self.headers: Headers
+        self.caller: Caller | None = None  # who may ask for this; None: everybody may
+
+
+def parse_target(target: bytes) -> Head:
+    """Return what a target names; raises ``HttpProblem`` if it leads nowhere."""
+    if target[:1] != b"/":
+        if target == b"*":
+            return Head(SERVER)
+        raise HttpProblem("bad_path", "a request target begins with a slash")
+    if b"#" in target:
+        raise HttpProblem("bad_path", "a request target has no fragment; write # as %23")
+    path, _, query = target.partition(b"?")
+    parts = path.split(b"/")
+    if b"%" in path:
+        parts = [percent_decoded(part) for part in parts]
+    match parts:
+        case [_, b"tables", table, b"keys", key] if table and key:
+            return Head(KEY, table, key, b"", query)
+        case [_, b"tables", table, b"keys", key, sort_key] if table and key and sort_key:
+            return Head(KEY, table, key, sort_key, query)
+        case [_, b"tables", table, b"keys", _] | [_, b"tables", table, b"keys", _, _] if table:
+            text = "the key or sort key is empty; without a sort key, leave out the last slash"
+            raise HttpProblem("bad_path", text)
+        case [_, b"tables", table, b"keys" | b"batch" | b"changes" as below] if table:
+            return Head(f"{TABLE}/{below.decode()}", table, query=query)
+        case [_, b"tables", table] if table:
+            return Head(TABLE, table, query=query)
+        case [_, b"" | b"tables" | b"openapi.json" as name]:
+            return Head(f"/{name.decode()}", query=query)
+    text = f"nothing is at {shown(path)}; a slash within a key is written %2F"
+    raise HttpProblem("no_route", text)
+
+
+class Options:
+    """The options of a request on a key."""
+
+    __slots__ = ("durability", "r", "replace", "sloppy", "timeout_ms", "ttl_seconds", "w", "wait")
+
+    def __init__(self) -> None:
+        self.r = 0
+        self.w = 0
+        self.durability = DEFAULT
+        self.sloppy = DEFAULT
+        self.ttl_seconds = 0
+        self.timeout_ms = 0
+        self.wait = 0  # seconds that a get may wait for something new
+        self.replace = False  # a put takes the place of all that the node finds
+
+
+READ_OPTIONS: Final = ("r", "sloppy", "timeout_ms", "wait")
+PUT_OPTIONS: Final = ("replace", "w", "durability", "sloppy", "timeout_ms", "ttl_seconds")
+TOUCH_OPTIONS: Final = ("w", "durability", "sloppy", "timeout_ms", "ttl_seconds")
+DELETE_OPTIONS: Final = ("w", "durability", "sloppy", "timeout_ms")
+NO_OPTIONS: Final = Options()  # shared; nobody changes it
+
+
+def parse_options(query: bytes, known: tuple[str, ...]) -> Options:
+    if not query:
+        return NO_OPTIONS
+    found = parse_query(query, known)
+    options = Options()
+    for name in found:
+        if name in NUMBERS:
+            setattr(options, name, whole_number(name, found, *NUMBERS[name], 0))
+        elif name == "durability":
+            options.durability = _choice(name, found, DURABILITIES)
+        elif name == "sloppy":
+            options.sloppy = flag(name, found, DEFAULT)
+        else:
+            options.replace = flag(name, found, 0) != 0
+    return options
+
+
+def flag(name: str, found: dict[str, bytes], otherwise: int) -> int:
+    """Return 1 or 0 for a parameter that says yes or no."""
+    return _choice(name, found, _FLAGS) if name in found else otherwise
+
+
+def _choice(name: str, found: dict[str, bytes], choices: dict[str, int]) -> int:
+    text = found[name].decode("latin-1")
+    chosen = choices.get(text)
+    if chosen is None:
+        raise HttpProblem("bad_query", f"{name}={text[:50]}: one of {', '.join(choices)}")
+    return chosen

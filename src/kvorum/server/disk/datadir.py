@@ -1,0 +1,256 @@
+"""The data directory of a node: locked, versioned, and knowing its node and cluster.
+
+It holds the lock, the identity file, the clean-stop marker and the log in ``store/``, the engine's
+files in ``engine/`` (LMDB) or ``engine-NAME/``, and the topology of the last start. What belongs
+to another node, another engine or a newer version is refused before anything is changed
+(``storage/identity.py``).
+"""
+
+import contextlib
+import errno
+import os
+from pathlib import Path
+from typing import Final
+
+from kvorum.config import NodeConfig
+from kvorum.errors import KvorumError, NotNow, SettingsInvalid
+from kvorum.model.cluster.topology import Member, Topology, encode_topology
+from kvorum.operating_system import has_file_open, sync_directory
+from kvorum.server.crash_marker import CrashNote
+from kvorum.server.disk.engine_registry import VOLATILE, find_engine, open_engine
+from kvorum.server.disk.filesystem import (
+    LOCK_FILE,
+    DiskFolder,
+    make_folder,
+)
+from kvorum.storage.engine import Engine, StorageError
+from kvorum.storage.engines.error_classification import passes_at_start
+from kvorum.storage.engines.memory import MemoryEngine
+from kvorum.storage.identity import (
+    DEFAULT_ENGINE,
+    IDENTITY_FILE,
+    DirectoryRefused,
+    read_identity,
+)
+from kvorum.storage.store import Store, first_position, open_store
+
+STORE_FOLDER: Final = "store"
+ENGINE_FOLDER: Final = "engine"
+TOPOLOGY_FILE: Final = "topology.json"
+
+
+class OpenedData:
+    """A store with the files and the engine below it."""
+
+    __slots__ = ("_crash_note", "_folder", "engine", "store")
+
+    def __init__(
+        self, store: Store, engine: Engine, folder: DiskFolder | None = None,
+        crash_note: CrashNote | None = None,
+    ) -> None:  # fmt: skip
+        self.store = store
+        self.engine = engine
+        self._folder = folder
+        self._crash_note = crash_note
+
+    @property
+    def path(self) -> str:
+        """The path of the data directory; empty if the node keeps nothing on a disk."""
+        return self._folder.path if self._folder is not None else ""
+
+    def notice_loss(self) -> bool:
+        """Refuse writes if the directory is gone, or another in its place; True if it is so now.
+
+        The open files of a removed directory take writes and syncs as ever, and end with us.
+        Those of one that was moved stay, but where it is now no start would look for them.
+        """
+        folder = self._folder
+        if folder is None or self.store.closed or self.store.failed or folder.in_place:
+            return False
+        self.store.buffer.fail(
+            f"the data directory {folder.path} was moved, removed or replaced while the node ran. "
+            "If it was moved, stop the node, put it back and start it; if it was removed, what it "
+            "has is lost when the node stops, so copy off what is needed first"
+        )
+        return True
+
+    def close(self, last_clock: int, checkpoint: bytes = b"") -> bool:
+        """Stop cleanly; True if the next start will find everything in order."""
+        clean = self.store.close_clean(last_clock, checkpoint)
+        self.engine.close()
+        if self._crash_note is not None:
+            self._crash_note.end()
+        if self._folder is not None:
+            self._folder.close()
+        return clean
+
+
+def has_data(folder: Path) -> bool:
+    """Return whether a node has kept data there: then the file that identifies it exists."""
+    return (folder / STORE_FOLDER / IDENTITY_FILE).exists()
+
+
+def check_unlocked(data: Path) -> None:
+    """Raise ``InUse``, with its process id, if a running node has the data directory."""
+    if not (data / STORE_FOLDER / LOCK_FILE).exists():
+        return
+    # One that cannot be looked at is another matter.
+    with (
+        contextlib.suppress(OSError),
+        contextlib.closing(DiskFolder(str(data / STORE_FOLDER))) as folder,
+    ):
+        folder.lock()
+
+
+def holder_of(data: Path) -> int:
+    """Return the id of the process that uses a data directory, or 0 if there is none.
+
+    After a crash the lock file still contains a process id, which may have been reused, so the
+    process counts only if it has the file open. Testing the lock itself could lock out a node that
+    is just starting.
+    """
+    file = data / STORE_FOLDER / LOCK_FILE
+    try:
+        pid = int(file.read_text())
+    except (OSError, ValueError):
+        return 0
+    return pid if has_file_open(pid, file) else 0
+
+
+def check_place(data: Path | None, engine: str) -> None:
+    """Raise ``SettingsInvalid`` if there is no such engine, or no directory that it needs."""
+    if engine == VOLATILE:
+        return
+    if data is None:
+        raise SettingsInvalid(
+            f"the {engine or DEFAULT_ENGINE} engine needs a data directory: give --data DIR"
+        )
+    if engine:
+        find_engine(engine)
+
+
+def open_data(
+    topology: Topology, member: Member, data: Path | None, engine_name: str, config: NodeConfig
+) -> OpenedData:
+    """Open a node's data; ``SettingsInvalid``, ``InUse`` or ``NotNow`` says what is in the way.
+
+    Without ``engine_name``, and none in the settings, it is the engine that has the data already.
+    """
+    name = engine_name or config.engine
+    if name == VOLATILE:
+        if data is not None and has_data(data):
+            raise SettingsInvalid(
+                f"{data} has the data of a node, which --engine memory would neither read nor "
+                "keep: leave --engine out to go on with it, or leave --data out"
+            )
+        memory = MemoryEngine()
+        return OpenedData(_open(topology, member, None, memory, config), memory)
+    check_place(data, name)  # before anything is made
+    assert data is not None
+    try:
+        folder = DiskFolder(str(data / STORE_FOLDER))
+        folder.lock()
+    except OSError as error:
+        raise cannot_use(data, error) from error
+    engine: Engine | None = None
+    crash_note = CrashNote(folder.path)
+    try:
+        name = _choose_engine(data, folder, name)
+        crash_note.look_for_damage(find_engine(name), str(engine_folder(data, name)))
+        crash_note.begin()
+        engine = _open_engine(data, name, folder, config.engine_url)
+        engine.check_record(config.frame_bytes_max)
+        store = _open(topology, member, folder, engine, config)
+        _keep_topology(data, topology)
+        return OpenedData(store, engine, folder, crash_note)
+    except (KvorumError, StorageError, OSError) as error:
+        if engine is not None:
+            engine.close()
+        crash_note.end()
+        folder.close()
+        if isinstance(error, KvorumError):
+            raise
+        raise cannot_use(data, error) from error
+
+
+def _keep_topology(data: Path, topology: Topology) -> None:
+    """Keep what the node was started with, so that the next start needs no other file."""
+    document = encode_topology(topology)
+    try:
+        with contextlib.closing(DiskFolder(str(data))) as folder:
+            if TOPOLOGY_FILE not in folder.names() or folder.read(TOPOLOGY_FILE) != document:
+                folder.replace(TOPOLOGY_FILE, document)
+    except OSError as error:
+        # Perhaps only the folders in it are the node's own. The next start needs the file again.
+        if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+            raise
+
+
+def engine_folder(data: Path, name: str) -> Path:
+    """Return where an engine keeps its files, so that two can stand side by side."""
+    return data / (ENGINE_FOLDER if name == DEFAULT_ENGINE else f"{ENGINE_FOLDER}-{name}")
+
+
+def used_folder(data: Path, name: str) -> Path:
+    """Return the folder of an engine that has data. Raises ``FileNotFoundError`` if it is gone."""
+    folder = engine_folder(data, name)
+    file = find_engine(name).capabilities.file
+    if file and not (folder / file).exists():
+        raise FileNotFoundError(f"{folder / file} is gone")
+    return folder
+
+
+def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
+    """Return the engine that has the data, or the wanted one for a new directory."""
+    identity = read_identity(folder)
+    if identity is None:
+        return wanted or DEFAULT_ENGINE
+    if wanted and wanted != identity.engine:
+        raise SettingsInvalid(
+            f"{data} has its data in the engine {identity.engine}, not {wanted}. To go on with "
+            f"{identity.engine}, leave --engine and the setting engine out. To change it, run "
+            f"kvorum migrate-engine {data} --to {wanted}"
+        )
+    return identity.engine
+
+
+def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
+    """Open the engine; make new files only where the log can fill them."""
+    file = find_engine(name).capabilities.file
+    place = engine_folder(data, name)
+    if not file or ((place / file).exists() and (place / file).stat().st_size):
+        return open_engine(name, str(place), url)
+    first = first_position(folder)
+    if first > 1:
+        raise DirectoryRefused(
+            f"{place / file} is gone, and the log has only what was written from entry {first} on. "
+            "Put the file back, or mount its disk, and nothing is missing. If it is lost, move the "
+            "whole data directory away: the node starts empty then, and is refilled by the other "
+            "owners, if there are any"
+        )
+    make_folder(str(place))
+    engine = open_engine(name, str(place), url)
+    sync_directory(str(place))
+    return engine
+
+
+def _open(
+    topology: Topology, member: Member, folder: DiskFolder | None, engine: Engine,
+    config: NodeConfig,
+) -> Store:  # fmt: skip
+    return open_store(
+        folder,
+        engine,
+        cluster_id=topology.cluster_id,
+        member_id=member.id,
+        member_name=member.name,
+        draw=os.urandom,
+        freeze_bytes=min(config.flush_bytes, config.overlay_bytes_max // 2),
+        limit_bytes=config.overlay_bytes_max,
+    )
+
+
+def cannot_use(data: Path, error: Exception) -> KvorumError:
+    """Return the error to raise: ``NotNow`` if it may pass by itself, else ``SettingsInvalid``."""
+    text = f"the data directory {data} cannot be used: {error}"
+    return NotNow(text) if passes_at_start(error) else SettingsInvalid(text)

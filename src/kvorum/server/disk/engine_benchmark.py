@@ -1,0 +1,232 @@
+"""Measures storage engines side by side, for ``kvorum bench-engine``.
+
+Writes go through log, write buffer and committer, as in a node; all else is asked of the engine
+itself. Next to each batch of puts the same bytes are appended to a plain file and synced: what that
+takes is the bound that the disk sets, and both see the same disk at the same moment. Times are
+medians where something is done often.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from queue import SimpleQueue
+from random import Random
+from statistics import median
+from time import perf_counter
+from typing import Final
+
+from kvorum.build_info import started_by
+from kvorum.config import NodeConfig
+from kvorum.operating_system import drop_cached_pages, sync_data
+from kvorum.server.disk.engine_registry import open_engine
+from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.disk.flush_threads import Committer, Job
+from kvorum.storage.engine import Engine
+from kvorum.storage.flush import drain, sync_now
+from kvorum.storage.store import Store, open_store
+
+IN_FLIGHT: Final = (1, 64, 1024)
+GETS: Final = 5_000
+HOT_KEYS: Final = 500
+PAGE_ROWS: Final = 1_000
+CONFIG: Final = NodeConfig()  # that of a node without settings
+LOAD_ROWS: Final = 4_000  # put before they are moved into the engine
+DROPPED: Final = 16  # one in so many records
+LAST_WRITES: Final = 10_000  # before the crash
+
+Figures = dict[str, float]
+
+
+def measure(
+    name: str, folder: Path, url: str, records: int, value_bytes: int, seconds: float,
+    tell: Callable[[str], None],
+) -> Figures:  # fmt: skip
+    """Return the figures of one engine by name; ``kvorum.cli.tools.bench_engine`` says what each is.
+
+    Raises ``SettingsInvalid``, ``StorageError`` or ``OSError``.
+    """
+    figures: Figures = {}
+    keys = [b"\x01" + Random(number).randbytes(16) for number in range(records)]
+    place = folder / "engine"
+    open_there = partial(open_engine, name, str(place), url)
+    with _store(folder, open_there) as store:
+        tell(f"{name}: puts")
+        for in_flight in IN_FLIGHT:
+            figures |= _measure_puts(store, folder, keys, value_bytes, in_flight, seconds)
+        tell(f"{name}: load")
+        figures["load"] = _measure_load(store, keys, value_bytes)
+        figures["space"] = store.buffer.engine.stats().used_bytes / (records * (17 + value_bytes))
+    tell(f"{name}: gets")
+    _forget_pages(place)
+    with closing(open_there()) as engine:
+        chosen = Random(1).sample(keys, min(GETS, len(keys)))
+        figures["get_cold"] = _time_gets(engine, chosen)
+        hot = Random(2).choices(chosen[:HOT_KEYS], k=GETS)
+        figures["get_hot"] = _time_gets(engine, hot)
+        tell(f"{name}: scans")
+        figures["scan"] = _measure_scan(engine, reverse=False)
+        figures["scan_back"] = _measure_scan(engine, reverse=True)
+    tell(f"{name}: crash")
+    command = [*started_by(__name__), name, str(place), url, str(value_bytes)]
+    ended = subprocess.run(command, check=False, stderr=subprocess.PIPE, text=True)
+    if ended.returncode != -signal.SIGKILL:
+        raise OSError(f"the process that was to crash ended by itself: {ended.stderr.strip()}")
+    start = perf_counter()
+    with closing(open_there()) as engine:
+        engine.get(keys[0])
+        figures["open"] = (perf_counter() - start) * 1e3
+    with _store(folder, open_there) as store:
+        start = perf_counter()
+        store.drop_range(b"\x01", b"\x01" + bytes([256 // DROPPED]))
+        assert drain(store.buffer)
+        figures["drop"] = (perf_counter() - start) * 1e3
+    return figures
+
+
+@contextmanager
+def _store(folder: Path, open_there: Callable[[], Engine]) -> Iterator[Store]:
+    with closing(DiskFolder(str(folder / "store"))) as files, closing(open_there()) as engine:
+        store = open_store(
+            files, engine, cluster_id=bytes(8), member_id=1, member_name="bench",
+            draw=os.urandom, freeze_bytes=CONFIG.flush_bytes, limit_bytes=CONFIG.overlay_bytes_max,
+        )  # fmt: skip
+        try:
+            yield store
+        finally:
+            store.close_clean(0)
+
+
+class _Turns:
+    """The loop of a node as far as storage sees it; syncs are made and waited for at once."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._jobs: SimpleQueue[Job] = SimpleQueue()
+        self._committer = Committer(store.buffer, self._jobs.put, lambda: None)
+
+    def end(self) -> None:
+        """End a turn, and return when its writes are on disk."""
+        store = self._store
+        store.end_turn()
+        while store.durable_position < store.position:
+            if not sync_now(store.buffer):
+                raise OSError(store.refusal)
+            if store.durable_position < store.position:
+                self._jobs.get()()  # The committer syncs.
+        self._committer.wake()
+        while not self._jobs.empty():
+            self._jobs.get()()
+
+    def wait_for_room(self) -> None:
+        while not self._store.writable:
+            self._jobs.get()()
+            if self._store.failed:
+                raise OSError(self._store.refusal)
+
+    def stop(self) -> None:
+        self._committer.stop()
+
+
+def _measure_puts(
+    store: Store, folder: Path, keys: list[bytes], value_bytes: int, in_flight: int, seconds: float
+) -> Figures:
+    """Return the rate of durable puts, and its share of what the disk does without kvorum."""
+    random = Random(in_flight)
+    ours: list[float] = []
+    raw: list[float] = []
+    file = os.open(folder / "raw", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    turns = _Turns(store)
+    try:
+        end = perf_counter() + seconds
+        while perf_counter() < end or len(ours) < 3:
+            rows = [
+                (key, random.randbytes(value_bytes)) for key in random.choices(keys, k=in_flight)
+            ]
+            turns.wait_for_room()
+            start = perf_counter()
+            for key, value in rows:
+                store.put(key, value)
+            turns.end()
+            middle = perf_counter()
+            os.write(file, b"".join([part for row in rows for part in row]))
+            sync_data(file)
+            raw.append(perf_counter() - middle)
+            ours.append(middle - start)
+    finally:
+        turns.stop()
+        os.close(file)
+        os.unlink(folder / "raw")
+    return {
+        f"put_{in_flight}": in_flight / median(ours),
+        f"share_{in_flight}": median(raw) / median(ours),
+    }
+
+
+def _measure_load(store: Store, keys: list[bytes], value_bytes: int) -> float:
+    """Return how many records a second go all the way into the engine."""
+    random = Random(0)
+    times: list[float] = []
+    for first in range(0, len(keys), LOAD_ROWS):
+        rows = [(key, random.randbytes(value_bytes)) for key in keys[first : first + LOAD_ROWS]]
+        start = perf_counter()
+        for key, value in rows:
+            store.put(key, value)
+        drain(store.buffer)
+        store.buffer.engine.trim()
+        times.append((perf_counter() - start) / len(rows))
+    return 1 / median(times)
+
+
+def _forget_pages(folder: Path) -> None:
+    """Have the system forget what it has of the files in memory."""
+    for path in folder.rglob("*") if folder.exists() else []:
+        if path.is_file():
+            file = os.open(path, os.O_RDONLY)
+            os.fsync(file)
+            drop_cached_pages(file)
+            os.close(file)
+
+
+def _time_gets(engine: Engine, keys: list[bytes]) -> float:
+    """Return the median time of a get in microseconds."""
+    times: list[float] = []
+    for key in keys:
+        start = perf_counter()
+        found = engine.get(key)
+        times.append(perf_counter() - start)
+        assert found is not None
+    return median(times) * 1e6
+
+
+def _measure_scan(engine: Engine, reverse: bool) -> float:
+    """Return how many rows a second a walk over all of them yields."""
+    lo, hi = b"\x01", b"\x02"
+    times: list[float] = []
+    while True:
+        start = perf_counter()
+        rows = engine.scan(lo, hi, PAGE_ROWS, reverse)
+        if not rows:
+            return 1 / median(times)
+        times.append((perf_counter() - start) / len(rows))
+        if reverse:
+            hi = rows[-1][0]
+        else:
+            lo = rows[-1][0] + b"\0"
+
+
+def crash(name: str, place: str, url: str, value_bytes: int) -> None:
+    """Commit some records and die, for the time that the next opening takes."""
+    engine = open_engine(name, place, url)
+    for first in range(0, LAST_WRITES, PAGE_ROWS):
+        rows = [(b"\x01late%06d" % n, bytes(value_bytes)) for n in range(first, first + PAGE_ROWS)]
+        engine.commit([], [], rows)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    crash(sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4]))

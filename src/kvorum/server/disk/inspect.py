@@ -1,0 +1,195 @@
+"""Reads the data directory of a stopped node without changing a byte of it.
+
+The log is replayed into memory over the engine, as a start would do it, so what is found is what
+the next start will have. LMDB's file is read where it lies. Other engines write when they are
+opened, so their files are copied to a temporary folder first; those that are never changed again
+are linked.
+"""
+
+import os
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+import msgspec
+
+from kvorum.config import NodeConfig
+from kvorum.errors import InUse, SettingsInvalid
+from kvorum.model.cluster.topology import decode_topology
+from kvorum.model.key_hashing import TABLE_ID_BYTES, TABLE_ID_OFFSET
+from kvorum.model.keyspace import (
+    BEYOND_HINTS,
+    KEY_ENGINE,
+    KEY_TOPOLOGY,
+    SPACE_ASIDE,
+    SPACE_HINTS,
+    SPACE_RECORDS,
+    SPACE_TABLES,
+)
+from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableSettings
+from kvorum.operating_system import lock_file
+from kvorum.server.disk.datadir import STORE_FOLDER, cannot_use, has_data, used_folder
+from kvorum.server.disk.engine_registry import open_engine
+from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder
+from kvorum.storage.engine import Engine, StorageError
+from kvorum.storage.engines.lmdb import LmdbEngine
+from kvorum.storage.filesystem import FileSystem
+from kvorum.storage.flush import moved_up_to
+from kvorum.storage.identity import Identity, read_clean_stop, read_identity
+from kvorum.storage.wal_replay import apply_segment, read_segment, segment_number
+from kvorum.storage.write_buffer import Buffer
+
+ROWS: Final = 1000
+UNCHANGING: Final = (".sst",)  # names of files that an engine writes once and only reads afterwards
+
+
+class TableFound(NamedTuple):
+    """The records of one table."""
+
+    name: str  # or its id, if the directory has no settings for it
+    records: int
+    bytes: int
+
+
+class Found(NamedTuple):
+    """The contents of a data directory, in figures."""
+
+    identity: Identity
+    clean_stop: bool
+    epoch: int  # of the topology that was last in force here; 0: only that of the topology file
+    log_bytes: int
+    first_position: int  # of the log
+    last_position: int
+    moved_position: int  # the engine has everything up to here; 0: it does not say
+    engine_bytes: int
+    tables: list[TableFound]
+    hints: int
+    stale_copies: int
+    damaged: int
+
+
+def look_into(data: Path, config: NodeConfig) -> Found:
+    """Return what a data directory has. Raises ``InUse``, ``NotNow`` or ``SettingsInvalid``."""
+    if not has_data(data):
+        raise SettingsInvalid(f"{data} is not a node's data directory")
+    try:
+        with (
+            _locked(data),
+            closing(DiskFolder(str(data / STORE_FOLDER))) as files,
+            _unchanged_engine(data, files, config) as engine,
+        ):
+            return _look(files, engine)
+    except (StorageError, OSError) as error:
+        raise cannot_use(data, error) from error
+
+
+@contextmanager
+def _locked(data: Path) -> Iterator[None]:
+    """Keep nodes out while inside, through a lock file that is there already."""
+    path = data / STORE_FOLDER / LOCK_FILE
+    if not path.exists():
+        yield
+        return
+    with path.open("rb") as file:
+        try:
+            lock_file(file.fileno(), shared=True)
+        except BlockingIOError:
+            raise InUse(
+                f"the data directory {data} is in use by another process "
+                f"(pid {file.read(32).decode('ascii', 'replace').strip()}): stop the node first"
+            ) from None
+        yield
+
+
+@contextmanager
+def _unchanged_engine(data: Path, files: FileSystem, config: NodeConfig) -> Iterator[Engine]:
+    identity = read_identity(files)
+    assert identity is not None
+    name = identity.engine
+    folder = used_folder(data, name)
+    if name == LmdbEngine.capabilities.name:
+        with closing(LmdbEngine(str(folder), read_only=True)) as engine:
+            yield engine
+        return
+    with TemporaryDirectory(prefix="kvorum-inspect-") as scratch:
+        if folder.exists():
+            shutil.copytree(folder, scratch, copy_function=_copy_or_link, dirs_exist_ok=True)
+        with closing(open_engine(name, scratch, config.engine_url)) as opened:
+            yield opened
+
+
+def _copy_or_link(source: str, target: str) -> None:
+    if source.endswith(UNCHANGING):
+        os.symlink(os.path.abspath(source), target)
+    else:
+        shutil.copyfile(source, target)
+
+
+def _look(files: FileSystem, engine: Engine) -> Found:
+    identity = read_identity(files)
+    assert identity is not None
+    buffer = Buffer(engine)
+    log_bytes = first = last = 0
+    for name in files.names():
+        if segment_number(name) < 0:
+            continue
+        content = files.read(name)
+        log_bytes += len(content)
+        segment = read_segment(name, content, identity.data_id)
+        if segment is None:
+            break  # It was begun and never written to.
+        apply_segment(segment, content, buffer.replayed)
+        first = first or segment.first
+        last = segment.end
+    stored = engine.get(KEY_ENGINE)
+    if stored is not None and stored[4:12] != identity.data_id:
+        raise StorageError("the engine's files belong to another data directory")
+    topology = buffer.get(KEY_TOPOLOGY)
+    counts, sizes = _count_tables(buffer)
+    names = _table_names(buffer)
+    return Found(
+        identity=identity,
+        clean_stop=read_clean_stop(files, identity) is not None,
+        epoch=decode_topology(topology).epoch if topology else 0,
+        log_bytes=log_bytes,
+        first_position=first,
+        last_position=last,
+        moved_position=moved_up_to(engine)[1],
+        engine_bytes=engine.stats().used_bytes,
+        tables=[
+            TableFound(names.get(table_id, table_id.hex()), count, sizes[table_id])
+            for table_id, count in sorted(counts.items())
+        ],
+        hints=sum(1 for _ in _rows(buffer, SPACE_HINTS, BEYOND_HINTS)),
+        stale_copies=sum(1 for _ in _rows(buffer, SPACE_ASIDE, b"\x05")),
+        damaged=buffer.quarantine_count,
+    )
+
+
+def _rows(buffer: Buffer, at: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    while rows := buffer.scan(at, end, ROWS):
+        yield from rows
+        at = rows[-1][0] + b"\0"
+
+
+def _count_tables(buffer: Buffer) -> tuple[Counter[bytes], Counter[bytes]]:
+    """Return the number of records and their bytes, by table id."""
+    counts: Counter[bytes] = Counter()
+    sizes: Counter[bytes] = Counter()
+    for key, entry in _rows(buffer, SPACE_RECORDS, SPACE_HINTS):
+        table_id = key[TABLE_ID_OFFSET : TABLE_ID_OFFSET + TABLE_ID_BYTES]
+        counts[table_id] += 1
+        sizes[table_id] += len(key) + len(entry)
+    return counts, sizes
+
+
+def _table_names(buffer: Buffer) -> dict[bytes, str]:
+    names = {DEFAULT_TABLE_ID: DEFAULT_TABLE}
+    for _, encoded in _rows(buffer, SPACE_TABLES, SPACE_TABLES + b"\xff" * 9):
+        settings = msgspec.msgpack.decode(encoded, type=TableSettings)
+        names[settings.id] = settings.name
+    return names

@@ -1,0 +1,1 @@
+"""The sockets of a node: listening, connecting, reading and writing."""

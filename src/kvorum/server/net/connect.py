@@ -1,0 +1,78 @@
+"""Connects to an address on an event loop, though some of its endpoints may be out of reach."""
+
+import asyncio
+import errno
+import socket
+from collections.abc import Iterable
+from typing import Final
+
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.resolver import Endpoint, Unreachable, parse_numeric, resolve, text_of
+
+LATE_SECONDS: Final = 0.05  # An event loop that wakes later than this had too much to do.
+
+
+async def connect(address: Address, next_seconds: float) -> socket.socket:
+    """Return a socket connected to the first endpoint that answers; raises ``Unreachable``.
+
+    As long as none answers, another attempt begins every ``next_seconds``, beside the earlier ones:
+    the kernel repeats what a cut has swallowed only after a second, and then ever more rarely.
+    """
+    loop = asyncio.get_running_loop()
+    endpoints = parse_numeric(address) or await loop.run_in_executor(None, resolve, address, 0)
+    attempts: dict[asyncio.Task[socket.socket], Endpoint] = {}
+    errors: dict[Endpoint, OSError] = {}
+    try:
+        while endpoints or not errors.keys() >= set(attempts.values()):
+            if endpoints:
+                endpoint = endpoints.pop(0)
+                attempts[loop.create_task(_connect_one(loop, endpoint))] = endpoint
+            ended = await _first_ended(attempts, next_seconds)
+            for attempt in ended:
+                endpoint = attempts.pop(attempt)
+                error = attempt.exception()
+                if error is None:
+                    return attempt.result()
+                assert isinstance(error, OSError)
+                errors[endpoint] = error
+            if not ended and not endpoints:
+                endpoints = list(dict.fromkeys(attempts.values()))
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
+        for unwanted in await asyncio.gather(*attempts, return_exceptions=True):
+            if isinstance(unwanted, socket.socket):
+                unwanted.close()
+    refused = any(error.errno == errno.ECONNREFUSED for error in errors.values())
+    raise Unreachable([text_of(error) for error in errors.values()], refused)
+
+
+async def _first_ended(
+    attempts: Iterable[asyncio.Task[socket.socket]], seconds: float
+) -> set[asyncio.Task[socket.socket]]:
+    """Return the attempts that have ended, as soon as one has; none after so many seconds.
+
+    If the event loop has woken late, it has not looked at them before, and waits once more.
+    """
+    loop = asyncio.get_running_loop()
+    for _ in range(2):
+        due = loop.time() + seconds
+        ended, _ = await asyncio.wait(
+            attempts, timeout=seconds, return_when=asyncio.FIRST_COMPLETED
+        )
+        if ended or loop.time() - due < LATE_SECONDS:
+            break
+    return ended
+
+
+async def _connect_one(loop: asyncio.AbstractEventLoop, endpoint: Endpoint) -> socket.socket:
+    family, where = endpoint
+    # With the protocol named, the event loop sends what is small at once (TCP_NODELAY).
+    made = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    try:
+        made.setblocking(False)
+        await loop.sock_connect(made, where)
+    except BaseException:
+        made.close()
+        raise
+    return made

@@ -1,0 +1,146 @@
+"""The sockets on which a node listens: one for each address that the name it was given has here.
+
+Python's own servers listen on all of them too. ``localhost`` is 127.0.0.1 and ::1 on most machines,
+and each of the two is what somebody connects to.
+"""
+
+import asyncio
+import contextlib
+import errno
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, cast
+
+import structlog
+
+from kvorum.client.net.addresses import Address
+from kvorum.errors import InUse, NotNow, SettingsInvalid
+from kvorum.model.cluster.host_checks import is_loopback, is_wildcard
+from kvorum.model.cluster.topology import Member
+from kvorum.operating_system import enable_keepalive
+from kvorum.server.net.fd_limits import OpenFiles
+
+BACKLOG: Final = 1024
+# An address that an interface is yet to get, or of a family that this machine does not use.
+MISSING: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+UNRESOLVED: Final = (socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_NODATA)
+
+
+def listen(wanted: Address, node: str) -> list[socket.socket]:
+    """Return listening sockets for every address of ``wanted`` that this machine has.
+
+    Raises ``InUse`` if another program has one of them, and ``NotNow`` if there is none yet: an
+    interface, a VPN or the name server may come up later than the node.
+    """
+    sockets: list[socket.socket] = []
+    missing: list[str] = []
+    try:
+        for family, address in _resolve(wanted):
+            try:
+                sockets.append(_listen(family, address))
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    text = f"port {wanted.port} on {wanted.host} is in use by another program"
+                    raise InUse(f"{text}; stop that, or give node {node} another port") from error
+                if error.errno not in MISSING:
+                    raise SettingsInvalid(f"cannot listen on {wanted}: {error}") from error
+                missing.append(str(address[0]))
+        if not sockets:
+            raise NotNow(
+                f"cannot listen on {wanted} yet: no interface of this machine has the address "
+                f"{' or '.join(missing)}. If one is to get it, start the node again then"
+            )
+    except BaseException:
+        for one in sockets:
+            one.close()
+        raise
+    _warn_of_loopback(wanted, [one.getsockname()[0] for one in sockets])
+    return sockets
+
+
+def check_reachable(members: Sequence[Member]) -> None:
+    """Raise ``SettingsInvalid`` if a member is where only this machine gets, beside others."""
+    here = [each for each in members if is_loopback(each.host) or is_wildcard(each.host)]
+    for each in members if here else ():
+        if each not in here and not _is_ours(each.host):
+            raise SettingsInvalid(
+                f"only its own machine can reach node {here[0].name} at {here[0].address}, and "
+                f"{each.name} is elsewhere. Give {here[0].name} the address at which other nodes "
+                "and clients reach it"
+            )
+
+
+def _is_ours(host: str) -> bool:
+    """Return whether an address is one of this machine's."""
+    try:
+        for family, address in _resolve(Address(host, 0)):
+            with socket.socket(family, socket.SOCK_DGRAM) as tried:
+                tried.bind(address)
+    except (OSError, NotNow, SettingsInvalid):
+        return False
+    return True
+
+
+async def serve(
+    accept: Callable[[], object], sockets: Iterable[socket.socket], files: OpenFiles
+) -> list[asyncio.Server]:
+    """Accept connections from sockets that listen already, as long as there are files for them."""
+
+    def accept_one() -> asyncio.BaseProtocol:
+        files.make_room()
+        # Not checked at run time: kvorum's connections do not inherit from asyncio.Protocol.
+        return cast(asyncio.BaseProtocol, accept())
+
+    loop = asyncio.get_running_loop()
+    return [await loop.create_server(accept_one, sock=one, backlog=BACKLOG) for one in sockets]
+
+
+def stop_listening(server: asyncio.Server, listening: socket.socket) -> list[socket.socket]:
+    """Close the server of a socket; return the connections that it was yet to accept.
+
+    The kernel would reset them, and who had sent a request would not know what became of it.
+    """
+    waiting: list[socket.socket] = []
+    with contextlib.suppress(OSError):  # There are no more, or one is gone.
+        while len(waiting) < BACKLOG:
+            waiting.append(listening.accept()[0])
+    server.close()
+    return waiting
+
+
+def _resolve(wanted: Address) -> list[tuple[int, tuple[object, ...]]]:
+    """Return family and address of each that the name has, without repetitions.
+
+    An address begins with host and port; what else it has depends on the family.
+    """
+    try:
+        found = socket.getaddrinfo(wanted.host, wanted.port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        if error.errno in UNRESOLVED:  # As where the name server starts later than we do.
+            raise NotNow(f"cannot listen on {wanted} yet: {error.strerror}") from error
+        raise SettingsInvalid(f"cannot listen on {wanted}: {error}") from error
+    return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
+
+
+def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
+    """Take an address, by listening there: Linux lets several bind it until one of them does."""
+    listening = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        enable_keepalive(listening)  # Accepted connections inherit it.
+        listening.bind(address)
+        listening.listen(BACKLOG)
+    except OSError:
+        listening.close()
+        raise
+    return listening
+
+
+def _warn_of_loopback(wanted: Address, addresses: list[str]) -> None:
+    """Warn of a name that leads only to this machine, as Debian's 127.0.1.1 for its own name."""
+    if is_loopback(wanted.host) or not all(map(is_loopback, addresses)):
+        return
+    structlog.get_logger("kvorum").warning(
+        "only_this_machine_reaches_it", address=str(wanted), resolved=", ".join(addresses),
+        advice=f"give {wanted.host} its network address in /etc/hosts, or use the address itself",
+    )  # fmt: skip

@@ -1,0 +1,144 @@
+"""Connects to the other members, for the connectors of ``protocol/connections/peer_connector.py``."""
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.resolver import Unreachable
+from kvorum.model.cluster.topology import Member
+from kvorum.protocol.connections.outbound import open_session
+from kvorum.protocol.connections.peer_connector import HANDSHAKE_PATIENCE, Connector, Peers
+from kvorum.protocol.connections.session import SessionConnection
+from kvorum.server.net.connect import connect
+from kvorum.server.net.connection import FrameConnection
+from kvorum.server.node_driver import Turns
+
+if TYPE_CHECKING:
+    from kvorum.server.net.network_split import Cuts
+    from kvorum.server.tls.node_identity import Security
+
+RECEIVE_BYTES: Final = 1 << 18
+TCP_INFO: Final = getattr(socket, "TCP_INFO", None)  # Linux has it
+REPEATS_AT: Final = 2  # in it: how often in a row what was sent last had to be repeated
+
+
+class Outgoing(FrameConnection):
+    """One connection to one member, for one role."""
+
+    __slots__ = ("connected", "connecting", "connector")
+
+    def __init__(self, turns: Turns, connector: Connector) -> None:
+        super().__init__(turns, turns.node.config.peer_queue_bytes_max)
+        self.connector = connector
+        self.session = open_session(self, connector)
+        self.connected: socket.socket | None = None
+        self.connecting: asyncio.Task[None] | None = None
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if error is not None and not self.closed:
+            self.turns.begin()
+            self._read_rest()
+        super().connection_lost(error)
+
+    def _read_rest(self) -> None:
+        """Read the answers that came before a write failed: they count."""
+        assert self.transport is not None
+        decrypt = self.transport.get_extra_info("decrypt")
+        with contextlib.suppress(OSError), self.transport.get_extra_info("socket").dup() as rest:
+            while not self.closed and (data := rest.recv(RECEIVE_BYTES)):
+                self.take_in(data if decrypt is None else decrypt(data))
+
+    @property
+    def is_held_up(self) -> bool:
+        if TCP_INFO is None or self.connected is None:
+            return False
+        try:
+            info = self.connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, REPEATS_AT + 1)
+        except OSError:
+            return False  # It is closed, which is about to be told.
+        return bool(info[REPEATS_AT])
+
+    def pause_writing(self) -> None:
+        """Read on: the member may read none of ours until we have read its answers."""
+        self.paused = True
+
+    def resume_writing(self) -> None:
+        self.paused = False
+
+    def flush(self) -> None:
+        super().flush()
+        self.bound_unread("it does not read what it is sent")
+
+    def on_closed(self) -> None:
+        if self.connecting is not None:
+            self.connecting.cancel()
+        super().on_closed()
+
+
+class OutgoingPeers(Peers):
+    """All connections of this node to other members."""
+
+    def __init__(
+        self, turns: Turns, moved: dict[int, Member], security: "Security | None" = None
+    ) -> None:
+        """``moved`` members are elsewhere than the topology says (``EditedFile``)."""
+        super().__init__(turns.node)
+        self.cuts: Cuts | None = None  # that people try out; None: they cannot
+        self._turns = turns
+        self._security = security  # None: nothing is encrypted
+        self._plain: dict[Connector, None] = {}  # TLS has just failed there, and is not required
+        self._connecting: dict[asyncio.Task[None], None] = {}
+        ring = turns.node.ring
+        self._moved = {
+            (member.id, member.address): moved[member.id]
+            for member in ring.topology.members
+            if member.id in moved
+        }
+        self.keep([member for member in ring.topology.members if member.id != turns.node.me])
+
+    def keep(self, others: Sequence[Member]) -> None:
+        super().keep([self._moved.get((member.id, member.address), member) for member in others])
+
+    def dial(self, connector: Connector) -> SessionConnection:
+        attempt = Outgoing(self._turns, connector)
+        attempt.connecting = task = self._turns.loop.create_task(self._connect(connector, attempt))
+        self._connecting[task] = None
+        task.add_done_callback(self._connecting.pop)
+        return attempt
+
+    async def _connect(self, connector: Connector, attempt: Outgoing) -> None:
+        protocol: object = attempt
+        member = connector.member
+        if self._security is not None and connector not in self._plain:
+            protocol = self._security.open(attempt, member.name, lambda: self._fall_back(connector))
+        self._plain.pop(connector, None)
+        try:
+            async with asyncio.timeout(HANDSHAKE_PATIENCE / 1_000_000):
+                if self.cuts is not None:
+                    await self.cuts.end_for(member)
+                address, pause = Address(member.host, member.port), self.pause / 1_000_000
+                attempt.connected = connected = await connect(address, pause)
+                await self._turns.loop.create_connection(
+                    lambda: protocol,  # type: ignore[type-var]  # No Protocol by class: see Connection.
+                    sock=connected,
+                )
+        except (Unreachable, OSError, TimeoutError) as error:
+            self._turns.begin()
+            refused = isinstance(error, Unreachable) and error.refused
+            reason = str(error) or "no answer to the connection attempt"
+            connector.on_failed(attempt, reason, refused)
+        else:
+            self._turns.begin()
+            connector.on_connected(attempt)
+
+    def _fall_back(self, connector: Connector) -> None:
+        """Connect again at once, without TLS."""
+        self._plain[connector] = None
+        connector.call()
+
+    async def stop(self) -> None:
+        self.keep([])
+        await asyncio.gather(*self._connecting, return_exceptions=True)

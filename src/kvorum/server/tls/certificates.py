@@ -1,0 +1,346 @@
+"""The cluster's own certificate authority, and the certificates that nodes make with it.
+
+``cluster.pem`` has the CA's certificate and key, and a key for users. Each node has the same copy
+and issues its certificate itself, in memory. So nobody lists host names, signs requests or watches
+expiry dates, and whoever has the file owns the cluster.
+
+A node can do without the CA's key. Then it has a certificate of its own, from ``kvorum secure
+node`` or from another CA, which names the member as any other does.
+"""
+
+import contextlib
+import datetime
+import ipaddress
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from kvorum.client.net.credentials import (
+    BRIDGE,
+    CA_NAME,
+    NODE,
+    USERS_KEY,
+    USERS_KEY_BYTES,
+    blocks_in,
+    lasting_ca,
+    pem_of,
+    read_pem,
+)
+from kvorum.client.net.tls import NODE_URI
+from kvorum.errors import SettingsInvalid
+
+if TYPE_CHECKING:
+    from kvorum.server.process import SecureOptions
+
+# The CA holds for longer than any clock is wrong; a node's certificate is renewed daily, but has to
+# last as long as a node may run without its file.
+_CA_BEGINS: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
+_CA_ENDS: Final = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
+CLOCKS_DIFFER: Final = datetime.timedelta(days=2)
+HERE: Final = ("localhost", "127.0.0.1", "::1")  # names of every machine, for itself
+LASTS: Final = datetime.timedelta(days=397)  # browsers take no more
+COMMON_NAME_MAX: Final = 64  # characters (RFC 5280, ub-common-name)
+
+
+class ClusterFile(NamedTuple):
+    """The contents of ``cluster.pem``. While the CA is changed it has the old one, too."""
+
+    ca: x509.Certificate
+    ca_key: ec.EllipticCurvePrivateKey
+    users_keys: tuple[bytes, ...]  # the present one first
+    old_ca: x509.Certificate | None = None  # to be trusted as well
+    bridge: x509.Certificate | None = None  # for ``ca``, signed by the old one
+
+    @property
+    def trusted(self) -> bytes:
+        """The CAs to be trusted, in DER."""
+        found = [self.ca] if self.old_ca is None else [self.ca, self.old_ca]
+        return b"".join(each.public_bytes(serialization.Encoding.DER) for each in found)
+
+    def encode(self) -> bytes:
+        """Return the text of the file."""
+        text = _text_of(self.ca) + _pem_of(self.ca_key).decode()
+        if self.old_ca is not None and self.bridge is not None:
+            text += _text_of(self.old_ca)
+            text += _text_of(self.bridge).replace(" CERTIFICATE-", f" {BRIDGE}-")
+        return (text + _encode_users_keys(self.users_keys)).encode()
+
+
+class Issued(NamedTuple):
+    """A certificate with its key, as one PEM text each."""
+
+    certificate: bytes  # and others that lead from it to a CA
+    key: bytes
+
+
+class Credentials(NamedTuple):
+    """The certificate that one node shows, and the CAs that it accepts."""
+
+    issued: Issued
+    trusted: bytes  # CAs in DER
+    ca: bytes  # those of them that new logins have
+    users_keys: tuple[bytes, ...]
+    ends: datetime.datetime  # when the certificate does
+    is_own: bool  # it was made here, and will be again
+
+
+def new_cluster() -> ClusterFile:
+    """Return what a new ``cluster.pem`` is to hold."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = f"{CA_NAME}{os.urandom(4).hex()}"
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return ClusterFile(_make_ca(subject, key, subject, key, 1), key, (_new_users_key(),))
+
+
+def rotated(old: ClusterFile, *, new_keys: bool) -> ClusterFile:
+    """Return the file with a new CA, which those who only know the old one accept, too.
+
+    With ``new_keys`` there is another key for users, and all logins end with ``finished``.
+    """
+    new = new_cluster()
+    bridge = _make_ca(new.ca.subject, new.ca_key, old.ca.subject, old.ca_key, 0)
+    users_keys = old.users_keys[:1]
+    if new_keys:
+        users_keys = (*new.users_keys, *users_keys)
+    return ClusterFile(new.ca, new.ca_key, users_keys, old.ca, bridge)
+
+
+def finished(cluster: ClusterFile) -> ClusterFile:
+    """Return the file without what was old."""
+    return ClusterFile(cluster.ca, cluster.ca_key, cluster.users_keys[:1])
+
+
+def _new_users_key() -> bytes:
+    return os.urandom(USERS_KEY_BYTES)
+
+
+def _make_ca(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, issuer: x509.Name,
+    issuer_key: ec.EllipticCurvePrivateKey, path_length: int,
+) -> x509.Certificate:  # fmt: skip
+    """Return the certificate of a CA, which may have ``path_length`` others below it."""
+    constraints = x509.BasicConstraints(ca=True, path_length=path_length)
+    identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    authority = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key())
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(_CA_BEGINS)
+        .not_valid_after(_CA_ENDS)
+        .add_extension(constraints, critical=True)
+        .add_extension(_usage(signs_certificates=True), critical=True)
+        .add_extension(identifier, critical=False)
+        .add_extension(authority, critical=False)
+        .sign(issuer_key, hashes.SHA256())
+    )
+
+
+def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) -> Credentials:
+    """Return a node's certificate, as it is given or made now.
+
+    Raises ``SettingsInvalid`` if it is missing, or another node's.
+    """
+    file, certificate = options.file, options.certificate
+    text = _read(file, "--secure")
+    ca = b"".join(lasting_ca(text))
+    if certificate is not None:
+        chain = blocks_in(_read(certificate, "--certificate"))
+        key = _read(options.key or certificate, "--key")
+        source = f"--certificate {certificate}"
+    elif f"BEGIN {NODE}" in text:
+        chain, key, source = blocks_in(text, NODE), text, f"--secure {file}"
+    elif "PRIVATE KEY-----" in text:
+        cluster = _cluster_in(text, file)
+        now = datetime.datetime.now(datetime.UTC)
+        issued = issue(cluster, member, hosts, now)
+        ends = now - CLOCKS_DIFFER + LASTS
+        return Credentials(issued, cluster.trusted, ca, cluster.users_keys, ends, True)
+    else:
+        raise SettingsInvalid(
+            f"--secure {file}: has a CA without its key; give this node's certificate with "
+            "--certificate FILE --key FILE"
+        )
+    try:
+        own = x509.load_der_x509_certificate(chain[0])
+        private = serialization.load_pem_private_key(key.encode(), None)
+        users_keys = _users_keys_in(text)
+    except (ValueError, TypeError, IndexError, UnsupportedAlgorithm):
+        raise SettingsInvalid(f"{source}: has no whole certificate and key") from None
+    if own.public_key() != private.public_key():
+        raise SettingsInvalid(f"{source}: the key is not that of the certificate")
+    if NODE_URI + member not in _uris_of(own):
+        raise SettingsInvalid(
+            f"{source}: is not for node {member}: a certificate for it has the URI "
+            f"{NODE_URI}{member} among its alternative names"
+        )
+    issued = Issued("".join(map(pem_of, chain)).encode(), _pem_of(private))
+    trusted = b"".join(blocks_in(text))
+    return Credentials(issued, trusted, ca, users_keys, own.not_valid_after_utc, False)
+
+
+def _uris_of(certificate: x509.Certificate) -> list[str]:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except x509.ExtensionNotFound:
+        return []
+    return names.value.get_values_for_type(x509.UniformResourceIdentifier)
+
+
+def node_file(cluster: ClusterFile, member: str, hosts: Iterable[str], days: int) -> bytes:
+    """Return the text of a file for one node, which can make no certificates with it.
+
+    For HTTPS its certificate holds for ``hosts``, and on the node's own machine; for so many
+    ``days`` from now on.
+    """
+    lasts = CLOCKS_DIFFER + datetime.timedelta(days=days)
+    issued = issue(cluster, member, (*hosts, *HERE), lasts=lasts)
+    chain = issued.certificate.decode().replace(" CERTIFICATE-", f" {NODE}-")
+    cas = "".join(map(pem_of, blocks_in(cluster.encode().decode())))
+    return (cas + chain + issued.key.decode() + _encode_users_keys(cluster.users_keys)).encode()
+
+
+def foreign_file(cas: Iterable[bytes]) -> bytes:
+    """Return the text of the file of a new cluster whose certificates come from other CAs."""
+    return ("".join(map(pem_of, cas)) + _encode_users_keys((_new_users_key(),))).encode()
+
+
+def _read(file: Path, option: str) -> str:
+    try:
+        return read_pem(str(file))
+    except OSError as error:
+        raise SettingsInvalid(f"{option} {file}: {error.strerror}") from None
+
+
+def read_cluster_file(file: Path) -> ClusterFile:
+    """Return what a ``cluster.pem`` holds; ``SettingsInvalid`` says what is wrong with it."""
+    return _cluster_in(_read(file, "--secure"), file)
+
+
+def _cluster_in(text: str, file: Path) -> ClusterFile:
+    if f"BEGIN {NODE}" in text:
+        raise SettingsInvalid(f"{file} is one node's, and cannot make certificates")
+    if "PRIVATE KEY-----" not in text and USERS_KEY in text:
+        raise SettingsInvalid(f"{file} has a CA without its key: have that CA make certificates")
+    try:
+        found = _decode(text)
+    except (ValueError, TypeError, IndexError):  # A key that is encrypted is a TypeError.
+        raise SettingsInvalid(
+            f"--secure {file}: is not a whole cluster.pem; copy it again from another node, or "
+            "make one for a new cluster with kvorum secure init"
+        ) from None
+    if found.ca.public_key() != found.ca_key.public_key():
+        raise SettingsInvalid(f"--secure {file}: has the certificate of one CA and another's key")
+    return found
+
+
+def _decode(text: str) -> ClusterFile:
+    """Read the text of a cluster's file; raises ``ValueError`` and the like."""
+    cas = [x509.load_der_x509_certificate(der) for der in blocks_in(text)]
+    ca_key = serialization.load_pem_private_key(text.encode(), None)
+    users_keys = _users_keys_in(text)
+    if not isinstance(ca_key, ec.EllipticCurvePrivateKey):
+        raise ValueError("it is another kind of key")
+    if len(cas) == 1:
+        return ClusterFile(cas[0], ca_key, users_keys)
+    [bridge] = blocks_in(text, BRIDGE)
+    return ClusterFile(cas[0], ca_key, users_keys, cas[1], x509.load_der_x509_certificate(bridge))
+
+
+def _users_keys_in(text: str) -> tuple[bytes, ...]:
+    found = blocks_in(text, USERS_KEY)
+    if not found:
+        raise ValueError("the key for users is missing")
+    return tuple(found)
+
+
+def _encode_users_keys(users_keys: Iterable[bytes]) -> str:
+    return "".join(pem_of(users_key, USERS_KEY) for users_key in users_keys)
+
+
+def issue(
+    cluster: ClusterFile, member: str, hosts: Iterable[str], now: datetime.datetime | None = None,
+    lasts: datetime.timedelta = LASTS,
+) -> Issued:  # fmt: skip
+    """Return a certificate for a member, which holds for these names and addresses too.
+
+    It begins ``CLOCKS_DIFFER`` before ``now``, and ``lasts`` counts from there.
+    """
+    key = ec.generate_private_key(ec.SECP256R1())
+    now = now or datetime.datetime.now(datetime.UTC)
+    names = [
+        x509.UniformResourceIdentifier(NODE_URI + member),
+        *_general_names(hosts),
+    ]
+    common_name = f"kvorum node {member}"
+    if len(common_name) > COMMON_NAME_MAX:
+        common_name = member
+    ca_public = cluster.ca_key.public_key()
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)]))
+        .issuer_name(cluster.ca.subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - CLOCKS_DIFFER)
+        .not_valid_after(now - CLOCKS_DIFFER + lasts)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage(signs_certificates=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_public), critical=False
+        )
+        .sign(cluster.ca_key, hashes.SHA256())
+    )
+    chain = _text_of(certificate) + ("" if cluster.bridge is None else _text_of(cluster.bridge))
+    return Issued(chain.encode(), _pem_of(key))
+
+
+def _text_of(certificate: x509.Certificate) -> str:
+    return certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def encrypt_key(pem: bytes, password: bytes) -> bytes:
+    """Return a private key in PEM format, encrypted with a password."""
+    return serialization.load_pem_private_key(pem, None).private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.BestAvailableEncryption(password),
+    )
+
+
+def _pem_of(key: PrivateKeyTypes) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.NoEncryption(),
+    )
+
+
+def _general_names(hosts: Iterable[str]) -> Iterator[x509.GeneralName]:
+    for host in dict.fromkeys(hosts):
+        try:
+            yield x509.IPAddress(ipaddress.ip_address(host))
+        except ValueError:
+            with contextlib.suppress(UnicodeError):  # A machine may have a name that DNS has not.
+                yield x509.DNSName(host.encode("idna").decode())
+
+
+def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not signs_certificates, content_commitment=False, key_encipherment=False,
+        data_encipherment=False, key_agreement=False, key_cert_sign=signs_certificates,
+        crl_sign=signs_certificates, encipher_only=False, decipher_only=False,
+    )  # fmt: skip

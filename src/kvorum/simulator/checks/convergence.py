@@ -1,0 +1,90 @@
+"""Finds what nodes still have to repair, without reading through them."""
+
+from typing import TYPE_CHECKING
+
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.merkle import Trees
+from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.simulator.checks.history import History
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
+
+
+def differences(world: "World", history: History) -> list[str]:
+    """Return what differs between owners or still waits for repair."""
+    found: list[str] = []
+    for key in sorted(history.keys):
+        owners = world.owners_of(key)
+        machines = [world.everybody[owner] for owner in owners if owner in world.everybody]
+        records = {machine.name: record_at(machine, key) for machine in machines}
+        if len(set(records.values())) > 1:
+            name = history.keys[key].mints[0].write.name
+            found.append(f"{name} differs between {' and '.join(_grouped(records))}")
+    if not all(ring.is_still for ring in (world.ring, *world.far_rings)):
+        found.append("partitions still move")
+    if not all(wish.done for wish in world.wishes):
+        found.append("a change of the members is not decided")
+    epoch = world.ring.epoch
+    if world.has_lost_topology:
+        epoch = max((each.node.ring.epoch for each in world.running), default=epoch)
+    for machine in world.machines.values():
+        process = machine.process
+        if process is None:
+            found.append(f"{machine.name} does not run")
+        elif process.node.ring.epoch != epoch:
+            found.append(f"{machine.name} has an older topology")
+        else:
+            found += _unsettled(world, machine, process)
+    return found
+
+
+def record_at(machine: "Machine", key: bytes) -> bytes:
+    """Return the record that a machine's store has of a key; empty if there is none."""
+    stored = machine.stored(key)
+    return record_of(stored) if stored else b""
+
+
+def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[str]:
+    """Return what one node still has to repair."""
+    node = process.node
+    found: list[str] = []
+    if node.catch_up.count:
+        found.append(f"{machine.name} is behind in {node.catch_up.count} partitions")
+    trees = node.records.trees
+    if trees.stale_count:
+        found.append(f"{machine.name} has {trees.stale_count} leaves to count")
+    else:
+        counted, inventory, found_all = Trees(), Inventory(), True
+        start = SPACE_RECORDS
+        while rows := process.store.scan(start, SPACE_HINTS, 1 << 30):
+            for key, stored in rows:
+                counted.change(key, None, stored)
+                inventory.change(key, None, stored)
+                found_all = found_all and node.records.inventory.finds(key)
+            start = rows[-1][0] + b"\0"  # A list ends early if its values are large.
+        if counted.leaves != trees.leaves:
+            found.append(f"the leaves of {machine.name} are not what its records make")
+        if not found_all:
+            found.append(f"{machine.name} has records that no walk over their table would find")
+        if not node.records.inventory.agrees_with(inventory):
+            found.append(f"{machine.name} has counted the records of its tables wrongly")
+    if process.env.counters.leaves_mended:
+        found.append(f"{machine.name} had leaves that were wrong, and did not know it")
+    for session in node.exchange.sessions.values():
+        if session.equal_since < 0:
+            other = world.ring.member(session.member)
+            name = "a former member" if other is None else other.name
+            found.append(f"{machine.name} does not know itself equal to {name}")
+    return found
+
+
+def _grouped(records: dict[str, bytes]) -> list[str]:
+    """Return the names of nodes with equal records, group by group."""
+    groups: dict[bytes, list[str]] = {}
+    for name, record in records.items():
+        groups.setdefault(record, []).append(name)
+    return [", ".join(names) for names in groups.values()]

@@ -1,0 +1,1 @@
+"""The faults and operator actions that a simulation injects."""

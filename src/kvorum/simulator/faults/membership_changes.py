@@ -1,0 +1,238 @@
+"""Members that come and go while clients work, asked for as commands do it.
+
+Like disasters (``node_faults.py``) these are functions of the world and an entry of its plan. Whatever
+was asked for must have happened some time after everything is healed.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.ops.control_requests import Ask
+from kvorum.errors import KvorumError
+from kvorum.features.rebalancing.feature import Moves
+from kvorum.model.cluster.lost_regions import GIVEN_UP
+from kvorum.model.cluster.regions import region_from_text, region_name
+from kvorum.model.cluster.topology import decode_topology
+from kvorum.simulator.plans.plan import SECOND, PlannedFault
+from kvorum.simulator.runtime.machine import Machine
+from kvorum.simulator.workloads.key_value import SimulatedClient
+from kvorum.wire.messages.membership_changes import (
+    JoinAnswer,
+    JoinQuery,
+    MemberChange,
+    MemberChanged,
+    RecoverQuery,
+)
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+FIRST_ASKER: Final = 5001  # host of the first of these clients
+MEMBERS_MAX: Final = 12  # no more join
+AGAIN: Final = SECOND // 2
+
+
+class Wish:
+    """A change of the members, asked for until it is decided or refused for a reason."""
+
+    def __init__(
+        self, world: "World", ask: Callable[[], Ask[Any]], on_done: Callable[[Any], None],
+        only: int = 0,
+    ) -> None:  # fmt: skip
+        """``only`` is the one member that is asked; 0: any."""
+        self._world = world
+        self._ask = ask
+        self._on_done = on_done
+        self._only = only
+        self.done = False
+        self._client = SimulatedClient(world, FIRST_ASKER + len(world.wishes), True, only)
+        world.wishes.append(self)
+        self._client.call_session(lambda session: session.start())
+        self.again()
+
+    def again(self) -> None:
+        question = self._ask()
+        self._client.ask(question, lambda: self._on_answer(question))
+
+    def _on_answer(self, question: Ask[Any]) -> None:
+        error = question.error
+        if error is None:
+            self.done = True
+            self._on_done(question.result)
+        elif not self._only and self._stands_still(error):
+            self._world.schedule.after(AGAIN, self._ask_others)
+        elif self._is_meant(error):
+            self.done = True
+            self._world.count("changes of members refused")
+            self._world.schedule.tell(f"refused: {error}")
+            self.on_refused(error)
+        else:
+            self._world.schedule.after(AGAIN, self.again)
+
+    def on_refused(self, error: KvorumError) -> None:
+        """Do what a person does who reads that it cannot be done."""
+
+    def _stands_still(self, error: KvorumError) -> bool:
+        """Return whether the region that was asked is gone, or lost, or was given up."""
+        there = [each for each in self._world.machines.values() if each.wanted]
+        is_lost = all(machine.region != self._client.region for machine in there)
+        return is_lost or GIVEN_UP in str(error)
+
+    def _ask_others(self) -> None:
+        """Ask those who go on."""
+        self.done = True
+        Wish(self._world, self._ask, self._on_done)
+
+    def _is_meant(self, error: KvorumError) -> bool:
+        return any(
+            text in str(error)
+            for text in (
+                "fewer than n=",
+                "there is no member",
+                "nothing to recover",
+                "is the last member",
+                "is the last region",
+                "there is no region",
+                "was declared lost",
+                GIVEN_UP,
+                "nobody would be left in",
+            )
+        )
+
+
+def join(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Let a new node join, unless there are many already."""
+    number = len(world.everybody) + sum(not wish.done for wish in world.wishes)
+    return "" if number >= MEMBERS_MAX else let_in(world)
+
+
+def let_in(world: "World") -> str:
+    """Let a new node ask to be let in, and start as soon as it is; return its name."""
+    number = len(world.everybody) + sum(not wish.done for wish in world.wishes)
+    name = world.new_name()
+
+    def ask() -> Ask[JoinAnswer]:
+        address = world.address_of(name)
+        zone, region = world.plan.zone_of(number + 1), world.plan.region_of(number + 1)
+        query = JoinQuery(0, name, address.host, address.port, zone, region=region)
+        return Ask(query, JoinAnswer)
+
+    def start(answer: JoinAnswer) -> None:
+        topology = decode_topology(answer.document)
+        newest = world.ring.topology
+        if topology.removals != newest.removals:
+            member = newest.named(name)
+            if member is None or member.id != answer.member:
+                return  # Who let it in was given up meanwhile.
+        machine = Machine(world, answer.member, False, topology)
+        world.machines[answer.member] = world.everybody[answer.member] = machine
+        machine.start()
+        world.count("members joined")
+
+    Wish(world, ask, start)
+    return name
+
+
+def leave(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Tell a member to leave; it stops when the others have all that it has."""
+    machine = world.pick(fault.node)
+    return "" if len(world.machines) <= world.plan.n else let_go(world, machine)
+
+
+def let_go(world: "World", machine: Machine) -> str:
+    """Tell a member to leave; return its name."""
+    name = machine.name
+
+    def ask() -> Ask[MemberChanged]:
+        return Ask(MemberChange(0, name, "leave"), MemberChanged)
+
+    Wish(world, ask, lambda _: world.count("members told to leave"))
+    return name
+
+
+def recover(world: "World") -> None:
+    """Go on without the votes of disks that are lost, as a person would have to say.
+
+    Does nothing as long as most voters can vote.
+    """
+    topology = world.ring.topology
+    voters = [world.everybody[each] for each in topology.voters if each in world.everybody]
+    disks = {member.id: member.disk for member in topology.members}
+    able = [
+        each
+        for each in voters
+        if each.process is not None
+        and each.process.node.part(Moves).decree.disk == disks[each.member]
+    ]
+    if not topology.voters or 2 * len(able) > len(topology.voters):
+        return
+    world.count("topologies recovered")
+    Wish(world, lambda: Ask(RecoverQuery(0, []), MemberChanged), lambda _: None)
+
+
+class GivingUp(Wish):
+    """A person at one region says that others are lost."""
+
+    def __init__(
+        self, world: "World", by: int, regions: list[str], lost: Sequence[Machine]
+    ) -> None:
+        """Ask the member ``by`` alone: two of them could decide it twice."""
+        self._regions = regions
+        self._lost = lost
+        wish = partial(Ask, RecoverQuery(0, [], regions), MemberChanged)
+        super().__init__(world, wish, lambda _: world.count("regions given up"), by)
+
+    def again(self) -> None:
+        """Ask, unless it has happened and only the answer was lost.
+
+        By now nodes may join a region of the same name.
+        """
+        process = self._world.everybody[self._only].process
+        removals = () if process is None else process.node.ring.topology.removals
+        if all(region_from_text(each) in removals for each in self._regions):
+            self.done = True
+        else:
+            super().again()
+
+    def _is_meant(self, error: KvorumError) -> bool:
+        """Return whether somebody answers there, and goes on to do so.
+
+        Connections that a cut has left, or a sudden end, may seem well for a moment.
+        """
+        if "keeps what they have" not in str(error):
+            return super()._is_meant(error)
+        there = [region_name(each.machine.region) for each in self._world.running]
+        return self._world.healed and any(region in there for region in self._regions)
+
+    def on_refused(self, error: KvorumError) -> None:
+        """Give up only the nodes that are lost, if others have joined them meanwhile."""
+        world = self._world
+        for machine in self._lost:
+            if machine.member in world.machines:
+                lost = MemberChange(0, machine.name, "lose", fewer_copies=True)
+                done = partial(self._on_lost, machine)
+                Wish(world, partial(Ask, lost, MemberChanged), done)
+
+    def _on_lost(self, machine: Machine, _: MemberChanged) -> None:
+        self._world.depart(machine)
+
+
+def give_up(
+    world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()
+) -> None:  # fmt: skip
+    """Let a person at one region say that others are lost; only those of ``lost`` certainly are.
+
+    It is also how a region comes back that others have given up.
+    """
+    there = [
+        machine.member
+        for machine in world.everybody.values()
+        if machine.wanted and region_name(machine.region) == by
+    ]
+    if there:
+        GivingUp(world, there[0], regions, lost)
+
+
+MOVES: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (join, leave)

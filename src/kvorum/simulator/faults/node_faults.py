@@ -1,0 +1,229 @@
+"""The faults of processes, machines, clocks and disks, which plans combine freely.
+
+A fault is a function of the world, its entry in the plan, and a random generator of its own. It
+affects the node that the entry names, or the next one for which it is possible, and registers how
+it is undone. It returns what it did, or an empty string if it was not possible anywhere. Faults in
+``draw.INSIDE`` break no promise. Others may break some; the checkers then know from the history.
+``network_faults.py`` has the faults of the network.
+"""
+
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from kvorum.simulator.faults.membership_changes import MOVES
+from kvorum.simulator.faults.network_faults import CUTS
+from kvorum.simulator.faults.region_faults import OF_REGIONS
+from kvorum.simulator.plans.generate import LONGEST, a_while
+from kvorum.simulator.plans.plan import PlannedFault
+from kvorum.simulator.runtime.machine import PLENTY, Machine, SimulatedEngine
+from kvorum.simulator.runtime.process import DIES_AFTER_LOG, DIES_BEFORE_LOG, DIES_HALF_FLUSHED
+from kvorum.simulator.simulation import World
+
+Disaster = Callable[[World, PlannedFault, Random], str]
+
+
+def _running(world: World, fault: PlannedFault) -> Machine | None:
+    """Return the node named, or the next one that runs."""
+    for offset in range(len(world.machines)):
+        machine = world.pick(fault.node + offset)
+        if machine.process is not None and not machine.paused:
+            return machine
+    return None
+
+
+# Processes and machines.
+
+
+def _of_one(strike: Callable[[Machine], None], heal: Callable[[Machine], None]) -> Disaster:
+    """Return a fault of one running node that ``heal`` undoes."""
+
+    def disaster(world: World, fault: PlannedFault, random: Random) -> str:
+        machine = _running(world, fault)
+        if machine is None:
+            return ""
+        strike(machine)
+        world.until_healed(fault.duration, lambda: heal(machine))
+        return machine.name
+
+    return disaster
+
+
+def _of_all(strike: Callable[[Machine], None]) -> Disaster:
+    """Return a fault of all nodes at once, which start again one by one."""
+
+    def disaster(world: World, fault: PlannedFault, random: Random) -> str:
+        for machine in world.machines.values():
+            strike(machine)
+            world.until_healed(a_while(random, LONGEST), machine.start)
+        return "all"
+
+    return disaster
+
+
+def kill_in_turn(world: World, fault: PlannedFault, random: Random) -> str:
+    """Kill a process while a turn ends, where the order of log and answers matters."""
+    machine = _running(world, fault)
+    if machine is None or machine.process is None:
+        return ""
+    places = (DIES_BEFORE_LOG, DIES_AFTER_LOG, DIES_HALF_FLUSHED)
+    machine.process.dies = places[fault.amount % len(places)]
+    world.until_healed(fault.duration, machine.start)
+    return machine.name
+
+
+# Clocks.
+
+
+def clock_skew(world: World, fault: PlannedFault, random: Random) -> str:
+    """Set a clock wrong by an allowed amount, to the end of the run."""
+    machine = world.pick(fault.node)
+    machine.skew = fault.amount
+    world.expiry.on_clock_set(machine.skew)
+    return f"{machine.name} by {fault.amount} us"
+
+
+def clock_step(world: World, fault: PlannedFault, random: Random) -> str:
+    """Let a clock jump, and jump back later."""
+    machine = world.pick(fault.node)
+    before = machine.skew
+    world.until_healed(fault.duration, lambda: setattr(machine, "skew", before))
+    return clock_skew(world, fault, random)
+
+
+# Disks.
+
+
+def slow_disk(world: World, fault: PlannedFault, random: Random) -> str:
+    machine = world.pick(fault.node)
+    machine.slowness = max(fault.amount, 1)
+    world.until_healed(fault.duration, lambda: setattr(machine, "slowness", 1))
+    return machine.name
+
+
+def full_disk(world: World, fault: PlannedFault, random: Random) -> str:
+    machine = world.pick(fault.node)
+    machine.disk.free_bytes = fault.amount
+    world.until_healed(fault.duration, lambda: setattr(machine.disk, "free_bytes", PLENTY))
+    return machine.name
+
+
+def full_engine(world: World, fault: PlannedFault, random: Random) -> str:
+    """Let the engine run out of space for a while; log and overlay go on as long as they can."""
+    machine = world.pick(fault.node)
+    engine = machine.engine
+    if not isinstance(engine, SimulatedEngine):
+        return ""  # It has no file.
+    engine.full = True
+    world.until_healed(fault.duration, lambda: setattr(engine, "full", False))
+    return machine.name
+
+
+def failing_disk(world: World, fault: PlannedFault, random: Random) -> str:
+    """Let all writes to the disk fail for a while, often after a part of the data."""
+    machine = world.pick(fault.node)
+    machine.disk.fail_append = True
+    world.until_healed(fault.duration, lambda: setattr(machine.disk, "fail_append", False))
+    return machine.name
+
+
+def failed_sync(world: World, fault: PlannedFault, random: Random) -> str:
+    """Let syncs fail until the node is restarted."""
+    machine = _running(world, fault)
+    if machine is None or machine.volatile:
+        return ""
+    machine.disk.fail_sync = True
+
+    def restart() -> None:
+        machine.disk.fail_sync = False
+        machine.kill()
+        machine.start()
+
+    world.until_healed(fault.duration, restart)
+    return machine.name
+
+
+def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
+    machine = world.pick(fault.node)
+    machine.kill()
+    machine.wipe()
+    if world.has_lost_removals:  # Only the person knows who gave the region up, and has the file.
+        machine.topology = world.ring.topology
+    world.until_healed(fault.duration, machine.start)
+    return machine.name
+
+
+def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
+    """Take a backup of a disk, and restore it later.
+
+    With an amount it is an image of a node that was stopped cleanly. The restored node is started
+    so many times before it meets anybody.
+    """
+    machine = _running(world, fault)
+    if machine is None or machine.volatile:
+        return ""
+    if fault.amount:
+        machine.stop_clean()
+    snapshot = machine.snapshot(image=fault.amount > 0)
+    machine.start()
+
+    def restore() -> None:
+        machine.kill()
+        machine.restore(snapshot)
+        for _ in range(fault.amount - 1):
+            machine.start()
+            machine.stop_clean()
+        machine.start()
+
+    world.until_healed(fault.duration, restore)
+    return machine.name
+
+
+def rot(world: World, fault: PlannedFault, random: Random) -> str:
+    """Flip bits in records of one engine."""
+    machine = world.pick(fault.node)
+    keys = [key for key in sorted(machine.engine.records) if key[0] in (1, 2)]
+    if machine.volatile or not keys:
+        return ""
+    for key in random.sample(keys, min(len(keys), fault.amount)):
+        machine.rot(key)
+    return machine.name
+
+
+def flipped_bit(world: World, fault: PlannedFault, random: Random) -> str:
+    """Flip a bit in the log of a killed node; its disk is replaced if it then cannot start."""
+    machine = world.pick(fault.node)
+    if machine.volatile:
+        return ""
+    machine.kill()
+    done = machine.flip_log_bit(random)
+    world.until_healed(fault.duration, machine.start)
+    return f"{machine.name} in {done}" if done else ""
+
+
+FAULTS: Final[dict[str, Disaster]] = {
+    "kill": _of_one(Machine.kill, Machine.start),
+    "kill_all": _of_all(Machine.kill),
+    "power_loss": _of_one(Machine.lose_power, Machine.start),
+    "power_loss_of_all": _of_all(Machine.lose_power),
+    "pause": _of_one(Machine.pause, Machine.resume),
+    "clean_restart": _of_one(Machine.stop, Machine.start),
+    "clock_far_off": clock_step,  # by hours
+} | {
+    disaster.__name__: disaster
+    for disaster in (
+        kill_in_turn, *CUTS,
+        clock_skew, clock_step, slow_disk, full_disk, full_engine, failing_disk,
+        failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MOVES,
+        *OF_REGIONS,
+    )
+}  # fmt: skip
+
+
+def strike(world: World, fault: PlannedFault) -> None:
+    """Cause a fault, and note it in the trace."""
+    world.struck = True
+    done = FAULTS[fault.kind](world, fault, Random(fault.dice))
+    if done:
+        world.schedule.tell(f"fault {fault.kind}: {done}")
+        world.faults[fault.kind] += 1

@@ -1,0 +1,125 @@
+"""The faults of whole regions: they lose their power or their disks, leave, or are given up.
+
+Like other disasters (``node_faults.py``) these are functions of the world and an entry of its plan. The
+member that the entry names tells the region. They do nothing where there is only one.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from kvorum.client.ops.control_requests import Ask
+from kvorum.model.cluster.regions import region_name
+from kvorum.simulator.faults.membership_changes import Wish, give_up
+from kvorum.simulator.faults.network_faults import cut_regions
+from kvorum.simulator.plans.generate import LONGEST, a_while
+from kvorum.simulator.plans.plan import PlannedFault
+from kvorum.wire.messages.membership_changes import MemberChange, MemberChanged
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.simulation import World
+
+
+def _machines(world: "World", fault: PlannedFault) -> "list[Machine]":
+    """Return the machines of the region of a member; none if there is no other region."""
+    if len(world.ring.topology.regions) == 1:
+        return []  # Perhaps since the other one leaves.
+    region = world.pick(fault.node).region
+    there = [machine for machine in world.machines.values() if machine.region == region]
+    return there if len(there) < len(world.machines) else []
+
+
+def _names(machines: "Iterable[Machine]") -> str:
+    return " ".join(machine.name for machine in machines)
+
+
+def power_loss_of_region(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Let all machines of a region lose power at once; they start again one by one."""
+    machines = _machines(world, fault)
+    for machine in machines:
+        machine.lose_power()
+        world.until_healed(a_while(random, LONGEST), machine.start)
+    return _names(machines)
+
+
+def wiped_region(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Give all machines of a region new disks.
+
+    A person starts them with the topology that another region has: the first one may not name that
+    region, and nobody here is left who knows a later one.
+    """
+    machines = _machines(world, fault)
+    for machine in machines:
+        machine.kill()
+        machine.wipe()
+        machine.topology = world.ring.topology
+        world.until_healed(a_while(random, LONGEST), machine.start)
+    if machines:
+        world.renewal.begin(machines[0].region)
+    return _names(machines)
+
+
+def leave_region(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Tell all members of a region to leave."""
+    machines = _machines(world, fault)
+    for name in [machine.name for machine in machines]:
+
+        def ask(name: str = name) -> Ask[MemberChanged]:
+            return Ask(MemberChange(0, name, "leave", fewer_copies=True), MemberChanged)
+
+        Wish(world, ask, lambda _: world.count("members told to leave"))
+    return _names(machines)
+
+
+def lose_region(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Destroy all machines of a region for good; a person at another one says so."""
+    machines = _machines(world, fault)
+    for machine in machines:
+        machine.kill()
+        machine.wipe()
+        machine.wanted = False
+    return _give_up(world, machines, machines)
+
+
+def give_up_region(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Cut the regions apart until one is given up that lives; with an amount, both are."""
+    machines = _machines(world, fault)
+    if not machines:
+        return ""
+    cut_regions(world, replace(fault, amount=0), random)
+    others = [machine for machine in world.machines.values() if machine not in machines]
+    done = _give_up(world, machines)
+    return f"{done}; {_give_up(world, others)}" if fault.amount else done
+
+
+def _give_up(
+    world: "World", machines: "list[Machine]", lost: "Sequence[Machine]" = ()
+) -> str:  # fmt: skip
+    """Have the region of some machines given up by another one."""
+    if not machines:
+        return ""
+    region = machines[0].region
+    by = next(each.region for each in world.machines.values() if each.region != region)
+    give_up(world, region_name(by), [region_name(region)], lost)
+    return f"{region_name(region)} is given up by {region_name(by)}"
+
+
+def move_home(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Have the region of a member become home; atomic tables move there."""
+    members = world.ring.topology.members
+    region = next((one.region for one in members if one.id == world.pick(fault.node).member), "")
+    name = region_name(region)
+
+    def ask() -> Ask[MemberChanged]:
+        return Ask(MemberChange(0, name, "home"), MemberChanged)
+
+    Wish(world, ask, lambda _: world.count("changes of home"))
+    return name
+
+
+OF_REGIONS: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (
+    power_loss_of_region, wiped_region, leave_region, move_home,
+    lose_region, give_up_region,
+)  # fmt: skip

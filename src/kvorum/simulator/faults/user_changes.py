@@ -1,0 +1,188 @@
+"""Users and rights that change while other faults happen, and visitors who try them.
+
+Where a plan has users, its nodes belong to a secure cluster, and its clients are the owner's.
+Administrators change users at any node. Visitors read at every node, on connections that stand,
+with all logins there ever were, and with one that never was. Impostors want to be taken for a
+member. ``checks/users.py`` judges what they are told.
+
+TLS itself is not simulated: the network knows who opens a connection.
+"""
+
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.ops.control_requests import Ask, ask_user
+from kvorum.client.ops.requests import Request, make_get
+from kvorum.errors import NotAllowed, Refused
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.model.users import OWNER, Level, key_of
+from kvorum.simulator.checks.users import COVERING, Change, Login, UserChecks
+from kvorum.simulator.workloads.key_value import SECRET, SimulatedClient
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import ROLE_CONTROL, ROLE_FORWARD
+from kvorum.wire.messages.users import UserAnswer
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+FIRST_VISITOR: Final = 7001  # host of the first of these clients
+USERS: Final = ("shop", "till", "clerk", "guest")
+STRANGER: Final = Login("eve", 1, None)
+CHANGES: Final = 10  # of each user
+VISITS: Final = 50
+IMPOSTORS: Final = 3
+# What is done with a user, by its share.
+ACTIONS: Final = {"set": 10, "key": 3, "end": 2, "remove": 2}
+
+
+class Impostor(SimulatedClient):
+    """A client that says ``Hello`` as a member would."""
+
+    def __init__(self, world: "World", host: int, target: int, role: str) -> None:
+        super().__init__(world, host, True, target)
+        self._target = target
+        self._role = role
+        self._greeted: dict[int, None] = {}
+
+    def send(self, channel: int, frame: bytes) -> None:
+        if channel in self._greeted:  # It has been taken for what it says, and goes on.
+            self.world.fail(f"impostor: a stranger has a member's role, {self._role}")
+            return
+        self._greeted[channel] = None
+        for process in self.world.running:
+            if process.machine.member != self._target:
+                hello = process.node.handshakes.hello(self._target, self._role)
+                super().send(channel, encode(hello))
+                return
+
+
+class Users:
+    """The users of a world, and who changes and tries them."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._random = world.schedule.random_for("users")
+        self._names = USERS[: world.plan.users]
+        self._logins: list[Login] = [STRANGER]
+        self.checks = UserChecks(world)
+        # By user and key, and by the one member that the client uses.
+        self._clients: dict[tuple[str, int], SimulatedClient] = {}
+        self._hosts = FIRST_VISITOR
+
+    def begin(self, duration: int) -> None:
+        """Plan all changes and visits from now on."""
+        schedule, random = self._world.schedule, self._random
+        for name in self._names:
+            schedule.after(random.randrange(duration // 8), self._change, name, "add")
+        for what, job in ((CHANGES, self._change_any), (VISITS, self._visit)):
+            for _ in range(what * len(self._names)):
+                schedule.after(random.randrange(duration), job)
+        for _ in range(IMPOSTORS):
+            schedule.after(random.randrange(duration), self._send_impostor)
+
+    def judge_end(self) -> None:
+        for client in self._clients.values():
+            client.call_session(lambda session: session.close())
+        self.checks.judge_end(self._logins)
+
+    def _client(self, user: str, key: str, member: int) -> SimulatedClient:
+        """Return the client with this login at a member, whose connection stands if it can."""
+        client = self._clients.get((user, member))
+        if client is None:
+            client = SimulatedClient(self._world, self._new_host(), True, member)
+            client.session.user, client.session.key = user, key
+            self._clients[user, member] = client
+            client.call_session(lambda session: session.start())
+        return client
+
+    def _new_host(self) -> int:
+        self._hosts += 1
+        return self._hosts
+
+    def _any_member(self) -> int:
+        """Return a member that clients can know of: one that has joined may be too new."""
+        ring = self._world.ring
+        known = [member for member in self._world.machines if ring.member(member) is not None]
+        return self._random.choice(known)
+
+    # Changes.
+
+    def _change_any(self) -> None:
+        """Change a user; what makes no sense is refused."""
+        name = self._random.choice(self._names)
+        made = [each for each in self.checks.changes if each.user == name and not each.refused]
+        if any(each.what in ("add", "remove") for each in made):
+            last = [each.what for each in made if each.what in ("add", "remove")][-1]
+            if last == "add":
+                (what,) = self._random.choices(tuple(ACTIONS), tuple(ACTIONS.values()))
+                self._change(name, what)
+                return
+        self._change(name, "add")
+
+    def _change(self, name: str, what: str) -> None:
+        random, schedule = self._random, self._world.schedule
+        change = Change(self._any_member(), name, what, schedule.now)
+        rights: list[tuple[str, int]] = []
+        if what == "set" or (what == "add" and random.random() < 0.5):
+            change.tables = random.choice(COVERING)
+            change.level = Level.READ if what == "add" else random.choice((Level.NONE, Level.READ))
+            rights = [(change.tables, int(change.level))]
+        if what == "end":
+            serials = [login.serial for login in self._logins if login.user == name]
+            change.serial = random.choice(serials or [1])
+        self.checks.changes.append(change)
+        owner = self._client(OWNER, key_of(SECRET, OWNER, 0), change.maker)
+        ask = ask_user(name, what, rights, change.serial)
+        owner.ask(ask, lambda: self._changed(change, ask))
+
+    def _changed(self, change: Change, ask: Ask[UserAnswer]) -> None:
+        world = self._world
+        change.refused = isinstance(ask.error, Refused)
+        answer = ask.result
+        if answer is not None:
+            change.answered_at = world.schedule.now
+            change.known_to = tuple(
+                member for member in world.everybody if member not in answer.unreached
+            )
+            if answer.key and answer.users:  # It may be removed already.
+                change.serial = answer.users[0].last
+                self._logins.append(Login(change.user, change.serial, change))
+        world.count(f"user changes {'made' if answer is not None else 'that failed'}")
+        world.schedule.tell(
+            f"{change.what} {change.user} {change.tables}={change.level.name} "
+            f"{change.serial} at {change.maker}: {ask.error or change.known_to}"
+        )
+
+    # Visits.
+
+    def _visit(self) -> None:
+        world = self._world
+        login, member = self._random.choice(self._logins), self._any_member()
+        client = self._client(login.name, key_of(SECRET, login.user, login.serial), member)
+        request = make_get(DEFAULT_TABLE, "visited", b"", None, None)
+        sent_at = world.schedule.now
+        client.ask(request, lambda: self._visited(login, member, client, request, sent_at))
+
+    def _visited(
+        self, login: Login, member: int, client: SimulatedClient, request: Request[Any],
+        sent_at: int,
+    ) -> None:  # fmt: skip
+        world = self._world
+        refused = isinstance(request.error, NotAllowed)
+        world.schedule.tell(f"{login.name} at {member}: {request.error or 'served'}")
+        if any(contact.barred for contact in client.session.routes.given):
+            # It does not try again by itself, and the login may come to hold.
+            if self._clients.get((login.name, member)) is client:
+                del self._clients[login.name, member]
+            client.call_session(lambda session: session.close())
+        if refused or request.error is None:
+            world.count(f"visitors {'refused' if refused else 'served'}")
+            self.checks.judge(login, member, sent_at, not refused)
+
+    def _send_impostor(self) -> None:
+        role = self._random.choice((ROLE_CONTROL, ROLE_FORWARD))
+        impostor = Impostor(self._world, self._new_host(), self._any_member(), role)
+        impostor.call_session(lambda session: session.start())
+        impostor.call_session(
+            lambda session: session.submit(make_get(DEFAULT_TABLE, "k", b"", None, None))
+        )
+        self._world.count("impostors")

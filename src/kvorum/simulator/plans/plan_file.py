@@ -1,0 +1,161 @@
+"""Reads and writes plans as TOML files, which people can read, change and replay.
+
+Fields with default values are left out. Each fault and operation is one line. An invalid file is
+refused with a reason.
+"""
+
+import tomllib
+from dataclasses import MISSING, fields
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.config import NodeConfig, check_config
+from kvorum.errors import SettingsInvalid
+from kvorum.fault_points import POINTS
+from kvorum.model.cluster.topology import MEMBER_NAME, ZONE_NAME
+from kvorum.model.quorum import Durability
+from kvorum.simulator.faults.node_faults import FAULTS
+from kvorum.simulator.plans.generate import KINDS
+from kvorum.simulator.plans.plan import Distance, Plan, PlannedFault, PlannedWork, TablePlan
+
+DROP: Final = "drop"
+
+ABOVE_0: Final = (
+    "delay", "disk_delay", "keys", "partitions", "client_timeout", "freeze_bytes", "limit_bytes",
+)  # fmt: skip
+FROM_0_ON: Final = (
+    "seed", "jitter", "clients", "value_bytes", "duration", "timer_slack", "gather",
+    "message_cost", "unit_cost", "users",
+)  # fmt: skip
+
+
+class PlanInvalid(SettingsInvalid):
+    """The text is not a plan, or the plan cannot be run."""
+
+
+# Writing.
+
+
+def write_plan(plan: Plan, comments: list[str]) -> str:
+    """Return a plan as TOML, below some comments."""
+    lines = [f"# {comment}" for comment in comments]
+    for name, value in _differing(plan):
+        if isinstance(value, tuple) and value and not isinstance(value[0], int | str):
+            lines.append(f"{name} = [")
+            lines += [f"  {_inline(one)}," for one in value]
+            lines.append("]")
+        else:
+            lines.append(f"{name} = {_scalar(value)}")
+    return "\n".join(lines) + "\n"
+
+
+def _differing(thing: Any) -> list[tuple[str, Any]]:
+    """Return the fields of a plan, an entry or the settings that differ from their defaults."""
+    if isinstance(thing, NodeConfig):
+        usual = msgspec.structs.asdict(NodeConfig())
+        return [each for each in msgspec.structs.asdict(thing).items() if each[1] != usual[each[0]]]
+    found = []
+    for field in fields(thing):
+        default = field.default
+        if field.default_factory is not MISSING:
+            default = field.default_factory()
+        value = getattr(thing, field.name)
+        if value != default:
+            found.append((field.name, value))
+    return found
+
+
+def _scalar(value: Any) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, Durability):
+        return f'"{value.name.lower()}"'
+    if isinstance(value, int):
+        return f"{value}"
+    if isinstance(value, str):
+        assert value.isprintable(), value
+        assert not {'"', "\\"} & set(value), value
+        return f'"{value}"'
+    if isinstance(value, NodeConfig):
+        return _inline(value)
+    assert isinstance(value, tuple), value
+    return "[" + ", ".join(map(_scalar, value)) + "]"
+
+
+def _inline(thing: Any) -> str:
+    return "{" + ", ".join(f"{name} = {_scalar(value)}" for name, value in _differing(thing)) + "}"
+
+
+# Reading.
+
+
+def read_plan(text: str) -> Plan:
+    """Return the plan in a file. Raises ``PlanInvalid``."""
+    try:
+        document = tomllib.loads(text)
+        _check_names(document, Plan)
+        for table in document.get("tables", ()):
+            _check_names(table, TablePlan)
+            table["durability"] = Durability[str(table["durability"]).upper()]
+        for entry in document.get("distances", ()):
+            _check_names(entry, Distance)
+        for entry in document.get("faults", ()):
+            _check_names(entry, PlannedFault)
+        for entry in document.get("work", ()):
+            _check_names(entry, PlannedWork)
+        plan = msgspec.convert(document, Plan)
+        check_config(plan.config)
+    except KeyError as error:
+        raise PlanInvalid(f"what is {error}?") from error
+    except (tomllib.TOMLDecodeError, msgspec.ValidationError, SettingsInvalid) as error:
+        raise PlanInvalid(str(error)) from error
+    _check(plan)
+    return plan
+
+
+def _check_names(document: dict[str, Any], kind: type[Any]) -> None:
+    known = [field.name for field in fields(kind)]
+    for name in document:
+        if name not in known:
+            raise PlanInvalid(f"nothing is called {name!r} there; there are {', '.join(known)}")
+
+
+def _check(plan: Plan) -> None:
+    """Raise ``PlanInvalid`` for values that the types allow and the simulator does not."""
+    names = [table.name for table in plan.tables]
+    if not names or names[0] != "default" or len(dict.fromkeys(names)) < len(names):
+        raise PlanInvalid("the first table must be the default one, and no two may have one name")
+    if not 1 <= plan.n <= plan.members <= 26:
+        raise PlanInvalid("n must be between 1 and the members, and these at most 26")
+    for table in plan.tables:
+        if not (1 <= table.r <= plan.n and 1 <= table.w <= plan.n):
+            raise PlanInvalid(f"r and w of {table.name} must be between 1 and n")
+    if plan.work and plan.clients < 1:
+        raise PlanInvalid("somebody must do the work: clients is 0")
+    for name in ABOVE_0:
+        if getattr(plan, name) < 1:
+            raise PlanInvalid(f"{name} must be above 0")
+    for name in FROM_0_ON:
+        if getattr(plan, name) < 0:
+            raise PlanInvalid(f"{name} must not be below 0")
+    if not all(ZONE_NAME.fullmatch(zone) for zone in plan.zones):
+        raise PlanInvalid(f"zones are not named so: {', '.join(plan.zones)}")
+    if not all(MEMBER_NAME.fullmatch(region) for region in plan.regions if region):
+        raise PlanInvalid(f"regions are not named so: {', '.join(plan.regions)}")
+    for distance in plan.distances:
+        if not {distance.zone, distance.other} <= {*plan.zones, *plan.regions}:
+            raise PlanInvalid(f"nobody is in one of {distance.zone} and {distance.other}")
+        if distance.delay < 0:
+            raise PlanInvalid("the delay of a distance must not be below 0")
+    for work in plan.work:
+        if work.kind not in (*KINDS, DROP) or work.table not in names:
+            raise PlanInvalid(f"no client can {work.kind} in {work.table}")
+    for fault in plan.faults:
+        if fault.kind not in FAULTS:
+            raise PlanInvalid(f"no fault is called {fault.kind}; there are {', '.join(FAULTS)}")
+        if min(fault.at, fault.duration) < 0:
+            raise PlanInvalid(f"at and duration of {fault.kind} must not be below 0")
+    for point in plan.points:
+        if point not in POINTS:
+            raise PlanInvalid(f"no fault point is called {point}")

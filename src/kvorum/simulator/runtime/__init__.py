@@ -1,0 +1,1 @@
+"""Simulated time, machines, disks and networks."""

@@ -1,0 +1,102 @@
+"""The network side of a simulated client: a session of the real client library on virtual time."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from mypy_extensions import mypyc_attr
+
+from kvorum.client.core.connection_pool import Shell
+from kvorum.client.core.session import Session
+from kvorum.client.net.addresses import Address
+from kvorum.client.ops.requests import Request
+from kvorum.simulator.runtime.network import Attempt, End, Receiver
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+SHELL_START: Final = 1_000_000_000  # a client's steady clock when its world begins
+
+
+class Channel(Receiver):
+    """One connection of a client."""
+
+    __slots__ = ("attempt", "client", "end", "number")
+
+    def __init__(self, client: "SimulatedShell", number: int, target: int) -> None:
+        self.client = client
+        self.number = number
+        self.end: End | None = None
+        self.attempt: Attempt = client.world.network.connect(client.host, target, self)
+
+    def on_connected(self, end: End) -> None:
+        self.end = end
+        self.client.call_session(lambda session: session.on_opened(self.number))
+
+    def on_refused(self, cause: str) -> None:
+        self.client.channels.pop(self.number, None)
+        self.client.call_session(lambda session: session.on_closed(self.number, cause, True))
+
+    def on_data(self, data: bytes) -> None:
+        self.client.call_session(lambda session: session.on_received(self.number, data))
+
+    def on_end(self, cause: str) -> None:
+        self.client.channels.pop(self.number, None)
+        self.client.call_session(lambda session: session.on_closed(self.number, cause))
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class SimulatedShell(Shell):
+    """One client's session, and its connections from a host of its own."""
+
+    def __init__(
+        self, world: "World", host: int, addresses: list[Address], client_id: bytes, timeout: int,
+        software: str = "",
+    ) -> None:  # fmt: skip
+        self.world = world
+        self.host = host
+        self.channels: dict[int, Channel] = {}
+        self.now = SHELL_START
+        self._wakes_at = -1
+        self.session = Session(self, addresses, client_id, software, timeout)
+
+    def ask(self, request: Request[Any], then: Callable[[], None]) -> None:
+        """Submit a request; when it is done, ``then`` is called behind the session."""
+        request.on_done = partial(self.world.schedule.after, 0, then)
+        self.call_session(lambda session: session.submit(request))
+
+    # For the session.
+
+    def open(self, channel: int, address: Address, turn: int) -> None:
+        target = self.world.member_at(address)
+        self.channels[channel] = Channel(self, channel, target)
+
+    def send(self, channel: int, frame: bytes) -> None:
+        found = self.channels.get(channel)
+        if found is not None and found.end is not None:
+            if self.world.story is not None:
+                self.world.story.sent(found.end, frame)
+            found.end.send(frame)
+
+    def close(self, channel: int) -> None:
+        found = self.channels.pop(channel, None)
+        if found is not None:
+            found.attempt.given_up = True
+            if found.end is not None:
+                found.end.close()
+
+    def call_session(self, job: Any) -> None:
+        """Call the session, and see to it that it is called again when something falls due."""
+        self.now = SHELL_START + self.world.schedule.now
+        job(self.session)
+        deadline = self.session.next_deadline()
+        if deadline >= 0:
+            due = deadline - SHELL_START
+            if self._wakes_at < 0 or due < self._wakes_at:
+                self._wakes_at = max(due, self.world.schedule.now)
+                self.world.schedule.at(self._wakes_at, self._advance, self._wakes_at)
+
+    def _advance(self, due: int) -> None:
+        if self._wakes_at == due:
+            self._wakes_at = -1
+            self.call_session(lambda session: session.advance())

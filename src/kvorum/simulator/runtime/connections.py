@@ -1,0 +1,255 @@
+"""The connections of a simulated node: it takes bytes in its next turn, and sends when a turn ends.
+
+The sessions are those that the server runs, and so is what keeps connections to other members
+(``protocol/connections``).
+"""
+
+from typing import TYPE_CHECKING
+
+from kvorum.protocol.connections.inbound import AcceptedSession
+from kvorum.protocol.connections.outbound import open_session
+from kvorum.protocol.connections.peer_connector import Connector, Peers
+from kvorum.protocol.connections.session import LARGE_FRAME, Session, SessionConnection
+from kvorum.simulator.runtime.network import Attempt, End, Receiver
+from kvorum.wire.codec import MessageInvalid
+from kvorum.wire.framing import ANSWERS, BATCH, PUT, FrameInvalid
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.process import Process
+
+
+def messages_in(payload: bytes) -> int:
+    """Return how many messages a frame holds: each request and answer in a batch counts."""
+    if payload[0] in (BATCH, ANSWERS):
+        return int.from_bytes(payload[2:4], "little")  # The head of both counts the entries.
+    return 1
+
+
+class Connection(SessionConnection, Receiver):
+    """The process's side of one connection."""
+
+    __slots__ = ("gone", "output", "process", "session", "socket")
+
+    session: Session
+
+    def __init__(self, process: "Process", output_bytes_max: int) -> None:
+        super().__init__(output_bytes_max)
+        self.process = process
+        self.socket: End | None = None
+        self.output: list[bytes] = []
+        self.gone = False  # nothing is sent any more, not even queued frames
+
+    # From the network, between turns.
+
+    def on_connected(self, end: End) -> None:
+        self.socket = end
+        self.process.arrived(self, self.begin, b"")
+
+    def on_refused(self, cause: str) -> None:
+        self.process.arrived(self, self.finish, b"")
+
+    def on_data(self, data: bytes) -> None:
+        self.process.arrived(self, self.take_in, data)
+
+    def on_end(self, cause: str) -> None:
+        self.process.arrived(self, self.finish, b"")
+
+    # Within a turn.
+
+    def begin(self, data: bytes) -> None:
+        self.session.begin()
+
+    def take_in(self, data: bytes) -> None:
+        session = self.session
+        try:
+            payloads = session.reader.feed(data)
+            for payload in payloads:
+                self.note(payload)
+            session.handle_frames(payloads)
+        except (FrameInvalid, MessageInvalid) as error:
+            session.on_invalid(str(error), data)
+
+    def note(self, payload: bytes) -> None:
+        """Count the cost of a frame that has arrived."""
+        self.process.messages += messages_in(payload)
+
+    def finish(self, data: bytes) -> None:
+        """Act on the end of the connection, or on a refusal."""
+        self.gone = True
+        self.output = []
+        self.closed = True
+        self.on_closed()
+
+    def on_closed(self) -> None:
+        self.session.on_closed()
+
+    # For the session and the node.
+
+    def send(self, frame: bytes) -> None:
+        if not self.dirty:
+            self.dirty = True
+            self.process.unsent.append(self)
+        self.output.append(frame if len(frame) <= LARGE_FRAME else self.weigh(frame))
+
+    def send_all(self, frames: list[bytes]) -> None:
+        if not self.dirty:
+            self.dirty = True
+            self.process.unsent.append(self)
+        self.output += frames
+
+    @property
+    def unsent(self) -> int:
+        """0: this network takes everything at once."""
+        return 0
+
+    def pause_reading(self) -> None:
+        """Do nothing: the session holds what arrives meanwhile."""
+
+    def resume_reading(self) -> None: ...
+
+    def put_off(self) -> None:
+        self.process.put_off[self] = None
+
+    def go_on(self) -> None:
+        """Have the session take what it holds: all that arrived before is taken."""
+
+    def flush(self) -> None:
+        """Send the output of this turn."""
+        self.dirty = False
+        self.large_output = 0
+        output, self.output = self.output, []
+        if self.socket is not None and not self.gone:
+            story = self.process.world.story
+            if story is not None:
+                for frame in output:
+                    story.sent(self.socket, frame)
+            self.socket.send(b"".join(output))
+
+    def end(self) -> None:
+        if self.closed:
+            return
+        self.closed = True
+        self.on_closed()
+        if self.dirty:
+            self.process.close_after_turn.append(self)
+        else:
+            self.hang_up()
+
+    def hang_up(self) -> None:
+        self.gone = True
+        if self.socket is not None:
+            self.socket.close()
+
+    def abort(self) -> None:
+        self.output = []
+        if not self.closed:
+            self.closed = True
+            self.on_closed()
+        self.hang_up()
+
+    def cut_off(self, reason: str) -> None:
+        if not self.closed:
+            self.process.env.report("client_cut_off", peer=self.peer_name(), reason=reason)
+            self.abort()
+
+    def peer_name(self) -> str:
+        return "" if self.socket is None else f"host {self.socket.other.host}"
+
+
+class Outgoing(Connection):
+    """A connection that this process opens to another member."""
+
+    __slots__ = ("attempt", "connector")
+
+    def __init__(self, process: "Process", connector: Connector) -> None:
+        super().__init__(process, process.config.peer_queue_bytes_max)
+        self.connector = connector
+        self.session = open_session(self, connector)
+        self.attempt: Attempt = process.world.network.connect(
+            process.machine.member, connector.member.id, self, connector.peers.pause
+        )
+
+    @property
+    def is_held_up(self) -> bool:
+        socket = self.socket
+        if socket is None or not socket.held_up:
+            return False
+        if not socket.path.cuts and self.process.env.faults.hit("connection.goes_on"):
+            socket.go_on()
+        return True
+
+    def begin(self, data: bytes) -> None:
+        super().begin(data)
+        self.connector.on_connected(self)
+
+    def on_refused(self, cause: str) -> None:
+        self.process.arrived(self, lambda _: self.connector.on_failed(self, cause, True), b"")
+
+    def on_closed(self) -> None:
+        self.attempt.given_up = True
+        super().on_closed()
+
+
+class SimulatedPeers(Peers):
+    """All connections of a process to other members."""
+
+    def __init__(self, process: "Process") -> None:
+        super().__init__(process.node)
+        self._process = process
+        me = process.machine.member
+        self.keep([each for each in process.node.ring.topology.members if each.id != me])
+
+    def dial(self, connector: Connector) -> SessionConnection:
+        return Outgoing(self._process, connector)
+
+
+class Accepted(Connection):
+    """A connection that a member or client has opened to this process.
+
+    ``puts`` has the put id of each request number, so that answers can be judged when they leave.
+    """
+
+    __slots__ = ("accepted", "puts")
+
+    accepted: AcceptedSession
+
+    def __init__(self, process: "Process", end: End) -> None:
+        super().__init__(process, process.config.client_output_bytes_max)
+        self.accepted = AcceptedSession(process.accepted, self)
+        self.session = self.accepted
+        self.socket = end
+        self.puts: dict[int, bytes] = {}
+        end.owner = self
+
+    def note(self, payload: bytes) -> None:
+        super().note(payload)
+        if self.accepted.is_greeted and not self.accepted.is_member:
+            self.process.world.witness.on_client_frame(self, payload)
+        if payload[0] == PUT:
+            self.process.world.witness.on_put_comes(self, payload)
+
+    def proven_name(self) -> str | None:
+        """Return what a certificate would say of the host at the other end."""
+        if self.process.accepted.access is None or self.socket is None:
+            return None
+        caller = self.process.world.everybody.get(self.socket.other.host)
+        return "" if caller is None else caller.name
+
+    def go_on(self) -> None:
+        if not self.closed:
+            self.take_in(b"")
+            self.accepted.read_on()
+
+    def weigh(self, frame: bytes) -> bytes:
+        return self.accepted.weigh(frame)
+
+    def flush(self) -> None:
+        if not self.gone:
+            self.process.world.witness.on_frames_leave(self, self.output)
+        if self.puts and not self.gone:
+            witness = self.process.world.witness
+            for frame in self.output:
+                witness.on_answer_leaves(self.process, self, frame)
+        super().flush()
+        if self.accepted.held:
+            self.put_off()

@@ -1,0 +1,342 @@
+"""The computer of one member: its disk, its clock, and the faults that can happen to them.
+
+Disk and engine outlive the processes; a power loss destroys what was not synced. The wall clock can
+be wrong and can jump. A process that dies is started again by the fault that ended it, or at the
+end of the run.
+"""
+
+from collections.abc import Callable
+from random import Random
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.key_hashing import SPACE_RECORDS
+from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG
+from kvorum.protocol.replicas.catch_up import note_first_store
+from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.runtime.disk import Disk
+from kvorum.simulator.runtime.fault_points import SimulatedFaults
+from kvorum.simulator.runtime.process import Process
+from kvorum.storage.engine import SCAN_BYTES, EngineFull, Ranges, Rows, StorageError
+from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
+from kvorum.storage.store import open_store
+from kvorum.storage.wal_replay import segment_number
+
+if TYPE_CHECKING:
+    from kvorum.simulator.checks.key_history import Copy
+    from kvorum.simulator.simulation import World
+
+EPOCH: Final = 1_767_225_600_000_000  # wall time when a world begins: 2026-01-01
+START_RETRY: Final = 300_000  # before a failed start is repeated
+PLENTY: Final = 1 << 40
+
+
+class SimulatedEngine(DurableMemoryEngine):
+    """An engine whose contents survive a crash, and that can be out of space or away."""
+
+    __slots__ = ("_machine", "full")
+
+    def __init__(self, machine: "Machine") -> None:
+        super().__init__()
+        self._machine = machine
+        self.full = False
+
+    def get(self, key: bytes) -> bytes | None:
+        if SPACE_RECORDS <= key < BEYOND_HINTS:
+            self._may_be_away()
+        return super().get(key)
+
+    def scan(
+        self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
+    ) -> Rows:
+        if lo.startswith(SPACE_LOG):
+            self._may_be_away()
+        return super().scan(lo, hi, limit, reverse, most_bytes)
+
+    def _may_be_away(self) -> None:
+        machine = self._machine
+        process = machine.process
+        if process is not None and not process.judged and machine.faults.hit("engine.comes_back"):
+            raise EngineFull("")
+
+    def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
+        if self.full:
+            raise EngineFull("the engine has no room")
+        super().commit(drops, deletes, puts)
+
+
+class Snapshot(NamedTuple):
+    """The state of a machine's disk at one moment, as a backup that can be restored."""
+
+    disk: Disk
+    records: dict[bytes, bytes]
+    taken_at: int
+    losses: list[tuple[int, int]]  # that the disk had suffered by then
+
+
+class Machine:
+    """One computer; ``process`` is the node that runs on it."""
+
+    def __init__(self, world: "World", member: int, volatile: bool, topology: Topology) -> None:
+        """``topology`` is what its node is started with; the one in its store may be newer."""
+        self.world = world
+        self.member = member
+        self.topology = topology
+        own = next(each for each in topology.members if each.id == member)
+        self.name, self.region = own.name, own.region
+        self.volatile = volatile
+        self.random = world.schedule.random_for(f"machine/{member}")
+        self.disk = Disk()
+        self.engine: MemoryEngine = SimulatedEngine(self)
+        self.faults = SimulatedFaults(self)
+        self.process: Process | None = None
+        self.founding = False  # neither this disk nor another one of it has been in use
+        self.wanted = True  # it shall run; after a death somebody starts it again
+        self.has_left = False  # the cluster does not need it any more
+        self.is_given_up = False  # its region counts as lost
+        self.paused = False
+        self.when_resumed: list[Callable[[], None]] = []
+        self.skew = 0  # of the wall clock, in microseconds
+        self.slowness = 1  # of the disk
+        self.copies: list[Copy] = []
+        self.took: dict[int, int] = {}  # by partition: when it last became a taker
+        self._followed: list[tuple[int, Topology]] = []  # when each was put in force here
+        self.let_go: dict[int, int] = {}  # by partition: the epoch in which it last held nothing
+        self.touched_at = -1  # when its last process ended
+        self.power_lost_at = -1
+        self.log_damaged = False  # a bit of the log was flipped
+        self.losses: list[tuple[int, int]] = []  # moments: written after, lost at
+        self.destroyed_at = -1  # when the disk last lost synced data
+
+    def put_in_force(self, topology: Topology) -> None:
+        """Note the topology that its node follows from now on."""
+        self._followed.append((self.world.schedule.now, topology))
+
+    def fewest_owners(self, key: bytes, since: int) -> int:
+        """Return how many owners of a key its node has known at least since a moment."""
+        rings = [Ring(topology, self.member) for at, topology in self._followed if at >= since]
+        before = [topology for at, topology in self._followed if at < since]
+        rings.append(Ring(before[-1] if before else self.topology, self.member))
+        return min(len(ring.owners_of_engine_key(key)) for ring in rings)
+
+    def draw(self, size: int) -> bytes:
+        return self.world.schedule.random_for(f"ids/{self.member}").randbytes(size)
+
+    def wall(self) -> int:
+        return EPOCH + self.world.schedule.now + self.skew
+
+    def tell(self, text: str) -> None:
+        self.world.schedule.tell(f"{self.name}: {text}")
+
+    def sync_delay(self) -> int:
+        base = self.world.plan.disk_delay
+        if self.world.plan.steady:
+            return base * self.slowness
+        delay = base // 2 + self.random.randrange(base)
+        if self.random.random() < 0.02:
+            delay *= 10
+        return delay * self.slowness
+
+    def stored(self, key: bytes) -> bytes | None:
+        """Return the entry of a key in the node's store, None if there is none or it is down."""
+        return self.process.stored(key) if self.process is not None else None
+
+    # Starts and stops.
+
+    def start(self) -> None:
+        """Start the node unless it runs; try again later if the start fails."""
+        if not self.wanted:
+            return
+        if self.process is not None and self.process.stopping is not None:
+            self.stop_clean()  # No pending start is needed any more.
+        if self.process is not None:
+            return
+        world = self.world
+        plan = world.plan
+        world.network.power_on(self.member)
+        if self.volatile:
+            self.engine = MemoryEngine()
+        try:
+            store = open_store(
+                None if self.volatile else self.disk,
+                self.engine,
+                cluster_id=world.ring.cluster_id,
+                member_id=self.member,
+                member_name=self.name,
+                draw=self.draw,
+                freeze_bytes=plan.freeze_bytes,
+                limit_bytes=plan.limit_bytes,
+                faults=self.faults,
+            )
+        except OSError as error:
+            self.tell(f"cannot start: {error}")
+            world.count("starts that failed")
+            world.schedule.after(START_RETRY, self.start)
+            return
+        except StorageError as error:
+            if self.log_damaged:
+                self.tell(f"gets a new disk: {error}")
+                world.count("damaged logs noticed")
+                self.wipe()
+                self.start()
+                return
+            world.fail(f"no start: {self.name}: {error}")
+            self.wanted = False
+            return
+        topology = newest_topology(store, self.topology)
+        if self.founding:
+            note_first_store(store, Ring(topology))
+            self.founding = False
+        if all(each.id != self.member for each in topology.members):
+            self.tell("does not start: it has left the cluster")
+            self.wanted = False
+            self.has_left = True
+            world.schedule.after(0, world.depart, self)
+            return
+        self.tell(
+            f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
+        )
+        self.log_damaged = False
+        world.witness.on_start(self)
+        self.process = process = Process(self, store, plan.config)
+        process.begin()
+
+    def kill(self) -> None:
+        """Kill the process; its files stay as they are."""
+        self._end(power=False)
+
+    def restart_if_failed(self) -> None:
+        """Restart the process if its store has failed, as an operator would."""
+        if self.process is not None and self.process.store.failed:
+            self.kill()
+        self.start()
+
+    def lose_power(self) -> None:
+        """Stop the machine; some or all of what was not synced is lost."""
+        self._end(power=True)
+        self.disk.crash(self.random)
+        self.world.network.power_off(self.member)
+
+    def _end(self, power: bool) -> None:
+        process = self.process
+        self.paused = False
+        self.when_resumed.clear()
+        self.touched_at = self.world.schedule.now
+        self.world.witness.on_death(self, power)
+        if power:
+            self.power_lost_at = self.world.schedule.now
+        if process is None:
+            return
+        self.tell("loses power" if power else "is killed")
+        process.leave(power)
+        process.store.close_abruptly()
+        self.process = None
+
+    def stop(self) -> None:
+        """Stop the node as an operator does; open requests are answered first."""
+        if self.process is not None and not self.paused:
+            self.process.stop()
+
+    def stop_clean(self) -> bool:
+        """Stop the node cleanly at once; return False if it could not write the marker."""
+        process = self.process
+        if process is None or self.paused:
+            return False
+        clean = process.stop_clean()
+        self.tell("stops cleanly" if clean else "stops, without a marker")
+        self.touched_at = self.world.schedule.now
+        self.world.witness.on_death(self, False)
+        self.process = None
+        if self.has_left:
+            self.world.depart(self)
+        return clean
+
+    def pause(self) -> None:
+        self.paused = True
+
+    def resume(self) -> None:
+        """Resume a paused process, unless the machine is meant to stay away."""
+        if self.wanted and self.paused:
+            self.paused = False
+            jobs, self.when_resumed = self.when_resumed, []
+            if self.process is not None:
+                self.process.wake(self.world.schedule.now)
+            for job in jobs:
+                job()
+
+    # Faults of the disk.
+
+    def wipe(self) -> None:
+        """Replace the disk by an empty one; no process may run."""
+        assert self.process is None
+        self.disk = Disk()
+        self.log_damaged = False
+        self.engine = SimulatedEngine(self)
+        self._destroyed()
+
+    def snapshot(self, image: bool = False) -> Snapshot:
+        """Return the disk's present state, without writes that are not in the log.
+
+        ``image`` is as in ``Disk.copied``.
+        """
+        moment = self.world.schedule.now
+        process = self.process
+        if process is not None and process.store.written_position < process.store.position:
+            moment = process.logged_at
+        return Snapshot(self.disk.copied(image), dict(self.engine.records), moment, self.losses[:])
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Replace the disk's state by an older one, as a restored backup does."""
+        assert self.process is None
+        self.disk = snapshot.disk
+        self.log_damaged = False
+        self.disk.free_bytes = PLENTY
+        self.engine = SimulatedEngine(self)
+        self.engine.commit([], [], sorted(snapshot.records.items()))
+        self.losses = snapshot.losses[:]  # The backup may have what was lost later.
+        self._destroyed(snapshot.taken_at)
+        self.world.renewal.end(self.region, snapshot.taken_at)
+
+    def flip_log_bit(self, random: Random) -> str:
+        """Flip a bit in the log of a node that is down; return where."""
+        assert self.process is None
+        names = [name for name in self.disk.names() if segment_number(name) >= 0]
+        if not names:
+            return ""
+        name = random.choice(names)
+        at = self.disk.flip(name, random)
+        self.log_damaged = True
+        self._destroyed()
+        return f"{name} at {at}"
+
+    def _destroyed(self, since: int = -1) -> None:
+        """Note that the disk has lost everything written after a moment."""
+        now = self.world.schedule.now
+        self.destroyed_at = now
+        self.losses.append((since, now))
+        self.world.witness.on_destroyed(self, since=since)
+
+    def has_lost(self, moment: int) -> bool:
+        """Return whether the disk has lost what was written at this moment."""
+        return any(since < moment <= until for since, until in self.losses)
+
+    def has_forgotten(self, moment: int) -> bool:
+        """Return whether what was written at this moment is lost, from disk or memory."""
+        return self.has_lost(moment) or (self.volatile and self.touched_at >= moment)
+
+    def took_over(self, key: bytes, since: int) -> bool:
+        """Return whether it has become a taker of the key since then, or is none any more.
+
+        What it had before is in a hint, or gone to others, until it has caught up.
+        """
+        return self.took.get(self.world.ring.partition_of_engine_key(key), -1) >= since
+
+    def rot(self, key: bytes) -> None:
+        """Flip a bit of one record in the engine."""
+        stored = bytearray(self.engine.records[key])
+        at = self.random.randrange(len(stored))
+        stored[at] ^= 1 << self.random.randrange(8)
+        self.engine.records[key] = bytes(stored)
+        self.destroyed_at = self.world.schedule.now
+        self.world.witness.on_destroyed(self, SPACE_RECORDS + key[1:])

@@ -1,0 +1,427 @@
+"""One run of a simulated node: the real node, store and links, driven in turns.
+
+A turn sets the clocks, takes what has arrived, fires the timers that are due, and ends with one log
+write and each connection's output. Syncs take virtual time, and end in a turn of their own that
+sends durability marks. Frozen overlays move into the engine between turns. A process can be killed
+at any point, also while a turn ends.
+
+A turn takes no virtual time unless the plan gives work a cost. Then messages and background work
+delay the turn's end: until then nothing of it is in the log or sent, and whatever arrives waits for
+the next turn.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.config import NodeConfig
+from kvorum.features.registry import PARTS
+from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Topology
+from kvorum.protocol.connections.authorization import Access
+from kvorum.protocol.connections.inbound import STOPPED, AcceptedSessions, CleanStop
+from kvorum.protocol.connections.session import RefusedWrites
+from kvorum.protocol.environment import Environment
+from kvorum.protocol.node import Node
+from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.runtime.connections import Accepted, Connection, Outgoing, SimulatedPeers
+from kvorum.simulator.runtime.disk import Moment
+from kvorum.simulator.runtime.network import End
+from kvorum.simulator.workloads.key_value import SECRET
+from kvorum.storage.engine import EngineFull
+from kvorum.storage.flush import Commit
+from kvorum.storage.store import Store
+from kvorum.storage.wal import SyncTicket
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.machine import Machine
+
+MOVE_DELAY: Final = 200  # between two slices on their way into the engine
+FULL_PAUSE: Final = 100_000
+
+NEVER: Final = ("bad_frames", "client_cut_off")  # reports that no fault explains
+ALIVE: Final = 0
+DIES_BEFORE_LOG: Final = 1
+DIES_AFTER_LOG: Final = 2
+DIES_HALF_FLUSHED: Final = 3
+
+
+class ProcessDied(Exception):
+    """Raised within a turn when the process is killed there."""
+
+
+class SimulatedEnvironment(Environment):
+    """The environment of one simulated process."""
+
+    def __init__(self, process: "Process") -> None:
+        self._process = process
+        machine = process.machine
+        super().__init__(process.config)
+        self.now = process.steady()
+        self.wall = machine.wall()
+        self.random = machine.random
+        self.faults = machine.faults
+        others = [each for each in process.topology.members if each.id != machine.member]
+        most = process.config.mesh_members_max
+        self.on_topology(others, members_on_call(process.topology, machine.member, most))
+
+    def random_of(self, part: str) -> Random:
+        machine = self._process.machine
+        return machine.world.schedule.random_for(f"machine/{machine.member}/{part}")
+
+    def entropy(self, size: int) -> bytes:
+        return self._process.machine.draw(size)
+
+    def report(self, event: str, **detail: Any) -> None:
+        machine = self._process.machine
+        if machine.world.story is not None:
+            machine.world.story.reported(machine.name, event, detail)
+        self._process.machine.tell(f"{event} {detail}" if detail else event)
+        if event in NEVER:
+            self._process.complain(f"{event}: {detail}")
+        if event == "generations_adopted":
+            machine.world.checks.on_generations_adopted(self._process)
+        if event == "topology_in_force":
+            machine.world.on_topology(machine, self._process.node.ring.topology)
+
+    def leave(self, reason: str) -> None:
+        machine = self._process.machine
+        if machine.wanted:
+            machine.tell(f"leaves: {reason}")
+            machine.wanted = False
+            machine.has_left = True
+            machine.world.schedule.after(0, machine.stop)
+
+    def stop(self, reason: str) -> None:
+        self._process.complain(f"the node stopped itself: {reason}")
+
+
+class Process:
+    """One run of a node, from the opening of its store to its death or clean stop."""
+
+    def __init__(self, machine: "Machine", store: Store, config: NodeConfig) -> None:
+        self.machine = machine
+        self.world = machine.world
+        self.schedule = machine.world.schedule
+        self.config = config
+        self.store = store
+        self.alive = True
+        self.stopping: CleanStop | None = None
+        self.held: dict[bytes, int] = {}  # dot -> log position at which it came in
+        self.hints_shed = 0  # evictions counted when a hint was last removed
+        self.judged = False  # a judge reads its store, which no fault may disturb
+        self.dies = ALIVE  # where in its next turn it will be killed
+        self.peers: SimulatedPeers  # from ``begin`` on
+        self.unsent: list[Connection] = []
+        self.put_off: dict[Connection, None] = {}  # until all that has arrived is taken in
+        self.close_after_turn: list[Connection] = []
+        self._inbox: list[tuple[Connection, Callable[[bytes], None], bytes]] = []
+        self._turn_at = -1
+        self._syncing: SyncTicket | None = None
+        self._sync_is_slow = False  # the sync under way began on a slow disk
+        self._moving = False
+        self._refused_writes = RefusedWrites()
+        self.logged_at = self.schedule.now  # when the log last took every write
+        self.messages = 0  # taken in so far
+        self._in_turn = False  # the time that the turn's work takes is not over
+        self._after_turn: list[Callable[[], None]] = []  # events that wait for that
+        self._timer_slack = machine.world.plan.timer_slack
+        self._gather = machine.world.plan.gather
+        self.began_at = self.schedule.now
+        self._started_at = self.schedule.now - machine.random.randrange(1, 1 << 32)
+        self.topology: Topology = newest_topology(store, machine.topology)
+        self.world.witness.watch(self)
+        self.env = SimulatedEnvironment(self)
+        self.node: Node = Node(
+            self.env, store, Ring(self.topology), config, machine.member, PARTS,
+            given=machine.topology,
+        )  # fmt: skip
+        self.accepted: AcceptedSessions = AcceptedSessions(self.node, config)
+        if machine.world.plan.users:
+            self.accepted.access = Access(self.node, (SECRET,), True)
+
+    def stored(self, key: bytes) -> bytes | None:
+        """Return the entry of a key in the store, for a judge."""
+        self.judged = True
+        entry = self.store.get(key)
+        self.judged = False
+        return entry
+
+    def steady(self) -> int:
+        return self.schedule.now - self._started_at
+
+    def moment_of(self, steady: int) -> int:
+        """Return the world's time at which this process's clock showed ``steady``."""
+        return steady + self._started_at
+
+    def complain(self, text: str) -> None:
+        """Fail the world: the node has reported what no fault explains."""
+        self.world.fail(f"{self.machine.name}: {text}")
+
+    def begin(self) -> None:
+        """Accept connections, and open those to other members."""
+        self.world.network.listen(self.machine.member, self._on_accepted)
+        self.env.peers = self.peers = SimulatedPeers(self)
+        topology = self.node.ring.topology
+        if topology.epoch > self.world.ring.epoch:  # The last process died with it on its disk.
+            self.world.on_topology(self.machine, topology)
+        self.wake(self.schedule.now)
+
+    # Connections.
+
+    def _on_accepted(self, end: End) -> None:
+        Accepted(self, end).session.begin()
+
+    def arrived(self, connection: Connection, job: Callable[[bytes], None], data: bytes) -> None:
+        """Queue something for the next turn, unless its connection is closed by then."""
+        if self.alive:
+            self._inbox.append((connection, job, data))
+            self.wake(self.schedule.now + self._gather)
+
+    # Turns.
+
+    def wake(self, time: int) -> None:
+        if self.alive and (self._turn_at < 0 or time < self._turn_at):
+            if time < self.schedule.now:
+                time = self.schedule.now
+            self._turn_at = time
+            self.schedule.at(time, self._turn)
+
+    def _turn(self) -> None:
+        if not self.alive or self._in_turn or self._turn_at != self.schedule.now:
+            return
+        if self.machine.paused:
+            self._turn_at = -1
+            return
+        self.run_turn(None)
+
+    def run_turn(self, result: Callable[[], None] | None) -> None:
+        """Run a turn; ``result`` is that of a finished sync."""
+        env = self.env
+        env.now = self.steady()
+        env.wall = self.machine.wall()
+        messages, units = self.messages, self.node.background.spent
+        overlay = self.store.buffer.bytes
+        try:
+            if result is not None:
+                result()
+            inbox, self._inbox = self._inbox, []
+            for connection, job, data in inbox:
+                if not connection.closed:
+                    job(data)
+            deadline = self.node.next_deadline()
+            if 0 <= deadline <= env.now:
+                self.node.advance()
+            while self.put_off:
+                put_off, self.put_off = self.put_off, {}
+                for connection in put_off:
+                    connection.go_on()
+        except ProcessDied:
+            return
+        self.world.witness.on_turn(self, overlay)
+        plan = self.world.plan
+        cost = (self.messages - messages) * plan.message_cost
+        cost += (self.node.background.spent - units) * plan.unit_cost
+        if cost:
+            self._in_turn = True
+            self._turn_at = self.schedule.now
+            self.schedule.after(cost, self._work_is_done)
+        else:
+            self._finish_turn()
+
+    def _after(self, delay: int, job: Callable[..., object], *arguments: Any) -> None:
+        """Have a job done between two turns, after ``delay`` or as soon as the process can."""
+        self.schedule.after(delay, self._act, job, *arguments)
+
+    def _act(self, job: Callable[..., object], *arguments: Any) -> None:
+        if not self.alive:
+            return
+        if self.machine.paused:
+            self.machine.when_resumed.append(partial(self._act, job, *arguments))
+        elif self._in_turn:
+            self._after_turn.append(partial(self._act, job, *arguments))
+        else:
+            job(*arguments)
+
+    def _work_is_done(self) -> None:
+        if not self.alive:
+            return
+        if self.machine.paused:
+            self.machine.when_resumed.append(self._work_is_done)
+            return
+        self._finish_turn()
+        waiting, self._after_turn = self._after_turn, []
+        for job in waiting:
+            job()
+
+    def _finish_turn(self) -> None:
+        self._in_turn = False
+        try:
+            self._end_turn()
+        except ProcessDied:
+            return
+        self._turn_at = -1
+        if self.unsent or self.env.dirty or self._inbox or self.put_off:
+            self.wake(self.schedule.now + self._gather)
+        else:
+            deadline = self.node.next_deadline()
+            if deadline >= 0:
+                self.wake(deadline + self._started_at + self._timer_slack)
+
+    def _end_turn(self) -> None:
+        if self.dies == DIES_BEFORE_LOG:
+            self._die()
+        logged = self.store.end_turn()
+        if logged:
+            self.logged_at = self.schedule.now
+        if logged and not (self.unsent or self.env.dirty or self.dies or self.close_after_turn):
+            if self.store.position > self.store.durable_position:
+                self.keep_disk_busy()
+            return
+        if not logged:
+            self.world.count("turns not logged")
+            self._refused_writes.on_refused(self.node, self.unsent)
+        elif self.dies == DIES_AFTER_LOG:
+            self._die()
+        env = self.env
+        dirty, env.dirty[:] = list(env.dirty), []
+        for link in dirty:
+            self.peers.write(link, link.take_frames(env.now))
+        unsent, self.unsent[:] = list(self.unsent), []
+        if self.dies == DIES_HALF_FLUSHED:
+            del unsent[len(unsent) // 2 :]
+        for speaker in unsent:
+            speaker.flush()
+        if self.dies:
+            self._die()
+        for finished in self.close_after_turn:
+            finished.hang_up()
+        self.close_after_turn.clear()
+        self.keep_disk_busy()
+
+    def _die(self) -> None:
+        self.machine.kill()
+        raise ProcessDied
+
+    # The disk.
+
+    def keep_disk_busy(self) -> None:
+        """Begin a sync and a move into the engine, if there is anything to do."""
+        buffer = self.store.buffer
+        if buffer.wants_freeze:
+            buffer.freeze()
+        ticket = buffer.begin_sync()
+        if ticket is not None:
+            self._syncing = ticket
+            self._sync_is_slow = self.machine.slowness > 1
+            moment = self.machine.disk.moment()
+            self._after(self.machine.sync_delay(), self._sync_ends, ticket, moment)
+        if buffer.frozen is not None and not self._moving and not buffer.failed:
+            frozen = buffer.committable
+            if frozen is not None:
+                self._moving = True
+                self._after(MOVE_DELAY, self._move, Commit(buffer.engine, frozen))
+
+    @property
+    def syncs_slowly(self) -> bool:
+        """Whether a sync is under way that began on a slow disk."""
+        return self._syncing is not None and self._sync_is_slow
+
+    def _sync_ends(self, ticket: SyncTicket, moment: Moment) -> None:
+        if self._syncing is not ticket:
+            return
+        self._syncing = None
+        error = ""
+        try:
+            self.machine.disk.as_of(moment, ticket.run)
+        except OSError as failure:
+            error = str(failure)
+        self.run_turn(lambda: self._synced(ticket, error))
+
+    def _synced(self, ticket: SyncTicket, error: str) -> None:
+        self.store.buffer.finish_sync(ticket, error)
+        if error:
+            self.world.count("failed syncs")
+            return
+        self.node.on_durable()
+        self.accepted.on_durable()
+
+    def _move(self, commit: Commit) -> None:
+        if not commit.done:
+            try:
+                commit.commit_slice()
+            except EngineFull:
+                self.world.count("engine full")
+                self._after(FULL_PAUSE, self._move, commit)
+                return
+            self._after(MOVE_DELAY, self._move, commit)
+            return
+        self._moving = False
+        self.store.buffer.retire()
+        self.world.count("overlays moved into the engine")
+        self.keep_disk_busy()
+
+    # The end.
+
+    def stop(self) -> None:
+        """Stop as on a signal: answer open requests first."""
+        if self.stopping is None:
+            self.world.network.listen(self.machine.member, None)
+            self.stopping = CleanStop(self.accepted, self.config.stop_timeout_ms * 1000)
+            self._act(self._stop_on)
+
+    def _stop_on(self) -> None:
+        """Run the next step of a clean stop, in a turn of its own."""
+        self.run_turn(self._take_stop_step)
+
+    def _take_stop_step(self) -> None:
+        assert self.stopping is not None
+        pause = self.stopping.advance_stop()
+        if pause == STOPPED:
+            self._after(0, self.machine.stop_clean)
+        else:
+            self._after(pause, self._stop_on)
+
+    def stop_clean(self) -> bool:
+        """Stop at once, with everything on disk and the marker of a clean stop."""
+        if self._in_turn and not self.dies:
+            self._finish_turn()
+        ticket = self._syncing
+        self._syncing = None
+        env = self.env
+        env.now = self.steady()
+        env.wall = self.machine.wall()
+        if ticket is not None:
+            error = ""
+            try:
+                ticket.run()
+            except OSError as failure:
+                error = str(failure)
+            self.store.buffer.finish_sync(ticket, error)
+        self.node.membership.leave()
+        clean = self.store.close_clean(self.node.clock.last, self.node.checkpoint())
+        if clean:
+            for connection in self.peers.connections:
+                assert isinstance(connection, Connection)
+                connection.flush()
+        self.leave(power=False)
+        return clean
+
+    def leave(self, power: bool) -> None:
+        """End the process and its connections, after its death or its machine's."""
+        self.alive = False
+        self.world.network.listen(self.machine.member, None)
+        open_here = [session.connection for session in self.accepted.open]
+        for connection in (*open_here, *self.peers.connections, *self.close_after_turn):
+            assert isinstance(connection, Connection)
+            connection.closed = connection.gone = True
+            if isinstance(connection, Outgoing):
+                connection.attempt.given_up = True
+            if connection.socket is not None:
+                if power:
+                    connection.socket.vanish()
+                else:
+                    connection.socket.close()
+        self.world.add_counters(self)

@@ -1,0 +1,425 @@
+"""A simulated cluster with its clients, on one virtual clock.
+
+A world is made from a plan, which determines everything in it: machines, network, clients and
+faults share nothing with the real world. Each fault registers how it is undone; ``heal`` undoes
+those that remain, so that the end can be judged.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from kvorum.client.net.addresses import Address
+from kvorum.client.results import Found
+from kvorum.model.cluster.regions import entries_of
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import (
+    Member,
+    PartitionEntry,
+    Topology,
+    make_topology,
+    topology_hash,
+)
+from kvorum.simulator.checks.expiry import Expiry
+from kvorum.simulator.checks.history import History
+from kvorum.simulator.checks.invariants import Checks
+from kvorum.simulator.checks.lag import LagChecker
+from kvorum.simulator.checks.liveness import Promptness
+from kvorum.simulator.checks.lost_regions import GivenUp
+from kvorum.simulator.checks.wiped_region import Renewal
+from kvorum.simulator.faults.user_changes import Users
+from kvorum.simulator.observer import Witness
+from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan
+from kvorum.simulator.runtime.machine import Machine
+from kvorum.simulator.runtime.network import Network
+from kvorum.simulator.runtime.process import ALIVE
+from kvorum.simulator.runtime.scheduler import Schedule
+from kvorum.simulator.trace import Trace
+from kvorum.simulator.trace_formatter import Story
+from kvorum.simulator.workloads.atomic_table import Atomic
+from kvorum.simulator.workloads.key_value import SimulatedClient
+
+if TYPE_CHECKING:
+    from kvorum.simulator.faults.membership_changes import Wish
+    from kvorum.simulator.runtime.process import Process
+
+LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
+NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27, 8192)))
+HOSTS: Final = {  # by name
+    name: f"10.0.{number >> 8}.{number & 255}" for number, name in enumerate(NAMES, start=1)
+}
+MANUAL_START_SPREAD_US: Final = 500_000  # from the first node's start to the last one's
+FAILURES_KEPT: Final = 3  # of each checker
+
+
+def checker_of(failure: str) -> str:
+    return failure.partition(":")[0]
+
+
+class Convicted(Exception):
+    """Ends a run early: the checker given as ``until`` has found a failure."""
+
+
+def _members_of(plan: Plan) -> tuple[Member, ...]:
+    """Return the members with which the cluster begins."""
+    return tuple(
+        Member(
+            number + 1, NAMES[number], HOSTS[NAMES[number]], 7401, plan.zone_of(number + 1),
+            region=plan.region_of(number + 1),
+        )
+        for number in range(plan.members)
+    )  # fmt: skip
+
+
+class World:
+    """The cluster, clients and checkers of one plan."""
+
+    def __init__(self, plan: Plan, trace: Trace, until: str = "", is_judged: bool = True) -> None:
+        """Build the world. The run ends at the first failure of the checker ``until``.
+
+        Only one whose clients are the simulator's own can be judged.
+        """
+        self.plan = plan
+        self._until = until
+        self.schedule = Schedule(plan.seed, trace)
+        self.failures: list[str] = []
+        self.counts: Counter[str] = Counter()
+        self.counters: Counter[str] = Counter()  # of all processes, summed up
+        self.faults: Counter[str] = Counter()
+        self.points: Counter[str] = Counter()  # hits of each fault point
+        self.points_open = False  # they are only hit while clients work
+        self.operations = 0
+        self.struck = False  # some fault has happened
+        self.crowded = False  # some write buffer was full
+        self.healed = False  # and none will any more
+        self.network = Network(self.schedule, plan)
+        members = _members_of(plan)
+        default = plan.tables[0]
+        self.founding = make_topology(
+            members, plan.n, plan.partitions, self.schedule.random_for("topology").randbytes(24),
+            default.r, default.w, default.durability,
+        )  # fmt: skip
+        self.ring = Ring(self.founding)  # under the newest topology that any node has
+        self.far_rings = self._make_far_rings()  # the same for each region but the first
+        self.history = History(self)
+        self.checks = Checks(self, self.history)
+        self.witness: Witness = self.history if is_judged else Witness()
+        self.expiry = Expiry(self)
+        self.given_up = GivenUp(self)
+        self.renewal = Renewal(self)
+        self._names = plan.members
+        self.everybody: dict[int, Machine] = {}  # also those that have left
+        for member in members:
+            self.everybody[member.id] = Machine(
+                self, member.id, member.id in plan.volatile, self.founding
+            )
+            self.everybody[member.id].founding = not plan.started_by_hand
+        self.machines = dict(self.everybody)  # the present members
+        self.wishes: list[Wish] = []  # changes of the members that were asked for
+        # By partition: when its next owners were named last, and when they took over.
+        self.moved_at: dict[int, tuple[int, int]] = {}
+        # By partition: when it last came to owners that all keep nothing on a disk, and to which.
+        self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
+        # By epoch: hash of its topology, and which members have put it in force, and when.
+        self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
+        self.story: Story | None = None
+        if trace.keep:
+            self.story = Story(self, lambda text: trace.remark(self.schedule.now, text))
+        self.clients: list[SimulatedClient] = []
+        self.promptness = Promptness(self) if plan.prompt else None
+        self.users = Users(self) if plan.users else None
+        self.atomic = Atomic(self) if any(table.atomic for table in plan.tables) else None
+        self.lag = LagChecker(self)
+        if is_judged and plan.regions:
+            self.lag.start()
+        self._healers: dict[int, Callable[[], None]] = {}
+        self._last_healer = 0
+
+    def pick(self, number: int) -> Machine:
+        """Return the machine with this number, modulo the members: a plan may name more."""
+        members = list(self.machines)
+        return self.machines[members[(number - 1) % len(members)]]
+
+    @property
+    def running(self) -> "list[Process]":
+        """The processes of all members that run."""
+        return [each.process for each in self.machines.values() if each.process is not None]
+
+    def process(self, member: int) -> "Process":
+        """Return the process of a member that runs."""
+        process = self.everybody[member].process
+        assert process is not None
+        return process
+
+    def name_of(self, member: int) -> str:
+        """Return a member's name, also of one that was let in and has not started yet."""
+        if member in self.everybody:
+            return self.everybody[member].name
+        return next(each.name for each in self.ring.topology.members if each.id == member)
+
+    # Members that come and go.
+
+    def new_name(self) -> str:
+        """Return a name that no member has had."""
+        self._names += 1
+        return NAMES[self._names - 1]
+
+    def address_of(self, name: str) -> Address:
+        """Return the address of the member with this name."""
+        return Address(HOSTS[name], 7401)
+
+    def member_at(self, address: Address) -> int:
+        """Return the member at an address, or the last one there; 0 if there was none."""
+        there = [each for each in self.everybody.values() if HOSTS[each.name] == address.host]
+        return there[0].member if there else 0
+
+    def on_topology(self, machine: Machine, topology: Topology) -> None:
+        """Note that a node has put a topology in force; the newest one counts.
+
+        If all who have had a topology lose it with their disks, the founding one is followed anew.
+        """
+        machine.put_in_force(topology)
+        if machine.is_given_up:
+            return  # What is decided there concerns nobody else.
+        document = topology_hash(topology)
+        known, holders = self._topologies.get(topology.epoch, (document, {}))
+        if known != document:
+            if any(not each.has_forgotten(at) for each, at in holders.items()):
+                self.fail(f"forked: two topologies are in force under epoch {topology.epoch}")
+            else:
+                self._begin_anew(topology)
+            holders = {}
+        process = machine.process
+        if process is None or not process.store.failed:  # Otherwise it is in memory alone.
+            holders[machine] = self.schedule.now
+        self._topologies[topology.epoch] = document, holders
+        if topology.epoch > self.ring.epoch:
+            last = {ring.region: ring for ring in (self.ring, *self.far_rings)}
+            for region in topology.regions:
+                for number, entry in enumerate(entries_of(topology, region)):
+                    if entry.epoch > self.ring.epoch:
+                        self._follow_entry(last.get(region), number, entry, topology.epoch)
+            gives_up = topology.removals != self.ring.topology.removals
+            self.given_up.on_topology(self.ring.topology, topology)
+            self.ring.put_in_force(topology)
+            if gives_up:  # Those who were given up may just have let somebody in.
+                self._take_strangers_away()
+            self.far_rings = self._make_far_rings()
+            for region in topology.regions:
+                if region not in last:
+                    self.renewal.begin(region)
+            self.count("topologies decided")
+        self.given_up.heard(machine, topology)
+
+    def _follow_entry(
+        self, last: Ring | None, number: int, entry: PartitionEntry, epoch: int
+    ) -> None:
+        """Note who begins and ends to hold a partition; ``last`` is the region's ring so far."""
+        # Whoever was let in, and never learned of that, has no machine.
+        there, now = self.everybody, self.schedule.now
+        takers = () if last is None else last.takers(number)
+        for member in sorted({*entry.owners, *entry.others} ^ {*takers}):
+            if member in there:
+                there[member].took[number] = now
+        kept = (*entry.owners, *entry.others, *(entry.fallbacks or ()), *entry.keepers)
+        for member in () if last is None else last.holders(number):
+            if member in there and member not in kept:
+                there[member].let_go[number] = epoch
+        if all(owner in there and there[owner].volatile for owner in entry.owners):
+            self.without_disk[number] = now, entry.owners
+        if entry.others:
+            filled_from, _ = self.moved_at.get(number, (0, 0))
+            self.moved_at[number] = (now if entry.next_owners else filled_from, now)
+
+    def _make_far_rings(self) -> list[Ring]:
+        topology = self.ring.topology
+        return [
+            Ring(topology, next(each.id for each in topology.staying if each.region == region))
+            for region in topology.regions
+            if region != self.ring.region
+        ]
+
+    def ring_near(self, member: int) -> Ring:
+        """Return the ring of the region in which a member is or was."""
+        there = self.ring.member(member)
+        region = there.region if there is not None else self.plan.region_of(member)
+        return next((ring for ring in self.far_rings if ring.region == region), self.ring)
+
+    def owners_of(self, engine_key: bytes) -> tuple[int, ...]:
+        """Return the owners of a key in all regions."""
+        owners = self.ring.owners_of_engine_key(engine_key)
+        for ring in self.far_rings:
+            # The first member of a region owns all there, also before it has started.
+            owners += ring.owners_of_engine_key(engine_key)
+        return tuple([owner for owner in owners if owner in self.everybody])
+
+    def has_missed_its_end(self, machine: Machine, partition: int) -> bool:
+        """Return whether a machine has never heard that it was to hold nothing of a partition.
+
+        Reap rounds do not wait for it then, so what it has left may be outdated.
+        """
+        _, heard = self._topologies.get(machine.let_go.get(partition, 0), (b"", {machine: 0}))
+        return machine not in heard
+
+    def _begin_anew(self, topology: Topology) -> None:
+        """Follow a topology that replaces a lost one.
+
+        Members that only the lost one names are strangers now: an operator takes them away.
+        """
+        self.given_up.on_topology(self.ring.topology, topology)
+        self.ring.put_in_force(topology)
+        self._take_strangers_away()
+        self.far_rings = self._make_far_rings()
+
+    def _take_strangers_away(self) -> None:
+        names = {member.id: member.name for member in self.ring.topology.members}
+        strangers = [each for each in self.machines.values() if names.get(each.member) != each.name]
+        for machine in strangers:
+            self.depart(machine)
+            machine.wanted = False
+            self.schedule.after(0, machine.kill)
+            self.schedule.after(0, machine.wipe)
+
+    def agrees_since(self, at: int) -> bool:
+        """Return whether all nodes that run have had the present topology in force since ``at``."""
+        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
+        # A node in memory has begun with the founding one again.
+        return all(
+            each.node.ring.epoch == self.ring.epoch and holders.get(each.machine, 0) <= at
+            for each in self.running
+        )
+
+    @property
+    def has_lost_topology(self) -> bool:
+        """Whether no disk has the newest topology any more."""
+        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
+        return all(each.has_forgotten(at) for each, at in holders.items())
+
+    @property
+    def has_lost_removals(self) -> bool:
+        """Whether regions were given up, and no member has the newest topology any more."""
+        return bool(self.ring.topology.removals) and self.has_lost_topology
+
+    def depart(self, machine: Machine) -> None:
+        """Note that a member has left the cluster, and stopped."""
+        self.machines.pop(machine.member, None)
+        self.count("members left")
+
+    def add_client(
+        self, knows_all: bool = False, only: int = 0, region: str | None = None
+    ) -> SimulatedClient:
+        """Return a new client that knows the addresses of some members, all, or ``only`` one.
+
+        All of them are in one region: ``region``, or that of the client.
+        """
+        client = SimulatedClient(self, FIRST_CLIENT + len(self.clients), knows_all, only, region)
+        self.clients.append(client)
+        client.call_session(lambda session: session.start())
+        return client
+
+    def start(self) -> None:
+        """Start all nodes: together, or one after another if a person starts them."""
+        random = self.schedule.random_for("start")
+        for machine in self.machines.values():
+            if self.plan.started_by_hand:
+                self.schedule.after(random.randrange(MANUAL_START_SPREAD_US), machine.start)
+            else:
+                machine.start()
+
+    # Notes.
+
+    def fail(self, text: str) -> None:
+        """Record a failure that a checker has found."""
+        self.schedule.tell(f"FAILURE {text}")
+        checker = checker_of(text)
+        kept = sum(failure.startswith(checker) for failure in self.failures)
+        if kept < FAILURES_KEPT:
+            seconds, micros = divmod(self.schedule.now, 1_000_000)
+            self.failures.append(f"{text} (at {seconds}.{micros:06d} s)")
+        if checker == self._until:
+            raise Convicted
+
+    def count(self, what: str) -> None:
+        self.counts[what] += 1
+
+    def note_point(self, name: str, machine: str) -> None:
+        """Count a hit of a fault point."""
+        self.struck = True
+        self.points[name] += 1
+        self.schedule.tell(f"fault point {name}: {machine}")
+
+    def add_counters(self, process: "Process") -> None:
+        process.env.counters.quarantined = process.store.buffer.quarantine_count
+        self.counters.update(process.env.counters.snapshot())
+
+    # Faults.
+
+    def until_healed(self, duration: int, heal: Callable[[], None]) -> None:
+        """Undo a fault after ``duration``, or earlier if everything is healed."""
+        self._last_healer += 1
+        number = self._last_healer
+        self._healers[number] = heal
+        self.schedule.after(duration, self._heal_one, number)
+
+    def _heal_one(self, number: int) -> None:
+        heal = self._healers.pop(number, None)
+        if heal is not None:
+            heal()
+
+    def heal(self, what: str = "everything") -> None:
+        """Undo every fault, and start every machine that should run."""
+        self.schedule.tell(f"{what} is healed")
+        self.points_open = False
+        self.healed = True
+        for number in list(self._healers):
+            self._heal_one(number)
+        for machine in [*self.machines.values(), *self.given_up.machines.values()]:
+            machine.resume()
+            machine.skew = 0
+            if machine.process is not None:
+                machine.process.dies = ALIVE
+                if machine.process.store.failed:
+                    machine.kill()
+            machine.start()
+
+    @property
+    def may_forget_tables(self) -> bool:
+        """Whether lost disks or regions may have had the only copies of some table settings."""
+        return self.given_up.may_have_tables or any(
+            one.destroyed_at >= 0 or one.volatile for one in self.everybody.values()
+        )
+
+    def read_behind(self, found: Found) -> list[Machine]:
+        """Return who was read for an answer that may miss writes; nobody for another one."""
+        return [self.everybody[each] for each in found.replicas if found.may_miss_acknowledged]
+
+    @property
+    def may_lie_about_disks(self) -> bool:
+        """Whether a disk was rolled back or damaged, so that marks it gave may be wrong."""
+        return any(fault in self.faults for fault in ("rolled_back_disk", "rot"))
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether a write buffer was full, or a running node has refused for a limit."""
+        return self.crowded or any(each.env.counters.overloads for each in self.running)
+
+    @property
+    def writable(self) -> bool:
+        """Whether every node that should run takes writes, and no slow sync is under way."""
+        for machine in self.machines.values():
+            process = machine.process
+            if machine.wanted and (
+                process is None or process.store.refusal or process.syncs_slowly
+            ):
+                return False
+        return True
+
+    @property
+    def busy(self) -> bool:
+        """Whether any client waits for an answer."""
+        return any(client.pending for client in self.clients)
+
+    def stop(self) -> None:
+        """Add up the counters of the processes that still run."""
+        for process in self.running:
+            self.add_counters(process)

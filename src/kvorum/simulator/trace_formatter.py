@@ -1,0 +1,510 @@
+"""A run as people read it: who stored what, who sent what to whom, in the protocol's words.
+
+Traces and the golden scripts are made of these lines. Dots are written as (actor, counter), and
+an actor by its node's letter: ``a`` for the first actor of node a, ``a2`` for its second, and so
+on. Probes and acks that bring nothing new are left out, as long as they can arrive: there are some
+of them in every second. Nothing here takes part in the run, and none of it is hashed.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.ops.requests import decode_found, decode_stored
+from kvorum.client.results import Found
+from kvorum.features.atomic.raft.append_entries import unpack_rows
+from kvorum.model.cluster.member_status import Belief, Members, is_news
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.records.causal_context import context_seen
+from kvorum.model.records.record import Value, split_values
+from kvorum.model.records.stored_record import record_of
+from kvorum.model.records.version_vector import make_dot
+from kvorum.protocol.replicas.reap_generations import number_of, raised_by
+from kvorum.wire.batch_client import (
+    ENTRY_BYTES,
+    EXTRA_BYTES,
+    HEAD_BYTES,
+    HINT_BYTES,
+    OP_CROSSING,
+    OP_HINT,
+    OP_LOG,
+    OP_PUT,
+    OP_RANGE,
+    OP_RUN,
+    RECORD_BEHIND,
+    SLICE,
+    unpack_entry,
+    unpack_head,
+    unpack_hint,
+)
+from kvorum.wire.batch_client import OK as ANSWERED_OK
+from kvorum.wire.batch_client import RECORD as ANSWERED_RECORD
+from kvorum.wire.client_frames import (
+    FAILURE_HEAD_BYTES,
+    FORWARDED,
+    GET_HEAD_BYTES,
+    TOMBSTONE,
+    PutRequest,
+    unpack_get,
+)
+from kvorum.wire.codec import decode_control
+from kvorum.wire.framing import (
+    ANSWERS,
+    BATCH,
+    CONTROL,
+    GET,
+    GET_OK,
+    HELLO,
+    LENGTH_BYTES,
+    MARK,
+    PUT,
+    PUT_OK,
+    REFUSED,
+    UNKNOWN,
+    WELCOME,
+)
+from kvorum.wire.messages.anti_entropy import (
+    BlocksAnswer,
+    BlocksQuery,
+    EntriesAnswer,
+    EntriesQuery,
+    ExchangeDigest,
+    LeavesAnswer,
+    LeavesQuery,
+    StretchesAnswer,
+    StretchesQuery,
+)
+from kvorum.wire.messages.gossip import (
+    GossipMessage,
+    News,
+    Probe,
+    ProbeAck,
+    ProbeNack,
+    ProbeRelayed,
+    ProbeRequest,
+    PushPull,
+    PushPulled,
+    TopologyChanged,
+    TopologyTold,
+    TopologyWanted,
+)
+from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
+from kvorum.wire.messages.raft import LogClaim, LogVote
+from kvorum.wire.messages.ranges import (
+    RangeAnswer,
+    RangeQuery,
+    decode_slice_answer,
+    decode_slice_query,
+)
+from kvorum.wire.messages.read_your_writes import AfterQuery
+from kvorum.wire.messages.reaping import (
+    GenerationQuery,
+    GenerationState,
+    KeyStatement,
+    ReapCommit,
+    ReapCommitted,
+    ReapDrop,
+    ReapRaise,
+    ReapStatement,
+)
+from kvorum.wire.messages.union import Control
+from kvorum.wire.record_runs import unpack_run
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.network import End
+    from kvorum.simulator.simulation import World
+
+STATUS_NAMES: Final = (
+    "ok", "record", "later", "failed here", "overloaded", "unwritable", "stale generation",
+    "other epoch", "not taken", "elsewhere", "malformed", "not ready", "record, behind",
+    "behind, and holds nothing", "slice", "differs",
+)  # fmt: skip
+VALUE_CHARACTERS: Final = 24
+Host = Callable[[int], str]  # from a member's id to its name
+
+
+class Story:
+    """Tells a world's events, line by line."""
+
+    def __init__(self, world: "World", tell: Callable[[str], None]) -> None:
+        self._world = world
+        self._tell = tell
+        self._keys: dict[bytes, str] = {}
+        self._actors: dict[bytes, str] = {}
+        self._actor_counts: dict[int, int] = {}
+        self.with_gossip = False  # tell what members say and believe of each other, too
+        self.with_lag = False  # whether the probes of lag monitors are told
+
+    # Names.
+
+    def host(self, number: int) -> str:
+        machine = self._world.machines.get(number)
+        if machine is not None:
+            return machine.name
+        for client in self._world.clients:
+            if client.host == number:
+                return client.name
+        return f"client {number}"
+
+    def key(self, key: bytes) -> str:
+        return self._keys.get(key) or key[1:5].hex()
+
+    def dot(self, dot: bytes) -> str:
+        mint = self._world.history.dots.get(dot)
+        if mint is None:
+            return f"({dot.hex()})"
+        name = self._actors.get(dot[:12])
+        if name is None:
+            count = self._actor_counts[mint.member] = self._actor_counts.get(mint.member, 0) + 1
+            name = self.host(mint.member) + (str(count) if count > 1 else "")
+            self._actors[dot[:12]] = name
+        return f"({name},{int.from_bytes(dot[12:], 'big')})"
+
+    def value(self, value: Value) -> str:
+        if value.tombstone:
+            return f"deleted {self.dot(value.dot)}"
+        text = value.data[:VALUE_CHARACTERS].decode("ascii", "replace")
+        return f"{text} {self.dot(value.dot)}"
+
+    def record(self, record: bytes) -> str:
+        values = [Value(encoded) for encoded in split_values(record)]
+        # By their text, since dots are drawn at random.
+        return " | ".join(sorted(self.value(value) for value in values))
+
+    # Events.
+
+    def stored(self, machine: str, key: bytes, record: bytes, note: str) -> None:
+        self._tell(f"{machine}  stores {self.key(key)} = {self.record(record)}{note}")
+
+    def forgotten(self, machine: str, key: bytes, record: bytes) -> None:
+        self._tell(f"{machine}  forgets {self.key(key)} = {self.record(record)}")
+
+    def let_go(self, machine: str, key: bytes, owner: str) -> None:
+        self._tell(f"{machine}  lets go of {self.key(key)} for {owner}")
+
+    def sent(self, end: "End", frame: bytes) -> None:
+        """Note a frame that leaves; what was asked in it can be learned from it."""
+        payload = frame[LENGTH_BYTES:]
+        kind = payload[0]
+        lines: list[str] = []
+        if kind == BATCH:
+            lines = self._batch(payload)
+        elif kind == ANSWERS:
+            lines = self._answers(payload)
+        elif kind == MARK:
+            lines = ["Mark: all that you sent is on disk"]
+        elif kind in (PUT, GET):
+            lines = [self._request(payload)]
+        elif kind in (PUT_OK, GET_OK, REFUSED, UNKNOWN):
+            lines = [self._answer(payload)]
+        elif kind == CONTROL:
+            message = decode_control(payload)
+            line = (
+                _exchange(message)
+                or _claim(message)
+                or _reaping(message, self.key, self.host)
+                or _range(message, self._found)
+                or self._after(message)
+                or self._gossip(message, end)
+                or self._lag(message)
+            )
+            lines = [line] if line else []
+        way = f"{self.host(end.host)} → {self.host(end.other.host)}"
+        cut = "  (cut)" if end.path.cuts else ""
+        for line in lines:
+            self._tell(f"{way} {line}{cut}")
+        if not lines and kind not in (HELLO, WELCOME):
+            self._tell(f"{way} {len(payload)} bytes of control{cut}")
+
+    def _gossip(self, message: Control, end: "End") -> str:
+        if not self.with_gossip or not isinstance(message, GossipMessage):
+            return ""
+        target = self._world.machines.get(end.other.host)
+        process = target.process if target is not None else None
+        members = None
+        if process is not None and not process.machine.paused and not end.path.cuts:
+            members = process.node.members
+        return _gossip(message, members, self.host)
+
+    def _lag(self, message: Control) -> str:
+        if self.with_lag and isinstance(message, LagProbe):
+            return "LagProbe: " + "; ".join(map(_target_state, message.targets))
+        if self.with_lag and isinstance(message, LagReport):
+            return "LagReport: " + "; ".join(
+                f"{progress.missed} missed{', step finished' if progress.finished_task else ''}"
+                for progress in message.targets
+            )
+        return ""
+
+    def reported(self, machine: str, event: str, detail: dict[str, Any]) -> None:
+        """Note what a node has told its operator."""
+        line = _new_belief(event, detail, self.host) if self.with_gossip else ""
+        if line:
+            self._tell(f"{machine}  {line}")
+
+    def _request(self, payload: bytes) -> str:
+        relayed = "  (forwarded)" if payload[1] & FORWARDED else ""
+        if payload[0] == PUT:
+            put = PutRequest(payload)
+            name = self._learn(put.table_id, put.partition_key, put.sort_key)
+            value = put.value[:VALUE_CHARACTERS].decode("ascii", "replace")
+            verb = "Delete" if put.flags & TOMBSTONE else "Put"
+            return f"{verb} {name}{value and ' = '}{value}{relayed}"
+        _, _, key_length, _, _, _, sort_length, table = unpack_get(payload, 0)
+        key_end = GET_HEAD_BYTES + key_length
+        sort_key = payload[key_end : key_end + sort_length]
+        return f"Get {self._learn(table, payload[GET_HEAD_BYTES:key_end], sort_key)}{relayed}"
+
+    def _after(self, message: Control) -> str:
+        """Return the line for a get that must have seen a write: the latest dots that it names."""
+        if not isinstance(message, AfterQuery):
+            return ""
+        name = self._learn(message.table_id, message.partition_key, message.sort_key)
+        actors = context_seen(message.context).runs
+        dots = [self.dot(make_dot(actor, runs[-1][1])) for actor, runs in actors.items()]
+        return f"Get {name} after {', '.join(dots)}"
+
+    def _learn(self, table: bytes, partition_key: bytes, sort_key: bytes) -> str:
+        """Return the name of a key, under which it is told from now on."""
+        name = partition_key.decode("utf-8", "replace")
+        name += f"/{sort_key.decode('utf-8', 'replace')}" if sort_key else ""
+        self._keys[engine_key(self._world.ring.hash_key, table, partition_key, sort_key)] = name
+        return name
+
+    def _batch(self, payload: bytes) -> list[str]:
+        count = unpack_head(payload, 0)[2]
+        lines = []
+        position = HEAD_BYTES
+        for _ in range(count):
+            op, _, key_length, body_length, _, _ = unpack_entry(payload, position)
+            position += ENTRY_BYTES
+            key = payload[position : position + key_length]
+            body = payload[position + key_length : position + key_length + body_length]
+            position += key_length + body_length
+            if op in (OP_PUT, OP_CROSSING):
+                lines.append(f"ReplicaPut {self.key(key)} = {self.record(record_of(body))}")
+            elif op == OP_HINT:
+                record = self.record(record_of(body[HINT_BYTES:]))
+                owner = self.host(unpack_hint(body, 0)[0])
+                lines.append(f"ReplicaPut {self.key(key)} = {record}  (hint for {owner})")
+            elif op == OP_LOG:
+                _, _, before, _, _, _, taken = unpack_rows(body)
+                lines.append(f"LogRows: {len(taken)}{'' if before else ', the first ones'}")
+            elif op == OP_RANGE:
+                lines.append(_slice_question(body))
+            elif op == OP_RUN:
+                rows = unpack_run(body)
+                shown = [f"{self.key(key)} = {self.record(record_of(copy))}" for key, copy in rows]
+                lines.append(f"ReplicaPut {', '.join(shown)}")
+            else:
+                lines.append(f"ReplicaGet {self.key(key)}")
+        return lines
+
+    def _answers(self, payload: bytes) -> list[str]:
+        position = HEAD_BYTES + unpack_head(payload, 0)[2]
+        lines = []
+        for status in payload[HEAD_BYTES:position]:
+            if status == ANSWERED_OK:
+                lines.append("Answer: ok")
+                continue
+            length = int.from_bytes(payload[position : position + 4], "little")
+            position += EXTRA_BYTES
+            body = payload[position : position + length]
+            position += length
+            if status == ANSWERED_RECORD:
+                lines.append(f"Answer: {self.record(body)}")
+            elif status == SLICE:
+                lines.append(f"Answer: {_slice_answer(body, self.record)}")
+            elif status == RECORD_BEHIND:
+                lines.append(f"Answer: {self.record(body)}, behind")
+            else:
+                lines.append(f"Answer: {STATUS_NAMES[status]}")
+        return lines
+
+    def _found(self, found: Found) -> str:
+        shown = sorted(
+            f"{(one.value or b'deleted')[:VALUE_CHARACTERS].decode('ascii', 'replace')} "
+            f"{self.dot(one.dot)}"
+            for one in found.siblings
+        )
+        read = ", ".join(self.host(member) for member in found.replicas)
+        beyond = ", a fallback among them" if found.fallback_read else ""
+        beyond += ", may miss acknowledged writes" if found.may_miss_acknowledged else ""
+        return f"{' | '.join(shown) or 'nothing'}  (read at {read}{beyond})"
+
+    def _answer(self, payload: bytes) -> str:
+        kind = payload[0]
+        if kind == PUT_OK:
+            stored = decode_stored(payload, b"")
+            acks = ", ".join(
+                f"{self.host(ack.member)}: {ack.level}{', fallback' if ack.fallback else ''}"
+                for ack in stored.acks
+            )
+            return f"PutOk ({acks})"
+        if kind == GET_OK:
+            return f"Found {self._found(decode_found(payload))}"
+        text = payload[FAILURE_HEAD_BYTES:].decode("utf-8", "replace")
+        return f"{'Refused' if kind == REFUSED else 'Unknown'}: {text}"
+
+
+def _exchange(message: Control) -> str:
+    """Return the line for a message of an exchange; empty if it is another one."""
+    match message:
+        case ExchangeDigest(known=known, asks=asks):
+            text = "my digest" if known else "no digest yet"
+            text += ", tell me yours" if asks else ""
+        case BlocksQuery(blocks=blocks):
+            text = f"which of {len(blocks)} blocks differ?"
+        case BlocksAnswer(differing=differing, unknown=unknown):
+            text = f"{len(differing)} differ" + (f", {len(unknown)} unknown" if unknown else "")
+        case LeavesQuery(leaves=leaves):
+            text = f"which of {len(leaves)} leaves differ?"
+        case LeavesAnswer(differing=differing, unknown=unknown):
+            text = f"{len(differing)} differ" + (f", {len(unknown)} unknown" if unknown else "")
+        case EntriesQuery(leaves=leaves, keys=keys):
+            text = f"of {len(leaves)} leaves I hold {len(keys)} keys"
+        case EntriesAnswer(wanted=wanted, sent=sent, failed=failed):
+            text = f"sent {sent}, wanted {len(wanted)}" + (f", failed {failed}" if failed else "")
+        case StretchesQuery(leaf=leaf, bounds=bounds):
+            text = f"which of {len(bounds) - 1} stretches of leaf {leaf} differ?"
+        case StretchesAnswer(differing=differing):
+            text = f"{len(differing)} differ"
+        case _:
+            return ""
+    return f"Exchange: {text}"
+
+
+def _claim(message: Control) -> str:
+    """Return the line for a message about who leads a log; empty if it is another one."""
+    if isinstance(message, LogVote):
+        return f"LogVote: {'yes' if message.granted else 'no'}"
+    return "LogClaim" if isinstance(message, LogClaim) else ""
+
+
+def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
+    """Return the line for a gossip message, or an empty string if it is not worth one.
+
+    ``target`` is what the receiver believes now; None if the message cannot arrive.
+    """
+    match message:
+        case Probe():
+            told = target is None or _brings_news(message.news, target)
+            return _news("Probe", message.news, host) if told else ""
+        case ProbeAck():
+            told = target is None or _brings_news(message.news, target)
+            return _news("ProbeAck", message.news, host) if told else ""
+        case ProbeRequest():
+            return _news(f"ProbeRequest of {host(message.target)}", message.news, host)
+        case ProbeRelayed():
+            return _news("ProbeRelayed", message.news, host)
+        case ProbeNack():
+            return "ProbeNack"
+        case PushPull():
+            return _news("PushPull", message.news, host)
+        case PushPulled():
+            return _news("PushPulled", message.news, host)
+        case TopologyTold():
+            return "TopologyTold"
+        case TopologyChanged():
+            return f"TopologyChanged since {message.since}"
+        case TopologyWanted():
+            return f"TopologyWanted since {message.epoch}"
+    return ""
+
+
+def _brings_news(news: News, target: Members) -> bool:
+    held = target.of(news.own.member)
+    return bool(news.beliefs or news.tables) or (held is not None and is_news(held, news.own))
+
+
+def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
+    """Return the line for a report of a new belief; empty if it reports something else."""
+    kind, _, state = event.partition("_")
+    if kind != "member" or "incarnation" not in detail:
+        return ""
+    by = f", says {host(detail['by'])}" if detail["by"] else ""
+    return f"believes {host(detail['member'])} {state} in {detail['incarnation']}{by}"
+
+
+def _news(what: str, news: News, host: Host) -> str:
+    told = [_belief(belief, host) for belief in news.beliefs]
+    told += [f"table {settings.name}" for settings in news.tables]
+    own = f"I am {news.own.state.name.lower()} in {news.own.incarnation}"
+    return f"{what}: {'; '.join([own, *told])}"
+
+
+def _belief(belief: Belief, host: Host) -> str:
+    by = f", says {host(belief.by)}" if belief.by else ""
+    return f"{host(belief.member)} {belief.state.name.lower()} in {belief.incarnation}{by}"
+
+
+def _range(message: Control, shown: Callable[[Found], str]) -> str:
+    """Return the line for a message of a range; ``shown`` puts a record into words."""
+    if isinstance(message, RangeQuery):
+        start, end = _text(message.start), _text(message.end or b"")
+        reverse = " from its end" if message.reverse else ""
+        return f"Range {_text(message.partition_key)} {start}..{end}{reverse}"
+    if isinstance(message, RangeAnswer):
+        rows = [f"{_text(key)}: {shown(decode_found(found))}" for key, found in message.rows]
+        return f"Rows {', '.join(rows) or 'none'}"
+    return ""
+
+
+def _slice_question(body: bytes) -> str:
+    """Return a coordinator's question about a slice in words."""
+    return f"ReplicaRange: I hold {len(decode_slice_query(body).hashes) // 8}"
+
+
+def _slice_answer(payload: bytes, record: Callable[[bytes], str]) -> str:
+    """Return a replica's answer about a slice in words."""
+    answer = decode_slice_answer(payload)
+    parts = [f"{_text(sort_key)} = {record(each)}" for sort_key, each in answer.rows]
+    if answer.lacking:
+        parts.append(f"unknown: {len(answer.lacking)}")
+    return ", ".join(parts) + (", behind" if answer.behind else "")
+
+
+def _text(key: bytes) -> str:
+    return key.decode("utf-8", "replace")
+
+
+def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
+    """Return the line for a message of a reap round; ``key`` and ``host`` give names."""
+
+    def generation(of: int) -> str:
+        return f"generation {number_of(of)} of {host(raised_by(of))}" if of else "the first one"
+
+    match message:
+        case GenerationQuery():
+            text = "where do you stand?"
+        case GenerationState(generation=at, adopted=adopted):
+            text = f"I stand at {generation(at)}" if adopted else "I serve nothing of it yet"
+        case ReapRaise(generation=at, keys=keys):
+            text = f"enter {generation(at)} and state what you hold of {', '.join(map(key, keys))}"
+        case ReapStatement(keys=stated):
+            text = "I stated " + ", ".join(map(_stated, stated))
+        case ReapCommit(generation=at):
+            text = f"{generation(at)} is going to drop; write that down"
+        case ReapCommitted():
+            text = "written down, on disk"
+        case ReapDrop(reaped=reaped):
+            text = "drop " + ", ".join(
+                f"{len(each.retired)} actors of {key(each.key)}" if each.retired else key(each.key)
+                for each in reaped
+            )
+        case _:
+            return ""
+    return f"Reap: {text}"
+
+
+def _stated(statement: KeyStatement) -> str:
+    if statement.stray:
+        return "a stray copy"
+    if not statement.version:
+        return "nothing"
+    return "a version that may go" if statement.goes else "a version that is alive"
+
+
+def _target_state(target: TargetState) -> str:
+    lag = "unknown" if target.lag is None else f"{target.lag / 1_000_000:.2f} s"
+    step = f", step {Step(target.step).name}" if target.step else ""
+    return f"lag to {target.region} {lag}{step}"

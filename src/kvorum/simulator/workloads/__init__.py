@@ -1,0 +1,1 @@
+"""Simulated clients, which record what they observe for the checkers."""

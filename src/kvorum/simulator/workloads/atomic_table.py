@@ -1,0 +1,342 @@
+"""The clients of an atomic table, and the judge of what they are told.
+
+Each key has a history, which must be linearizable (``checks/linearizable.py``). And whatever the
+owners apply for one row must be the same record everywhere.
+
+Values of the keys k... are all different. Those of n... are numbers, to which clients add.
+"""
+
+from dataclasses import dataclass
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.arguments import PutOptions
+from kvorum.client.ops.requests import Get, Put, Request, make_delete, make_get, make_put
+from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, UnknownTable
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET, engine_key
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.causal_context import ABSENT
+from kvorum.model.records.record import Value, order_of, split_values
+from kvorum.model.records.stored_record import record_of
+from kvorum.model.tables import TableSettings
+from kvorum.simulator.checks.linearizable import (
+    ADD,
+    PUT,
+    READ,
+    Held,
+    Operation,
+    objection,
+)
+from kvorum.simulator.plans.plan import SECOND, PlannedWork, TablePlan
+from kvorum.simulator.workloads.change_feed import Feed
+from kvorum.storage.flush import sync_now
+from kvorum.wire.client_frames import CHANGE
+
+if TYPE_CHECKING:
+    from kvorum.client.results import Found
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.runtime.process import Process
+    from kvorum.simulator.simulation import World
+    from kvorum.simulator.workloads.key_value import SimulatedClient
+
+TABLE: Final = "seats"
+TABLE_ID: Final = b"seats\0\0\0"
+OPTIONS: Final = PutOptions(retry=True), PutOptions()  # of puts, by turns
+READ_TRIES: Final = 16  # two at each node: over a sea, connecting may take all the time of one
+PATIENCE: Final = 60 * SECOND
+# What an operation of the plan becomes here.
+KINDS: Final = {
+    "get": "read", "reread": "read", "put": "swap", "update": "read and swap", "blind": "put",
+    "delete": "remove", "remove": "claim",
+}  # fmt: skip
+
+
+def held_in(found: "Found[Any]") -> Held:
+    """Return what a get has shown."""
+    return (found.put_ids[0], found.data[0]) if found.data else None
+
+
+def written_by(record: bytes) -> tuple[bytes, Held]:
+    """Return the id of the put that wrote a record, and what the key holds since."""
+    value = Value(split_values(record)[0])
+    return value.put_id, None if value.tombstone else (value.put_id, value.data)
+
+
+@dataclass(slots=True, eq=False)
+class Asked:
+    """One request of a client, and its part in the key's history."""
+
+    client: "SimulatedClient"
+    key: str
+    operation: Operation
+    request: Request[Any]
+    swaps: bool  # a put with the context of what is read follows
+
+
+@dataclass(frozen=True, slots=True)
+class AcknowledgedWrite:
+    """A write whose client was told that it succeeded."""
+
+    put_id: bytes
+    text: str
+    key: bytes  # the engine key
+    index: int
+    leader: "Machine"  # the first to apply it
+    sent_at: int
+    acked_at: int
+
+
+class Atomic:
+    """The atomic table of one world, and what is done to it."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._histories: dict[str, list[Operation]] = {}  # by key
+        self._keys: dict[str, bytes] = {}  # key -> its engine key
+        self._contexts: dict[tuple[str, str], tuple[bytes, Held]] = {}  # client and key -> known
+        self._applied: dict[tuple[bytes, int], tuple[bytes, str]] = {}  # key, row -> record, where
+        self._open: dict[Asked, None] = {}
+        self._values = 0
+        # By put id: the index of its record, and the first machine to apply it.
+        self._first_applied: dict[bytes, tuple[int, Machine]] = {}
+        self.acknowledged: list[AcknowledgedWrite] = []
+        self.reaped: dict[bytes, int] = {}  # by engine key: the highest index that was reaped
+        self._feed: Feed | None = None
+
+    def create(self, table: TablePlan) -> None:
+        """Create the table at all nodes, on their disks."""
+        settings = TableSettings(
+            table.name, TABLE_ID, table.r, table.w, Resolution.ATOMIC, table.durability,
+            False, version=(1, 1),
+        )  # fmt: skip
+        for process in self._world.running:
+            process.node.tables.learn([settings])
+            process.store.end_turn()
+            sync_now(process.store.buffer)
+
+    # Clients.
+
+    def work(self, client: "SimulatedClient", work: PlannedWork) -> None:
+        """Begin an operation of the plan."""
+        if self._feed is None:
+            self._feed = Feed(self._world, client, TABLE)
+        random = Random(work.dice)
+        kind = KINDS[work.kind]
+        if work.key % 3 == 2:
+            key = f"n{work.key % self._world.plan.keys}"
+            if kind in ("read", "read and swap"):
+                self.read(client, key)
+            elif kind == "remove":
+                self.put(client, key, None)
+            else:
+                self._add(client, key, random.randrange(1, 9))
+            return
+        key = f"k{work.key % self._world.plan.keys}"
+        known = self._contexts.get((client.name, key))
+        if kind in ("read", "read and swap"):
+            self.read(client, key, swaps=kind != "read")
+        elif kind == "claim":
+            self.put(client, key, self._value(client), (ABSENT, None))
+        elif kind == "remove":
+            self.put(client, key, None, known if random.random() < 0.5 else None)
+        else:
+            self.put(client, key, self._value(client), known if kind == "swap" else None)
+
+    def _value(self, client: "SimulatedClient") -> bytes:
+        self._values += 1
+        return f"{client.name}-{self._values}".encode()
+
+    def read(
+        self, client: "SimulatedClient", key: str, target: int = 0, swaps: bool = False
+    ) -> Asked:
+        request = make_get(TABLE, key, b"", None, None)
+        request.target = target
+        return self._ask(client, key, Operation(READ), request, swaps)
+
+    def put(
+        self, client: "SimulatedClient", key: str, value: bytes | None,
+        known: tuple[bytes, Held] | None = None, target: int = 0,
+    ) -> None:  # fmt: skip
+        """Put a value, or delete it (None): on a condition if a context is given."""
+        context = None if known is None else known[0]
+        options = OPTIONS[self._world.operations % 2]
+        request: Put[Any]
+        if value is None:
+            request = make_delete(TABLE, key, context, b"", options)
+        else:
+            request = make_put(TABLE, key, value, context, b"", options)
+        request.target = target
+        condition = None if known is None else (known[1],)
+        self._ask(client, key, Operation(PUT, value=value, condition=condition), request)
+
+    def _add(self, client: "SimulatedClient", key: str, number: int) -> None:
+        request = make_delete(TABLE, key, None, b"", OPTIONS[self._world.operations % 2])
+        request.flags |= CHANGE
+        request.value = b"%d  " % number
+        self._ask(client, key, Operation(ADD, number=number), request)
+
+    def _ask(
+        self, client: "SimulatedClient", key: str, operation: Operation, request: Request[Any],
+        swaps: bool = False,
+    ) -> Asked:  # fmt: skip
+        world = self._world
+        world.operations += 1
+        world.count(f"atomic {operation.kind}")
+        operation.began = world.schedule.now
+        self._histories.setdefault(key, []).append(operation)
+        asked = Asked(client, key, operation, request, swaps)
+        self._open[asked] = None
+        client.ask(request, lambda: self._on_answer(asked))
+        if isinstance(request, Put):
+            operation.put_id = request.put_id
+        return asked
+
+    def _on_answer(self, asked: Asked) -> None:
+        del self._open[asked]
+        world, request, operation, key = self._world, asked.request, asked.operation, asked.key
+        name = f"{asked.client.name} {operation.kind} {key}"
+        world.checks.judge_moment(name, operation.began)
+        world.history.refused_writes.on_outcome(request)
+        error = request.error
+        if isinstance(request, Get | Put) and request.table_id:
+            self._keys[key] = engine_key(
+                world.ring.hash_key, request.table_id, request.partition_key, b""
+            )
+        if error is None or isinstance(error, Conflict):
+            operation.ended = world.schedule.now
+            self._note(asked, error)
+            if error is None and operation.put_id in self._first_applied:
+                index, leader = self._first_applied[operation.put_id]
+                self.acknowledged.append(
+                    AcknowledgedWrite(
+                        operation.put_id,
+                        name,
+                        self._keys[key],
+                        index,
+                        leader,
+                        operation.began,
+                        operation.ended,
+                    )
+                )
+        else:
+            if not isinstance(error, OutcomeUnknown) and operation.kind != READ:
+                operation.refused = True  # It never ends, and must not be among the writes.
+            world.checks.judge_error(name, error, self._keys.get(key, b""), operation.began)
+        world.count(f"atomic {operation.kind} {type(error).__name__ if error else 'ok'}")
+        world.schedule.tell(f"{name} {operation.value!r}: {error or operation.seen or 'ok'}")
+
+    def _note(self, asked: Asked, error: KvorumError | None) -> None:
+        operation, request, client = asked.operation, asked.request, asked.client
+        if isinstance(error, Conflict):
+            operation.refused = True
+            operation.seen = held_in(error.found)
+            known = error.found.context, operation.seen
+        elif operation.kind == ADD:
+            stored = request.outcome()
+            assert request.put_id is not None
+            operation.seen = request.put_id, stored.value
+            known = stored.context, operation.seen
+        elif operation.kind == PUT:
+            context = request.outcome().context
+            assert request.put_id is not None
+            held = None if operation.value is None else (request.put_id, operation.value)
+            known = context, held
+        else:
+            found = request.outcome()
+            operation.seen = held_in(found)
+            known = found.context, operation.seen
+        self._contexts[client.name, asked.key] = known
+        if asked.swaps:
+            self.put(client, asked.key, self._value(client), known)
+
+    # Owners.
+
+    def owns(self, key: bytes) -> bool:
+        """Return whether an engine key is of the atomic table."""
+        return key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == TABLE_ID
+
+    def on_record(self, process: "Process", key: bytes, stored: bytes) -> None:
+        """Check a record that an owner has written: each row has one result."""
+        record, name = record_of(stored), process.machine.name
+        row = order_of(record)[0]
+        known = self._applied.setdefault((key, row), (record, name))
+        self._first_applied.setdefault(written_by(record)[0], (row, process.machine))
+        if known[0] != record and not self.is_excused:
+            self._world.fail(f"split log: {name} has another record in row {row} than {known[1]}")
+
+    def on_delete(self, key: bytes, stored: bytes | None) -> None:
+        """Note a record that an owner removes. A tombstone is reaped once all regions have it."""
+        if stored and written_by(record_of(stored))[1] is None:
+            self.reaped[key] = max(self.reaped.get(key, -1), order_of(record_of(stored))[0])
+
+    def unequal(self) -> list[str]:
+        """Return what differs between the owners of a key."""
+        found: list[str] = []
+        world = self._world
+        for name, key in sorted(self._keys.items()):
+            machines = [world.everybody[each] for each in world.ring.owners_of_engine_key(key)]
+            held = [each.stored(key) for each in machines]
+            if len(set(held)) > 1:
+                found.append(f"{name} of the atomic table differs between its owners")
+        return found
+
+    @property
+    def _busy(self) -> list[str]:
+        """The nodes that have open requests for the table."""
+        return [
+            each.machine.name
+            for each in self._world.running
+            if each.node.part(AtomicTables).requests.in_flight
+        ]
+
+    @property
+    def is_excused(self) -> bool:
+        """Whether disks have forgotten so much that a decided row may be on too few.
+
+        The image of a running node passes for its disk, so nobody knows what that has forgotten.
+        """
+        world = self._world
+        if "rolled_back_disk" in world.faults:
+            return True
+        lost = sum(each.destroyed_at >= 0 or each.volatile for each in world.everybody.values())
+        return lost > world.plan.n // 2
+
+    # The end.
+
+    def judge_end(self, reader: "SimulatedClient") -> None:
+        """Read all keys through several nodes, and judge the histories."""
+        world = self._world
+        for asked in self._open:
+            world.fail(f"endless: {asked.client.name} waits for {asked.operation.kind} {asked.key}")
+        members = list(world.machines)
+        for name in sorted(self._histories):
+            for turn in range(READ_TRIES):
+                asked = self.read(reader, name, members[turn // 2 % len(members)])
+                limit = world.schedule.now + PATIENCE
+                world.schedule.run_until(limit, lambda: not self._open)
+                if asked.request.error is None:
+                    break
+                world.schedule.run_until(world.schedule.now + SECOND // 2)
+            else:
+                if isinstance(asked.request.error, UnknownTable) and world.may_forget_tables:
+                    return
+                if "rot" in world.faults and self.is_excused:
+                    continue  # There may be no good copy left.
+                world.fail(f"unavailable: {name} of the atomic table cannot be read")
+        world.schedule.run_until(world.schedule.now + PATIENCE, lambda: not self._busy)
+        if self._busy:
+            world.fail(f"stuck: {', '.join(self._busy)} have open requests for the atomic table")
+        if self.is_excused:
+            return
+        written: dict[bytes, list[tuple[int, bytes]]] = {}
+        for (key, row), (record, _) in sorted(self._applied.items()):
+            written.setdefault(key, []).append((row, record))
+        if self._feed is not None:
+            self._feed.judge_end(reader, written, sorted(self._keys.items()))
+        for name, history in sorted(self._histories.items()):
+            writes = [
+                written_by(record) for _, record in written.get(self._keys.get(name, b""), [])
+            ]
+            if text := objection(writes, history):
+                world.fail(f"not atomic: {name}: {text}")

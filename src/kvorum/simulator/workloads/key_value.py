@@ -1,0 +1,365 @@
+"""The clients of a simulated cluster: sessions of the real client library on virtual time.
+
+Each client follows the plan. It often starts several operations at once on few keys, keeps contexts
+for long, and uses them. It reads, writes with the context of an old read or of its last put,
+replaces what the node reads, merges what it reads, writes without a context, deletes with and
+without one, overrides ``r``, ``w`` and durability, and lets some puts be repeated
+at other nodes. The checkers get every outcome.
+"""
+
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from mypy_extensions import mypyc_attr
+
+from kvorum.client.arguments import BYTES, put_options
+from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
+from kvorum.client.net.addresses import Address
+from kvorum.client.ops.control_requests import Ask, AskAfter, ask_after, ask_drop
+from kvorum.client.ops.requests import (
+    Get,
+    Put,
+    Request,
+    decode_found,
+    make_delete,
+    make_get,
+    make_put,
+)
+from kvorum.errors import OutcomeUnknown
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.quorum import Durability
+from kvorum.model.users import OWNER, key_of
+from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
+from kvorum.simulator.checks.read_your_writes import judge_after
+from kvorum.simulator.plans.plan import FIRST_CLIENT, PlannedWork, TablePlan
+from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS, READ_FIRST
+from kvorum.wire.messages import TableAnswer
+from kvorum.wire.messages.ranges import RangeAnswer
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+SECRET: Final = b"of the simulated cluster"  # from which the keys of its users are computed
+
+
+def key_name(number: int, keys: int) -> str:
+    """Return the name of a key. If there are many, three share a partition key."""
+    return f"k{number}" if keys < 8 else f"k{number // 3}/s{number % 3}"
+
+
+class Operation:
+    """One operation of a client, in one or two requests."""
+
+    def __init__(
+        self, client: "SimulatedClient", kind: str, table: TablePlan, key: str, dice: int = 0
+    ) -> None:
+        self.client = client
+        self.kind = kind
+        self.table = table
+        self.key = key
+        self.name = f"{table.name}/{key}"
+        self.random = Random(dice)
+        self.request: Request[Any] | None = None
+        self.started_at = client.world.schedule.now
+        self.write: Write | None = None
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class SimulatedClient(SimulatedShell):
+    """One client of the cluster, which works as the plan says."""
+
+    def __init__(
+        self, world: "World", host: int, knows_all: bool = False, only: int = 0,
+        region: str | None = None,
+    ) -> None:  # fmt: skip
+        """``only`` is the one member that the client uses; 0 for any."""
+        self.only = only
+        self.name = f"client{host - FIRST_CLIENT + 1}"
+        self.random = world.schedule.random_for(f"client/{host}")
+        self.pending: dict[Operation, None] = {}
+        self.held: dict[str, bytes] = {}  # by key
+        self._written = 0
+        topology = world.ring.topology
+        self.home = world.plan.region_of(host) if region is None else region
+        self.region = self.home if self.home in topology.regions else topology.regions[0]
+        there = [member for member in topology.members if member.region == self.region]
+        addresses = [Address(member.host, member.port) for member in there]
+        self.random.shuffle(addresses)
+        known = self.random.randint(1, len(addresses))
+        if only:
+            addresses = [world.address_of(world.everybody[only].name)]
+        super().__init__(
+            world, host, addresses if knows_all else addresses[:known], self.random.randbytes(8),
+            world.plan.client_timeout,
+        )  # fmt: skip
+        self.session.routes.only_given = only != 0
+        if world.plan.zones and self.random.random() < 0.5:
+            self.session.routes.zone = world.plan.zone_of(host)
+        if world.plan.users:
+            self.session.user, self.session.key = OWNER, key_of(SECRET, OWNER, 0)
+
+    # Operations.
+
+    @property
+    def may_move_home(self) -> bool:
+        """Whether it uses another region than its user's own, which has come by now."""
+        return self.region != self.home and self.home in self.world.ring.topology.regions
+
+    def work(self, work: PlannedWork) -> None:
+        """Start an operation of the plan."""
+        plan = self.world.plan
+        table = next(table for table in plan.tables if table.name == work.table)
+        if work.kind == "drop":
+            self.drop_table(table)
+            return
+        if table.atomic:
+            assert self.world.atomic is not None
+            self.world.atomic.work(self, work)
+            return
+        key = key_name(work.key % plan.keys, plan.keys)
+        operation = Operation(self, work.kind, table, key, work.dice)
+        self.call_session(lambda session: self._do(operation))
+
+    def _do(self, operation: Operation) -> None:
+        self.world.operations += 1
+        self.world.count(f"operation {operation.kind}")
+        if operation.kind in ("get", "update", "reread"):
+            self.get(operation, None)
+        elif operation.kind == "after":
+            self.get_after(operation)
+        elif operation.kind == "range":
+            self.read_range(operation, operation.random.random() < 0.5)
+        else:
+            self._put(operation, self.held.get(operation.name), b"")
+
+    def get(self, operation: Operation, r: int | None, target: int = 0, after: bytes = b"") -> None:
+        if operation.kind == "reread" and operation.random.random() < 0.5:
+            r = operation.random.randint(1, self.world.plan.n)
+        key, _, sort_key = operation.key.partition("/")
+        # Final reads ask the owners themselves.
+        sloppy = False if operation.kind == "final" else None
+        request: Get | AskAfter
+        if after:
+            request = ask_after(operation.table.name, key, sort_key, after, r, sloppy)
+        else:
+            request = make_get(operation.table.name, key, sort_key, r, sloppy)
+        request.target = target
+        self._submit(operation, request)
+
+    def get_after(self, operation: Operation) -> None:
+        """Get what some client knows of, perhaps from another node."""
+        random, clients = operation.random, self.world.clients
+        known = [one.held[operation.name] for one in clients if operation.name in one.held]
+        self.get(operation, random.choice((None, 1)), after=random.choice([*known] or [b""]))
+
+    def read_range(
+        self, operation: Operation, reverse: bool, r: int | None = None, target: int = 0
+    ) -> None:
+        """Read all records of the operation's partition key."""
+        key = operation.key.partition("/")[0]
+        query = range_query(key, None, None, reverse, r, None)
+        request = RangeWalk(operation.table.name, query, PAGE_ROWS, BYTES).next_page()
+        request.target = target
+        self._submit(operation, request)
+
+    def _submit(self, operation: Operation, request: Get | Put | Ask[RangeAnswer]) -> None:
+        operation.started_at = self.world.schedule.now
+        operation.request = request
+        request.on_done = partial(self.world.schedule.after, 0, self._conclude, operation)
+        self.pending[operation] = None
+        self.session.submit(request)
+        write = operation.write
+        if isinstance(request, Put) and write is not None:
+            # The session has given it an id, and has sent nothing yet.
+            write.put_id = request.put_id
+            write.text = f"{self.name} {operation.kind} {request.counter} of {operation.name}"
+            self.world.history.sent(write)
+
+    def _put(self, operation: Operation, context: bytes | None, value: bytes) -> None:
+        plan = self.world.plan
+        random = operation.random
+        w: int | None = None
+        durability: str | None = None
+        if random.random() < 0.1:
+            w = random.randint(1, plan.n)
+        if random.random() < 0.1:
+            durability = random.choice(("one", "quorum", "all"))
+        self._written += 1
+        if operation.kind == "blind":
+            context = None
+        elif operation.kind == "put" and context is None:
+            operation.kind = "replace"
+        if not value:
+            value = self._value(random)
+        self.write(operation, context, value, w, durability, random.random() < 0.2)
+
+    def write(
+        self, operation: Operation, context: bytes | None, value: bytes, w: int | None,
+        durability: str | None, retry: bool, target: int = 0,
+    ) -> None:  # fmt: skip
+        """Put or delete: with a context, without one, or over what the node reads."""
+        table = operation.table
+        kind = operation.kind
+        deletes = kind in ("delete", "remove")
+        if kind == "remove":
+            context = None
+        key, _, sort_key = operation.key.partition("/")
+        options = put_options(w, durability, None, retry)
+        if deletes:
+            put = make_delete(table.name, key, context, sort_key, options)
+        else:
+            flags = READ_FIRST if kind == "replace" else 0
+            put = make_put(table.name, key, value, context, sort_key, options, flags)
+        put.target = target
+        level = Durability[durability.upper()] if durability else table.durability
+        needed = min(w or table.w, self.world.plan.n)
+        operation.write = Write(
+            b"", self.name, operation.name, table, put.value, deletes, put.context,
+            put.flags & READ_FIRST != 0, needed, int(level),
+            table.sloppy, self.world.schedule.now,
+        )  # fmt: skip
+        self._submit(operation, put)
+
+    def put_plainly(self, operation: Operation, context: bytes | None, random: Random) -> None:
+        """Put with the table's settings."""
+        self._written += 1
+        value = self._value(random)
+        self.call_session(lambda session: self.write(operation, context, value, None, None, False))
+
+    def drop_table(self, table: TablePlan) -> None:
+        """Drop a table."""
+        drop = ask_drop(table.name, None)
+        self.world.checks.drop_begun[table.name] = None
+        began = self.world.schedule.now
+        self.ask(drop, lambda: self._on_dropped(table.name, drop, began))
+
+    def _on_dropped(self, table: str, drop: Ask[TableAnswer], began: int) -> None:
+        """Tell the checkers if every node has confirmed the drop."""
+        world = self.world
+        world.checks.judge_moment(f"the drop of {table}", began)
+        world.count("table drops" if drop.error is None else "table drops that failed")
+        if drop.result is not None and not drop.result.unreached:
+            world.schedule.tell(f"{table} is dropped everywhere")
+            world.checks.dropped_at[table] = world.schedule.now
+
+    def _value(self, random: Random) -> bytes:
+        size = self.world.plan.value_bytes
+        tail = b"." * random.randrange(size + 1)
+        return f"{self.name}-{self._written}".encode() + tail
+
+    def _conclude(self, operation: Operation) -> None:
+        request = operation.request
+        assert request is not None
+        del self.pending[operation]
+        what = f"{operation.kind} {operation.name} of {self.name}"
+        self.world.checks.judge_moment(what, operation.started_at)
+        if self.world.promptness is not None:
+            self.world.promptness.on_end(operation)
+        if isinstance(request, Put):
+            self._conclude_put(operation, request)
+            return
+        error = request.error
+        if error is not None:
+            self.world.count(f"get {type(error).__name__}")
+            key = self._engine_key(request)
+            self.world.checks.judge_error(operation.name, error, key, operation.started_at)
+            self.world.schedule.tell(f"{self.name} {operation.kind} {operation.name}: {error}")
+            return
+        found = request.outcome()
+        self.world.count("get ok")
+        key = self._engine_key(request)
+        if isinstance(request, AskAfter):
+            after = request.question.context
+            judge_after(self.world, key, operation.name, operation.started_at, after, found)
+        elif isinstance(request, Ask):
+            self._judge_range(operation, request, found)
+            return
+        shown = b", ".join(one.value or b"-" for one in found.siblings)[:80].decode()
+        self.world.schedule.tell(f"{self.name} {operation.kind} {operation.name}: [{shown}]")
+        if self._is_judged(found.coordinator):
+            self.world.checks.judge_get(
+                key, operation.table, operation.name, operation.started_at, found
+            )
+        self.held[operation.name] = found.context
+        if operation.kind == "update":
+            operation.kind = "merge"
+            value = self._value(operation.random)
+            self.call_session(lambda session: self._put(operation, found.context, value))
+
+    def _is_judged(self, coordinator: int) -> bool:
+        """Return whether an answer counts: not that of a region that was given up."""
+        return not self.world.everybody[coordinator].is_given_up
+
+    def _judge_range(
+        self, operation: Operation, request: Ask[RangeAnswer], answer: RangeAnswer
+    ) -> None:
+        """Have each row judged as a get, and each key that was left out."""
+        world = self.world
+        table = operation.table
+        partition_key = operation.key.partition("/")[0]
+        prefix = engine_key(world.ring.hash_key, request.table_id, request.partition_key, b"")
+        shown: dict[bytes, None] = {}
+        for sort_key, payload in answer.rows:
+            shown[prefix + sort_key] = None
+            found = decode_found(payload)
+            name = f"{table.name}/{partition_key}"
+            name += f"/{sort_key.decode()}" if sort_key else ""
+            if self._is_judged(found.coordinator):
+                world.checks.judge_get(prefix + sort_key, table, name, operation.started_at, found)
+            self.held[name] = found.context
+        world.schedule.tell(f"{self.name} range {operation.name}: {len(shown)} rows")
+        # What is left out does not say who was asked: perhaps former owners, who knew no better.
+        ring = self._ring_that_answered(request)
+        agreed = world.agrees_since(operation.started_at)
+        if ring is None or not agreed:
+            return
+        if answer.resume is None and not answer.flags & (MAY_MISS | FALLBACK_READ):
+            r = min(request.question.r or table.r, world.plan.n)
+            world.checks.judge_left_out(prefix, shown, table, operation.started_at, ring, r)
+
+    def _ring_that_answered(self, request: Request[Any]) -> Ring | None:
+        """Return the ring of the region that answered a range, or None if it cannot be judged.
+
+        A range need only show the writes of its own region. An empty response names no node, and
+        the session may no longer know which connection it came from.
+        """
+        if not self.world.plan.regions:
+            return self.world.ring
+        if request.contact is None or not self._is_judged(request.contact.member):
+            return None
+        return self.world.ring_near(request.contact.member)
+
+    def _engine_key(self, request: Request[Any]) -> bytes:
+        sort_key = request.sort_key if isinstance(request, Get | Put) else b""
+        if isinstance(request, AskAfter):
+            sort_key = request.question.sort_key
+        return engine_key(
+            self.world.ring.hash_key, request.table_id, request.partition_key, sort_key
+        )
+
+    def _conclude_put(self, operation: Operation, put: Put) -> None:
+        write = operation.write
+        assert write is not None
+        world = self.world
+        world.history.refused_writes.on_outcome(put)
+        error = put.error
+        if error is None:
+            write.outcome = OK
+            write.acked_at = world.schedule.now
+            stored = put.outcome()
+            if self._is_judged(stored.coordinator):
+                world.checks.judge_put(write, stored)
+            self.held[operation.name] = stored.context
+        elif isinstance(error, OutcomeUnknown):
+            write.outcome = UNKNOWN
+            world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
+        else:
+            world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
+            write.outcome = REFUSED
+            if write.mints:
+                world.fail(f"refused appears: {write.text} was written, and refused: {error}")
+        world.count(f"put {write.outcome}")
+        world.schedule.tell(f"{self.name} {write.text}: {write.outcome} {error or ''}")

@@ -1,0 +1,144 @@
+"""Moves a frozen overlay into the engine, slice by slice.
+
+Slices are small, since a commit can delay reads for its whole duration and becomes no cheaper per
+record beyond about a thousand. A partly committed overlay does no harm: reads look in the overlay
+first, and after a crash the log is replayed. The server runs the steps in a thread; simulator and
+tests call `drain`.
+"""
+
+from collections.abc import Iterator
+from struct import Struct
+from typing import Final
+
+from kvorum.model.keyspace import KEY_MOVED
+from kvorum.storage.engine import Engine
+from kvorum.storage.write_buffer import Buffer, Overlay, sealed, unsealed
+
+SLICE_RECORDS: Final = 1024
+SLICE_BYTES: Final = 1 << 20
+
+_moved = Struct("<QQ")  # start count, log position
+
+
+class Commit:
+    """The commit of one frozen overlay. A step that has failed can be repeated."""
+
+    __slots__ = (
+        "_drops", "_engine", "_entries", "_keys", "_left", "_note", "_slice", "_trusted",
+    )  # fmt: skip
+
+    def __init__(self, engine: Engine, frozen: Overlay) -> None:
+        self._engine = engine
+        self._entries = frozen.entries
+        self._drops = list(frozen.drops)
+        self._keys: Iterator[bytes] = iter(frozen.order)  # faster for engines that write pages
+        self._slice: list[bytes] = []  # what is being committed
+        self._left = len(frozen.entries)
+        self._trusted = engine.capabilities.trusted
+        # Committed with the last slice.
+        self._note = moved_note(frozen.start_count, frozen.position) if frozen.start_count else b""
+
+    @property
+    def done(self) -> bool:
+        """Whether everything is committed."""
+        return not self._drops and not self._left and not self._note
+
+    def commit_slice(self) -> None:
+        """Commit one slice.
+
+        If it raises `EngineFull` or `EngineFailed`, nothing was committed.
+        """
+        if self._drops:
+            self._step_drop()
+            return
+        if not self._slice:
+            self._take_slice()
+        deletes: list[bytes] = []
+        puts: list[tuple[bytes, bytes]] = []
+        for key in self._slice:
+            entry = self._entries[key]
+            if not entry:
+                deletes.append(key)
+            else:
+                puts.append((key, entry if self._trusted else sealed(key, entry)))
+        left = self._left - len(self._slice)
+        last = not left and self._note
+        if last:
+            puts.insert(0, (KEY_MOVED, self._note))
+        self._engine.commit([], deletes, puts)
+        self._slice = []
+        self._left = left
+        if last:
+            self._note = b""
+
+    def _take_slice(self) -> None:
+        size = 0
+        for key in self._keys:
+            self._slice.append(key)
+            size += len(key) + len(self._entries[key])
+            if len(self._slice) == SLICE_RECORDS or size >= SLICE_BYTES:
+                break
+
+    def _step_drop(self) -> None:
+        """Remove the next thousand keys of the first dropped range."""
+        lo, hi = self._drops[0]
+        rows = self._engine.scan(lo, hi, SLICE_RECORDS)
+        if rows:
+            middle = rows[-1][0] + b"\0"
+            self._engine.commit([(lo, middle)], [], [])
+            self._drops[0] = (middle, hi)
+        if not rows or middle >= hi:
+            del self._drops[0]
+
+
+def moved_note(start_count: int, position: int) -> bytes:
+    """Return what the engine stores once it has every entry of the log up to a position."""
+    return sealed(KEY_MOVED, _moved.pack(start_count, position))
+
+
+def moved_up_to(engine: Engine) -> tuple[int, int]:
+    """Return start count and log position of the last note, zeros if there is none."""
+    note = unsealed(KEY_MOVED, engine.get(KEY_MOVED) or b"")
+    if len(note) != _moved.size:
+        return (0, 0)
+    start_count, position = _moved.unpack(note)
+    return (start_count, position)
+
+
+def sync_now(buffer: Buffer) -> bool:
+    """Sync the log and wait for it; return False if that failed (see `Buffer.refusal`)."""
+    ticket = buffer.begin_sync()
+    if ticket is None:
+        return buffer.log is None or not buffer.log.failed
+    error = ""
+    try:
+        ticket.run()
+    except OSError as failure:
+        error = str(failure) or type(failure).__name__
+    buffer.finish_sync(ticket, error)
+    return not error
+
+
+def drain(buffer: Buffer) -> bool:
+    """Move everything into the engine, and wait for it; return False if that is impossible now.
+
+    For tests, the simulator, and a store that opens. If it raises `EngineFull` or `EngineFailed`,
+    the overlay is still frozen and nothing is lost.
+    """
+    while True:
+        frozen = buffer.frozen
+        if frozen is None:
+            if not buffer.end_turn():
+                return False
+            if not buffer.freeze():
+                return buffer.empty and not buffer.refusal
+            continue
+        if buffer.committable is None and not sync_now(buffer):
+            return False
+        if buffer.committable is None:
+            return False
+        commit = Commit(buffer.engine, frozen)
+        while not commit.done:
+            commit.commit_slice()
+        buffer.retire()
+        sync_now(buffer)

@@ -1,0 +1,58 @@
+"""All control messages as one type, which nodes take.
+
+Clients do without this module: importing all messages would take longer than a short command.
+"""
+
+from kvorum.wire.messages import (
+    BulkPut,
+    BulkTaken,
+    ControlRefused,
+    ExplainAnswer,
+    ExplainQuery,
+    LocalAnswer,
+    LocalQuery,
+    LocalRead,
+    LocalRecord,
+    StatusAnswer,
+    StatusQuery,
+    TableAnswer,
+    TableCreate,
+    TableDrop,
+    TableList,
+    TableQuery,
+    TableSet,
+    TablesUpdate,
+    TablesUpdated,
+    TopologyAnswer,
+    TopologyNews,
+    TopologyQuery,
+)
+from kvorum.wire.messages.anti_entropy import Exchanging
+from kvorum.wire.messages.backup import BackupMessage
+from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery, WaitAnswer, WaitQuery
+from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
+from kvorum.wire.messages.gossip import Gossiping
+from kvorum.wire.messages.handoff import Handoff
+from kvorum.wire.messages.lag import LagProbe, LagReport
+from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeys, LocalKeysAnswer
+from kvorum.wire.messages.membership_changes import Membership
+from kvorum.wire.messages.paxos import Deciding
+from kvorum.wire.messages.raft import Logging
+from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
+from kvorum.wire.messages.read_your_writes import AfterQuery
+from kvorum.wire.messages.reaping import Reaping
+from kvorum.wire.messages.stale_copies import StaleCopyMessage
+from kvorum.wire.messages.tracing import Tracing
+from kvorum.wire.messages.users import UserMessage
+
+Control = (
+    TablesUpdate | TablesUpdated | LocalRead | LocalRecord | ControlRefused
+    | TopologyQuery | TopologyAnswer | TableQuery | TableList | TableAnswer | TableCreate
+    | TableSet | TableDrop | StatusQuery | StatusAnswer | ExplainQuery | ExplainAnswer
+    | LocalQuery | LocalAnswer | TopologyNews | Reaping | Membership | Deciding
+    | Gossiping | Tracing | Handoff | Exchanging | LagProbe | LagReport
+    | KeysQuery | KeysAnswer | LocalKeys | LocalKeysAnswer | StaleCopyMessage | BackupMessage
+    | RangeQuery | RangeAnswer | BulkPut | BulkTaken | WaitQuery | WaitAnswer
+    | Logging | UserMessage | ChangesQuery | ChangesAnswer | AfterQuery
+    | DynamoQuery | DynamoAnswer
+)  # fmt: skip

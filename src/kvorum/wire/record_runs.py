@@ -1,0 +1,41 @@
+"""Many records of one partition, in order, as one entry of a batch.
+
+run      for each record: u16 key length | u32 copy length | engine key | copy
+"""
+
+from struct import Struct
+from typing import Final
+
+from kvorum.model.binary import Unpack
+from kvorum.wire.batch_client import OP_RUN, pack_entry
+from kvorum.wire.framing import FrameInvalid
+
+_row: Final = Struct("<HI")
+_pack_row: Final = _row.pack
+_unpack_row: Final[Unpack[tuple[int, int]]] = _row.unpack_from
+ROW_BYTES: Final = _row.size
+
+
+def pack_run(rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> bytes:
+    """Return a run of records as one entry of a batch. Its key is that of the first record."""
+    parts: list[bytes] = []
+    for key, copy in rows:
+        parts += (_pack_row(len(key), len(copy)), key, copy)
+    body = b"".join(parts)
+    first = rows[0][0]
+    return pack_entry(OP_RUN, 0, len(first), len(body), epoch, generation) + first + body
+
+
+def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the records of a run. Raises ``FrameInvalid`` if its lengths do not add up."""
+    rows: list[tuple[bytes, bytes]] = []
+    position, size = 0, len(body)
+    while position + ROW_BYTES <= size:
+        key_length, length = _unpack_row(body, position)
+        key_at = position + ROW_BYTES
+        copy_at = key_at + key_length
+        position = copy_at + length
+        rows.append((body[key_at:copy_at], body[copy_at:position]))
+    if position != size:
+        raise FrameInvalid("a run of records is cut short")
+    return rows

@@ -1,0 +1,142 @@
+"""The replacements for DynamoDB Local: the command ``kvorum dynamodb`` and the pytest fixture."""
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+
+import boto3
+import pytest
+
+from kvorum.cli.node.child_processes import free_ports
+from tests.support.fakes.dynamodb import index, table
+from tests.support.processes.cluster import KVORUM
+from tests.support.waiting import wait_until
+
+THEIR_TESTS = """
+import os
+import boto3
+import pytest
+
+CARTS = dict(
+    TableName="carts",
+    BillingMode="PAY_PER_REQUEST",
+    KeySchema=[{"AttributeName": "user", "KeyType": "HASH"}],
+    AttributeDefinitions=[{"AttributeName": "user", "AttributeType": "S"}],
+    StreamSpecification={"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"},
+    DeletionProtectionEnabled=True,
+)
+
+@pytest.mark.parametrize("user", ["ann", "bob", "cy"])
+def test_starts_empty(kvorum_dynamodb, user):
+    client, streams = boto3.client("dynamodb"), boto3.client("dynamodbstreams")
+    # Checked before any request, so that a broken fixture sends nothing elsewhere.
+    assert client.meta.endpoint_url == streams.meta.endpoint_url == kvorum_dynamodb.endpoint_url
+    assert kvorum_dynamodb.endpoint_url.startswith("http://127.0.0.1:")
+    assert client.list_tables()["TableNames"] == streams.list_streams()["Streams"] == []
+    client.create_table(**CARTS)
+    put = {"Put": {"TableName": "carts", "Item": {"user": {"S": user}}}}
+    client.transact_write_items(TransactItems=[put], ClientRequestToken="same in each test")
+    assert client.scan(TableName="carts")["Items"] == [put["Put"]["Item"]]
+    kvorum_dynamodb.load("tables")
+    assert client.scan(TableName="stock")["Count"] == 1
+
+def test_variables_are_restored():
+    assert os.environ["AWS_PROFILE"] == "production"
+    assert "AWS_ENDPOINT_URL_DYNAMODB" not in os.environ
+"""
+
+
+@pytest.fixture
+def tables(tmp_path):
+    folder = tmp_path / "tables"
+    folder.mkdir()
+    definition = table("stock", "sku", "shop", GlobalSecondaryIndexes=[index("by-shop", "shop")])
+    definition["TimeToLiveSpecification"] = {"AttributeName": "until", "Enabled": True}
+    (folder / "stock.table.json").write_text(json.dumps(definition))
+    (folder / "stock.items.csv").write_text("sku,shop\nbook,north\n")
+    return folder
+
+
+def test_fixture_gives_each_test_an_empty_api(tmp_path, tables):
+    (tmp_path / "test_theirs.py").write_text(THEIR_TESTS)
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    variables |= {"AWS_PROFILE": "production", "AWS_EC2_METADATA_DISABLED": "true"}
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, "4 passed" in done.stdout) == (0, True), done.stdout
+
+
+def command(ports, *options):
+    api, native, admin = ports
+    addresses = [f"--listen=127.0.0.1:{api}", f"--port={native}", f"--admin=127.0.0.1:{admin}"]
+    return [*KVORUM, "dynamodb", *addresses, *map(str, options)]
+
+
+@contextmanager
+def serving(ports, *options):
+    def listens():
+        assert process.poll() is None
+        with socket.socket() as trial:
+            return trial.connect_ex(("127.0.0.1", ports[0])) == 0
+
+    with subprocess.Popen(command(ports, *options)) as process:
+        try:
+            wait_until(listens, "the port does not open")
+            client = boto3.client(
+                "dynamodb",
+                endpoint_url=f"http://127.0.0.1:{ports[0]}",
+                region_name="eu-west-1",
+                aws_access_key_id="any",
+                aws_secret_access_key="any",
+            )
+            with closing(client):
+                yield client
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+
+
+def test_load_finishes_after_a_failure_and_never_overwrites_a_complete_table(tmp_path, tables):
+    ports, options = free_ports(3), ("--data", tmp_path / "data", "--load", tables)
+    (tables / "stock.items.json").write_text('{"no": "key"}\n')
+    failed = subprocess.run(command(ports, *options), capture_output=True, text=True, check=False)
+    assert failed.returncode == 1
+    assert "stock.items.json, line 1: it has no key attribute 'sku'" in failed.stderr
+    (tables / "stock.items.json").write_text('{"sku": "pen", "shop": "south"}\n')
+    with serving(ports, *options) as client:
+        assert client.scan(TableName="stock", IndexName="by-shop")["Count"] == 2
+        expiry = client.describe_time_to_live(TableName="stock")["TimeToLiveDescription"]
+        assert expiry["AttributeName"] == "until"
+        client.delete_item(TableName="stock", Key={"sku": {"S": "pen"}})
+        described = client.describe_table(TableName="stock")
+        assert (
+            client.list_tags_of_resource(ResourceArn=described["Table"]["TableArn"])["Tags"] == []
+        )
+    described["Table"]["TableName"] = "copy"
+    (tables / "copy.table.json").write_text(json.dumps(described, default=str))
+    with serving(ports, *options) as client:
+        assert client.scan(TableName="stock")["Count"] == 1
+        assert client.scan(TableName="copy", IndexName="by-shop")["Count"] == 0
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "option", "message"),
+    [
+        ("notes.txt", "", "--listen=0.0.0.0", "--allow-insecure-network"),
+        ("other.items.json", "{}", "--json", "other.table.json"),
+        ("other.table.json", "[", "--json", "not the JSON definition"),
+        ("other.table.json", "{}", "--json", "keySchema"),
+    ],
+)
+def test_wrong_input_ends_the_command_with_its_cause(tables, file, text, option, message):
+    (tables / file).write_text(text)
+    words = command(free_ports(3), "--load", tables)
+    words = [word for word in words if not word.startswith(option.partition("=")[0])] + [option]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == 2
+    assert message in done.stderr

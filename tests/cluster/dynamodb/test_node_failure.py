@@ -1,0 +1,121 @@
+"""DynamoDB's API at real nodes, of which one dies: applications and followers miss nothing."""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import boto3
+import pytest
+from boto3.dynamodb.conditions import Key
+from botocore.config import Config
+
+from tests.support.fakes.dynamodb import table
+from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.waiting import wait_until
+
+SHOPPERS = 4
+ROUNDS = 30
+SOLD_EACH = 5  # rounds
+
+
+def at(cluster: RunningCluster, name: str) -> dict[str, Any]:
+    """Return what boto3 is told to talk to one node."""
+    return {
+        "endpoint_url": f"http://{cluster.processes[name].dynamodb}", "region_name": "eu-west-1",
+        "aws_access_key_id": "any", "aws_secret_access_key": "any",
+        "config": Config(retries={"max_attempts": 10}, connect_timeout=10, read_timeout=30),
+    }  # fmt: skip
+
+
+def shop(cluster: RunningCluster, shopper: int) -> None:
+    """Make orders, count each in an item that all shoppers share, and give some up once sold."""
+    orders = boto3.resource("dynamodb", **at(cluster, "ab"[shopper % 2])).Table("orders")
+    for number in range(ROUNDS):
+        key = {"shopper": f"shopper {shopper}", "number": number}
+        orders.put_item(
+            Item=key | {"state": "new"}, ConditionExpression="attribute_not_exists(shopper)"
+        )
+        orders.update_item(
+            Key={"shopper": "all", "number": 0}, UpdateExpression="ADD visits :one",
+            ExpressionAttributeValues={":one": 1},
+        )  # fmt: skip
+        assert orders.get_item(Key=key)["Item"]["state"] == "new"
+        if number % SOLD_EACH == 0:
+            sell(orders, 1000 * shopper + number)
+            orders.delete_item(Key=key)
+
+
+def sell(orders: Any, receipt: int) -> None:
+    """Take one from the stock, and write a receipt: both or none."""
+    take = {
+        "TableName": "orders", "Key": {"shopper": "stock", "number": 0},
+        "UpdateExpression": "ADD pieces :less", "ExpressionAttributeValues": {":less": -1},
+    }  # fmt: skip
+    put = {"TableName": "orders", "Item": {"shopper": "receipts", "number": receipt}}
+    client = orders.meta.client
+    while True:  # Programs try again themselves when they meet each other.
+        try:
+            client.transact_write_items(TransactItems=[{"Update": take}, {"Put": put}])
+            return
+        except client.exceptions.TransactionCanceledException as cancelled:
+            if "TransactionConflict" not in str(cancelled):
+                raise
+
+
+def follow(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[Any]:
+    """Keep a copy of a table by its stream until a condition holds and no more records come."""
+    shards = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
+    iterators = [
+        streams.get_shard_iterator(
+            StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON"
+        )["ShardIterator"]
+        for shard in shards
+    ]
+    items: dict[str, Any] = {}
+    was_over = False
+    while True:
+        is_last, was_over = was_over, is_over()
+        answers = [streams.get_records(ShardIterator=iterator) for iterator in iterators]
+        iterators = [answer["NextShardIterator"] for answer in answers]
+        records = [record["dynamodb"] for answer in answers for record in answer["Records"]]
+        for record in records:
+            key = str(record["Keys"])
+            assert items.pop(key, None) == record.get("OldImage"), (
+                "a change is missing, or is told twice"
+            )
+            if "NewImage" in record:
+                items[key] = record["NewImage"]
+        if is_last and not records:
+            return [*items.values()]
+
+
+def test_no_error_reaches_an_application_and_no_change_is_missed_when_another_node_dies(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+    with running_cluster(engine="lmdb", partitions=8, dynamodb=True) as cluster:
+        orders = boto3.resource("dynamodb", **at(cluster, "a")).create_table(
+            **table("orders", "shopper number:N", StreamSpecification=stream)
+        )
+        streams = boto3.client("dynamodbstreams", **at(cluster, "b"))
+        with ThreadPoolExecutor(SHOPPERS + 1) as threads:
+            shoppers = [threads.submit(shop, cluster, shopper) for shopper in range(SHOPPERS)]
+            following = threads.submit(
+                follow,
+                streams,
+                orders.latest_stream_arn,
+                lambda: all(each.done() for each in shoppers),
+            )
+            wait_until(lambda: orders.scan()["Count"] > SHOPPERS * ROUNDS // 4, "nobody shops")
+            cluster.kill("c")
+            for shopper in shoppers:
+                shopper.result()
+        visits = orders.get_item(Key={"shopper": "all", "number": 0})["Item"]["visits"]
+        assert visits == SHOPPERS * ROUNDS
+        stock = orders.get_item(Key={"shopper": "stock", "number": 0})["Item"]["pieces"]
+        receipts = orders.query(KeyConditionExpression=Key("shopper").eq("receipts"))["Count"]
+        assert receipts == -stock == SHOPPERS * ROUNDS // SOLD_EACH
+        held = boto3.client("dynamodb", **at(cluster, "a")).scan(TableName="orders")["Items"]
+        assert len(held) == SHOPPERS * ROUNDS + 2, "each order, or its receipt"
+        assert sorted(map(str, following.result())) == sorted(map(str, held))

@@ -1,0 +1,432 @@
+"""DynamoDB tables in kvorum's own commands and on the admin page.
+
+Only node a has a DynamoDB port. The commands are given node b, and may use any node.
+"""
+
+import gzip
+import json
+from collections.abc import Iterator
+from itertools import count
+from urllib.error import HTTPError
+from urllib.parse import urlencode
+from urllib.request import Request, urlopen
+
+import boto3
+import pytest
+
+from kvorum import Client
+from kvorum.cli.data import dynamodb_restore
+from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.cli.node.child_processes import free_ports
+from kvorum.client.net.credentials import login_url, read_ca
+from kvorum.errors import BadRequest, NotAllowed
+from kvorum.server.tls.certificates import new_cluster
+from tests.support import leaks
+from tests.support.command_line import Terminal
+from tests.support.fakes.dynamodb import index, table
+from tests.support.processes.browser import open_browser
+from tests.support.processes.cluster import running_cluster
+from tests.support.requirements import requires
+from tests.support.waiting import wait_until
+
+NUMBERS = count()
+EVERY_TYPE = {
+    "user": {"S": "zoë"},
+    "at": {"N": "-1.5"},
+    "state": {"S": "paid"},
+    "large": {"N": "12345678901234567890123456789012345678"},
+    "bytes": {"B": "AP8="},
+    "sets": {"L": [{"SS": ["a"]}, {"NS": ["1"]}, {"BS": ["AA=="]}]},
+    "_id": {"M": {"yes": {"BOOL": True}, "none": {"NULL": True}, "empty": {"S": ""}}},
+}
+
+
+def api_at(port, service="dynamodb"):
+    return boto3.client(
+        service,
+        endpoint_url=f"http://127.0.0.1:{port}",
+        region_name="eu-west-1",
+        aws_access_key_id="any",
+        aws_secret_access_key="any",
+    )
+
+
+@pytest.fixture(scope="module")
+def port():
+    return free_ports(1)[0]
+
+
+@pytest.fixture(scope="module")
+def nodes(port):
+    def open_port(cluster):
+        cluster.processes["a"]._command += ["--dynamodb", f"127.0.0.1:{port}"]
+
+    with running_cluster(partitions=8, admin=True, http=True, prepare=open_port) as cluster:
+        leaks.spared.extend(cluster.processes.values())
+        yield cluster
+        for node in cluster.processes.values():
+            leaks.spared.remove(node)
+
+
+@pytest.fixture
+def api(nodes, port) -> Iterator:
+    client = api_at(port)
+    yield client
+    client.close()
+
+
+@pytest.fixture
+def terminal(nodes, capfdbinary, monkeypatch, tmp_path):
+    monkeypatch.setenv("KVORUM_NODES", nodes.processes["b"].address)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.chdir(tmp_path)
+    return Terminal(capfdbinary)
+
+
+def create(api, **options):
+    name = f"carts{next(NUMBERS)}"
+    indexes = [index("by-state", "state")]
+    api.create_table(**table(name, "user at:N", "state", GlobalSecondaryIndexes=indexes, **options))
+    return name
+
+
+def item(user, at, state="new"):
+    return {"user": {"S": user}, "at": {"N": str(at)}, "state": {"S": state}}
+
+
+def lines(*items):
+    return "".join(json.dumps({"Item": each}) + "\n" for each in items)
+
+
+def load(terminal, tmp_path, name, *items):
+    (tmp_path / "items.json").write_text(lines(*items))
+    assert terminal.types("import", "items.json", "-t", f"dynamodb.{name}") == 0, terminal.noted
+
+
+def in_state(api, name, state):
+    condition = {"ComparisonOperator": "EQ", "AttributeValueList": [{"S": state}]}
+    found = api.query(TableName=name, IndexName="by-state", KeyConditions={"state": condition})
+    return sorted((each["user"]["S"], each["at"]["N"]) for each in found["Items"])
+
+
+def storage_names(nodes, name):
+    with nodes.connect() as client:
+        return sorted(t.name for t in client.tables() if t.name.startswith(f"dynamodb.{name}."))
+
+
+def test_export_loads_again_without_loss(api, terminal, tmp_path):
+    first, second = create(api), create(api)
+    large = [item("large", at) | {"text": {"S": "x" * 390_000}} for at in range(4)]
+    items = [EVERY_TYPE, *large, *(item(f"user {at % 7}", at) for at in range(450))]
+    load(terminal, tmp_path, first, *items)
+    assert terminal.types("export", "out.json.gz", "-t", f"dynamodb.{first}") == 0
+    assert terminal.types("import", "out.json.gz", "-t", f"dynamodb.{second}") == 0
+    assert terminal.said == b"ok: 455 records written\n"
+    assert terminal.types("export", "-t", f"dynamodb.{second}") == 0
+    exported = [json.loads(line)["Item"] for line in terminal.said.splitlines()]
+    assert sorted(map(json.dumps, exported)) == sorted(map(json.dumps, items))
+    assert in_state(api, second, "paid") == [("zoë", "-1.5")]
+    assert terminal.types("export", "out.csv", "-t", f"dynamodb.{second}") == 2
+    assert not (tmp_path / "out.csv").exists()
+
+
+def test_import_moves_index_entries_and_keeps_the_last_row_of_a_key(api, terminal, tmp_path):
+    name = create(api)
+    api.put_item(TableName=name, Item=item("ann", 1, "old"))
+    load(terminal, tmp_path, name, item("ann", 1, "new"), item("ann", "1.0", "paid"))
+    found = [in_state(api, name, state) for state in ("old", "new", "paid")]
+    assert found == [[], [], [("ann", "1")]]
+
+
+def test_import_names_invalid_items_and_writes_the_others(api, terminal, tmp_path):
+    name = create(api)
+    invalid = [
+        {"user": {"S": "no sort key"}},
+        item("ann", 2) | {"at": {"S": "text"}},
+        item("ann", 3) | {"state": {"N": "1"}},
+        item("ann", 4) | {"other": {"X": "1"}},
+        item("ann", 5) | {"other": 5},
+        item("ann", 6) | {"user": {"S": ""}},
+    ]
+    (tmp_path / "items.json").write_text(lines(item("ann", 1), *invalid))
+    assert terminal.types("import", "items.json", "-t", f"dynamodb.{name}", "--json") == 1
+    assert sorted(each["line"] for each in terminal.document()["problems"]) == [2, 3, 4, 5, 6, 7]
+    assert api.scan(TableName=name)["Items"] == [item("ann", 1)]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        json.dumps(item("ann", 1) | {"n": {"N": "2"}}),
+        json.dumps({"Items": [item("ann", 1) | {"n": {"N": "2"}}], "Count": 1}, indent=2),
+        json.dumps({"t": [{"PutRequest": {"Item": item("ann", 1) | {"n": {"N": "2"}}}}]}),
+        '[{"user": "ann", "at": 1, "state": "new", "n": 2}]',
+        "user,at,state,n,empty\nann,1,new,2,\n",
+    ],
+    ids=["item", "scan", "batch", "plain", "csv"],
+)
+def test_import_reads_other_formats_as_items(api, terminal, tmp_path, text):
+    name = create(api)
+    (tmp_path / "items").write_text(text)
+    assert terminal.types("import", "items", "-t", f"dynamodb.{name}", "--numbers", "n") == 0
+    assert api.scan(TableName=name)["Items"] == [item("ann", 1) | {"n": {"N": "2"}}]
+
+
+def test_import_reads_the_folder_of_an_export_only_if_it_is_complete(api, terminal, tmp_path):
+    name = create(api)
+    export = tmp_path / "bucket" / "AWSDynamoDB" / "01700000000000-abcdef01"
+    (export / "data").mkdir(parents=True)
+    (export / "manifest-summary.json").write_text('{"itemCount": 2}')
+    entries = [{"dataFileS3Key": f"AWSDynamoDB/x/data/{each}.json.gz"} for each in "abc"]
+    (export / "manifest-files.json").write_text("\n".join(map(json.dumps, entries)))
+    for each in "ab":
+        (export / "data" / f"{each}.json.gz").write_bytes(
+            gzip.compress(lines(item(each, 1)).encode())
+        )
+    assert terminal.types("import", "bucket", "-t", f"dynamodb.{name}") == 2
+    assert "c.json.gz" in terminal.noted
+    assert api.scan(TableName=name)["Count"] == 0
+    (export / "data" / "c.json.gz").write_bytes(gzip.compress(b""))
+    for given in (["bucket"], [str(export / "data")], map(str, (export / "data").iterdir())):
+        assert terminal.types("import", *given, "-t", f"dynamodb.{name}") == 0
+        assert terminal.said == b"ok: 2 records written\n"
+    assert in_state(api, name, "new") == [("a", "1"), ("b", "1")]
+
+
+def test_get_keys_and_range_show_items(api, terminal, tmp_path):
+    name = create(api)
+    load(terminal, tmp_path, name, *(item("ann", at) for at in (1, 2, 10)), item("bob", 1))
+    option = f"--table=dynamodb.{name}"
+    assert terminal.types("get", "ann", "--sort-key", "10", option) == 0
+    assert terminal.document() == item("ann", 10)
+    assert terminal.types("get", "ann", "--sort-key", "3", option) == 3
+    assert terminal.types("get", "ann", option) == 1
+    assert "--sort-key" in terminal.noted
+    assert terminal.types("keys", option) == 0
+    assert sorted(terminal.said.split()) == [b"ann", b"bob"]
+    assert terminal.types("keys", "--prefix", "b", option) == 0
+    assert terminal.said == b"bob\n"
+    assert terminal.types("range", "ann", "--from", "1", "--to", "10.0", option) == 0
+    assert [line.split(b"\t")[0] for line in terminal.said.splitlines()] == [b"1", b"2"]
+    assert terminal.types("keys", "--table", name) == 1
+    assert f"dynamodb.{name}" in terminal.noted
+    assert terminal.types("table", "create", f"dynamodb.{name}") == 1
+    assert terminal.types("keys", "--table=dynamodb.missing") == 1
+    assert "CreateTable" in terminal.noted
+
+
+def test_native_table_keeps_a_name_that_looks_like_a_dynamodb_table(terminal):
+    assert terminal.types("table", "create", "dynamodb.native", "--resolution", "atomic") == 0
+    assert terminal.types("put", "ann", "book", "-t", "dynamodb.native") == 0
+    assert terminal.types("get", "ann", "-t", "dynamodb.native") == 0
+    assert terminal.said == b"book\n"
+
+
+def test_table_set_limits_a_table_and_import_waits_for_the_limit(api, terminal, tmp_path):
+    name = create(api)
+    assert terminal.types("table", "set", f"dynamodb.{name}", "--limit", "20/s") == 0
+    assert terminal.types("table", "show", f"dynamodb.{name}", "--json") == 0
+    assert terminal.document()["limits"] == {"requests": 20}
+    load(terminal, tmp_path, name, *(item("ann", at) for at in range(30)))
+    assert terminal.types("table", "set", f"dynamodb.{name}", "--limit", "0/s") == 0
+    assert len(in_state(api, name, "new")) == 30
+    assert terminal.types("table", "set", f"dynamodb.{name}", "--ttl", "5") == 2
+    assert "UpdateTimeToLive" in terminal.noted
+
+
+def http_status(url, method, body=b""):
+    with pytest.raises(HTTPError) as refused:
+        urlopen(Request(url, body, {"Content-Type": "application/json"}, method=method))
+    with refused.value as response:
+        assert b"DynamoDB" in response.read()
+        return response.code
+
+
+def test_nodes_refuse_native_changes_of_storage_tables(nodes, api, terminal):
+    name = create(api)
+    api.put_item(TableName=name, Item=item("ann", 1))
+    node = nodes.processes["b"]
+    with nodes.connect() as client:
+        for storage in ["dynamodb", *storage_names(nodes, name)]:
+            rows = client.table(storage)
+            for change in (
+                lambda: rows.put("ann", b"x"),  # noqa: B023
+                lambda: rows.delete("ann", b""),  # noqa: B023
+                lambda: rows.touch("ann", 1),  # noqa: B023
+                lambda: rows.add("ann", 1),  # noqa: B023
+                lambda: client.set_table(storage, ttl_seconds=1),  # noqa: B023
+                lambda: client.drop_table(storage),  # noqa: B023
+            ):
+                with pytest.raises(BadRequest, match="DynamoDB"):
+                    change()
+            assert http_status(f"http://{node.http}/tables/{storage}/keys/a", "PUT", b"1") == 400
+            assert http_status(f"http://{node.http}/tables/{storage}", "DELETE") == 400
+            wish = json.dumps({"table": storage, "key": "a", "value": "1"}).encode()
+            assert http_status(f"http://{node.admin}/api/key", "POST", wish) == 400
+    assert terminal.types("put", "ann", "x", "-t", f"dynamodb.{name}") == 1
+    assert "is a DynamoDB table" in terminal.noted
+    assert in_state(api, name, "new") == [("ann", "1")]
+    assert terminal.types("table", "drop", f"dynamodb.{name}", "--yes") == 0
+    assert name not in api.list_tables()["TableNames"]
+    assert storage_names(nodes, name) == []
+
+
+def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, terminal, tmp_path):
+    stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
+    name = create(api, StreamSpecification=stream, Tags=[{"Key": "team", "Value": "shop"}])
+    expiry = {"Enabled": True, "AttributeName": "until"}
+    api.update_time_to_live(TableName=name, TimeToLiveSpecification=expiry)
+    # This item is older than the second index, and its attribute has the wrong type for it.
+    load(terminal, tmp_path, name, item("ann", 1) | {"shop": {"N": "1"}}, item("gone", 1))
+    api.update_table(
+        TableName=name,
+        AttributeDefinitions=[{"AttributeName": "shop", "AttributeType": "S"}],
+        GlobalSecondaryIndexUpdates=[{"Create": index("by-shop", "shop")}],
+    )
+    api.put_item(TableName=name, Item=item("bob", 1) | {"shop": {"S": "north"}})
+    api.delete_item(TableName=name, Key={"user": {"S": "gone"}, "at": {"N": "1"}})
+    assert terminal.types("backup", "backups") == 0
+    restore = ("restore", "backups", "--table", f"dynamodb.{name}")
+    assert terminal.types(*restore) == 2
+    assert "--as" in terminal.noted
+    assert terminal.types(*restore, "--as", f"dynamodb.{name}-old") == 0
+    api.delete_table(TableName=name)
+    assert terminal.types("restore", "backups", "--table", name) == 0
+    assert terminal.said == f"ok: 2 records in dynamodb.{name}\n".encode()
+    for each in (name, f"{name}-old"):
+        assert in_state(api, each, "new") == [("ann", "1"), ("bob", "1")]
+        assert api.scan(TableName=each, IndexName="by-shop")["Count"] == 1
+        described = api.describe_table(TableName=each)["Table"]
+        assert described["StreamSpecification"] == stream
+        assert api.list_tags_of_resource(ResourceArn=described["TableArn"])["Tags"]
+        found = api.describe_time_to_live(TableName=each)["TimeToLiveDescription"]
+        assert found == {"TimeToLiveStatus": "ENABLED", "AttributeName": "until"}
+    api.put_item(TableName=f"{name}-old", Item=item("later", 1))
+    streams, arn = api_at(port, "dynamodbstreams"), described["LatestStreamArn"]
+    (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
+    position = streams.get_shard_iterator(
+        StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON"
+    )["ShardIterator"]
+    wait_until(lambda: streams.get_records(ShardIterator=position)["Records"], "no records")
+    records = streams.get_records(ShardIterator=position)["Records"]
+    streams.close()
+    assert [each["dynamodb"]["Keys"]["user"]["S"] for each in records] == ["later"]
+
+
+def test_interrupted_restore_is_invisible_and_can_be_repeated_or_dropped(
+    nodes, api, terminal, tmp_path, monkeypatch
+):
+    name = create(api)
+    load(terminal, tmp_path, name, item("ann", 1))
+    assert terminal.types("backup", "backups") == 0
+    restore = ("restore", "backups", "--table", f"dynamodb.{name}", "--as")
+
+    def interrupted(client, operation, request, writes):
+        if operation == "FinishRestore":
+            raise KeyboardInterrupt
+        return run_operation(client, operation, request, writes)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(dynamodb_restore, "run_operation", interrupted)
+        assert [terminal.types(*restore, each) for each in ("repeated", "dropped")] == [130, 130]
+    assert not {"repeated", "dropped"} & set(api.list_tables()["TableNames"])
+    assert terminal.types(*restore, "repeated") == 0
+    assert in_state(api, "repeated", "new") == [("ann", "1")]
+    assert len(storage_names(nodes, "repeated")) == 2
+    left = storage_names(nodes, "dropped")
+    assert [terminal.types("table", "drop", each, "--yes") for each in left] == [0, 0]
+
+
+def test_whole_restore_keeps_dynamodb_tables(api, terminal, tmp_path):
+    name = create(api)
+    load(terminal, tmp_path, name, item("ann", 1))
+    assert terminal.types("backup", "backups") == 0
+    with running_cluster(1, partitions=4, dynamodb=True) as new:
+        assert terminal.types("restore", "backups", "--nodes", new.addresses[0]) == 0
+        other = api_at(new.processes["a"].dynamodb.port)
+        assert in_state(other, name, "new") == [("ann", "1")]
+        other.close()
+
+
+def test_one_table_is_restored_into_a_new_cluster_with_its_limit(api, terminal, tmp_path):
+    name = f"dynamodb.{create(api)}"
+    load(terminal, tmp_path, name.removeprefix("dynamodb."), item("ann", 1))
+    assert terminal.types("table", "set", name, "--limit", "500/s") == 0
+    assert terminal.types("backup", "backups") == 0
+    with running_cluster(1, partitions=4) as new:
+        nodes = f"--nodes={new.addresses[0]}"
+        assert terminal.types("restore", "backups", "--table", name, nodes) == 0
+        assert terminal.types("export", "--table", name, nodes) == 0
+        assert terminal.document() == {"Item": item("ann", 1)}
+        assert terminal.types("table", "show", name, "--json", nodes) == 0
+        assert terminal.document()["limits"] == {"requests": 500}
+
+
+def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, terminal, tmp_path):
+    name = create(api)
+    load(terminal, tmp_path, name, *(item("ann", at) for at in (1, 2, 10)))
+
+    def get(path, **query):
+        with urlopen(f"http://{nodes.processes['b'].admin}/api/{path}?{urlencode(query)}") as page:
+            return json.load(page)
+
+    own = f"dynamodb.{name}"
+    assert own in [each["name"] for each in get("tables")]
+    assert get("keys", table=own) == {
+        "keys": [{"key": {"text": "ann"}, "records": 3}],
+        "after": None,
+    }
+    page = get("records", table=own, key="ann", limit=1, start="1\0")
+    (record,) = page["records"]
+    assert (record["sort_key"], record["read_only"], page["more"]) == ({"text": "2"}, True, True)
+    assert json.loads(record["values"][0]["value"]["text"]) == item("ann", 2)
+
+
+@requires("chromium")
+def test_admin_page_offers_no_edit_or_delete_for_items(nodes, api):
+    name = create(api)
+    api.put_item(TableName=name, Item=item("ann", 1))
+    with open_browser(1280, 900) as browser:
+        browser.get(f"http://{nodes.processes['b'].admin}/browse?table=dynamodb.{name}&key=ann")
+        browser.wait_until(lambda: browser.find_all("#records pre"), "no item is shown")
+        assert json.loads(browser.text("#records pre")) == item("ann", 1)
+        assert browser.find_all("#records button") == []
+        assert not browser.find("#add").is_displayed()
+        assert f"dynamodb.{name}." not in browser.text("#table")
+        assert browser.complaints() == []
+
+
+def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal, tmp_path):
+    file = tmp_path / "cluster.pem"
+    file.touch(0o600)
+    file.write_bytes(new_cluster().encode())
+    (tmp_path / "items.json").write_text(lines({"id": {"S": "ann"}}))
+    with running_cluster(1, partitions=4, secure=str(file)) as cluster, cluster.connect() as owner:
+        for name in ("carts", "secret"):
+            run_operation(owner, "CreateTable", table(name, "id"), writes=True)
+        commands = {
+            "read": [("export",), ("keys",)],
+            "write": [("import", "items.json"), ("get", "ann")],
+        }
+        for level in ("read", "write", "admin"):
+            user = owner.change_user(level, "add", rights={"dynamodb.carts": level})
+            ca = b"".join(read_ca(str(file)))
+            nodes = "--nodes=" + login_url(cluster.addresses[0], ca, f"{level}.1", user.key)
+            for words in [*commands["read"], *commands["write"]]:
+                is_allowed = level != "read" or words in commands["read"]
+                assert (terminal.types(*words, "-t", "dynamodb.carts", nodes) == 0) == is_allowed
+                assert terminal.types(*words, "-t", "dynamodb.secret", nodes) == 1
+                assert "not read dynamodb.secret" in terminal.noted
+            code = terminal.types("table", "set", "dynamodb.carts", "--limit=99/s", nodes)
+            assert (code == 0) == (level == "admin")
+            with Client(nodes.removeprefix("--nodes=")) as client:
+                for operation in ("Scan", "DescribeKeys", "LoadItems", "ConfigureStorage"):
+                    with pytest.raises(NotAllowed):
+                        run_operation(client, operation, {"TableName": "secret"})
+                description = {"name": "x", "id": "", "created": 0, "definitions": {}, "keys": []}
+                restoring = {"description": description, "token": ""}
+                for operation in ("BeginRestore", "LoadItems", "FinishRestore"):
+                    with pytest.raises(NotAllowed):
+                        run_operation(
+                            client, operation, {"TableName": "new", "Restoring": restoring}
+                        )

@@ -1,0 +1,269 @@
+"""Disks that are full or fail: the node says so, the other owners go on, nothing is lost."""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+import kvorum
+from kvorum.client.sync_client import Client
+from tests.support.processes.broken_node import break_nodes
+from tests.support.processes.cluster import NodeFailed, RunningCluster, running_cluster
+from tests.support.processes.shim import Shim
+from tests.support.requirements import requires
+from tests.support.waiting import wait_for
+
+BALLAST = "ballast"
+
+
+@contextmanager
+def on_small_disk(cluster: RunningCluster, name: str, size: str) -> Iterator[Path]:
+    """The node, started anew with its data on a file system of that size."""
+    node = cluster.processes[name]
+    node.stop()
+    folder = cluster.data_dir(name)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "none", str(folder)], check=True)
+    try:
+        cluster.start_again(name)
+        yield folder
+    finally:
+        node.kill()
+        subprocess.run(["umount", str(folder)], check=True)
+
+
+def fill(folder: Path, leave: int = 0) -> None:
+    """Leave no more than that many bytes free."""
+    with (folder / BALLAST).open("wb", buffering=0) as file:
+        with suppress(OSError):
+            while file.write(bytes(1 << 16)):
+                pass
+        assert os.statvfs(folder).f_bavail == 0
+        file.truncate(file.tell() - leave)
+
+
+def status_says(cluster: RunningCluster, name: str, text: str) -> bool:
+    with cluster.connect(name) as client:
+        status = client.status(name)
+    return not status.writable and text in status.unwritable_reason
+
+
+@pytest.fixture
+def cluster(on_disks: RunningCluster) -> RunningCluster:
+    return on_disks
+
+
+@pytest.mark.parametrize("replaced", [False, True])
+def test_a_data_directory_that_is_removed_while_the_node_runs(
+    cluster: RunningCluster, replaced: bool
+) -> None:
+    """What goes into files that nobody will find again is no longer told to be on disk."""
+    folder = cluster.data_dir("c")
+    with cluster.connect() as client:
+        client.table("default").put(f"before {replaced}", b"v")
+    if replaced:
+        folder.rename(folder.with_name("moved"))
+        shutil.copytree(folder.with_name("moved"), folder)
+    else:
+        shutil.rmtree(folder)
+        folder.mkdir()
+    reason = "was moved, removed or replaced while the node ran"
+    wait_for("c says that its directory is gone", lambda: status_says(cluster, "c", reason))
+    with Client(cluster.processes["c"].address, only_given=True) as to_c:
+        with pytest.raises(kvorum.Overloaded, match=f"{reason}.*nothing was written"):
+            to_c.table("default").put("key", b"v")
+        assert to_c.table("default").get(f"before {replaced}").value == b"v"
+    with Client(cluster.processes["a"].address, only_given=True) as to_a:
+        assert len(to_a.table("default").put("key", b"v", w=2).acks) == 2
+        with pytest.raises((kvorum.QuorumNotMet, kvorum.OutcomeUnknown)):
+            to_a.table("default").put("all", b"v", w=3, sloppy=False)
+    assert cluster.processes["c"].stop() == 0
+    assert reason in cluster.processes["c"].said()
+    assert "Traceback" not in cluster.processes["c"].said()
+
+
+def test_a_data_directory_that_was_moved_is_whole_once_it_is_put_back() -> None:
+    with running_cluster(nodes=1, engine="lmdb") as cluster:
+        folder, node = cluster.data_dir("a"), cluster.processes["a"]
+        with cluster.connect() as client:
+            client.table("default").put("key", b"v")
+        folder.rename(folder.with_name("moved"))
+        advice = "If it was moved, stop the node, put it back and start it"
+        wait_for("a says what to do", lambda: status_says(cluster, "a", advice))
+        assert node.stop() == 0
+        folder.with_name("moved").rename(folder)
+        cluster.start_again("a")
+        with cluster.connect() as client:
+            assert client.table("default").get("key").value == b"v"
+            client.table("default").put("more", b"v")
+
+
+@requires("tmpfs-mounts")
+def test_a_full_disk() -> None:
+    """The node refuses puts and says why; it reads; with room again it goes on by itself."""
+    with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
+        written: dict[str, bytes] = {}
+        with cluster.connect() as client:
+            table = client.table("default")
+
+            def put_some(count: int) -> None:
+                for _ in range(count):
+                    key = f"key-{len(written)}"
+                    stored = table.put(key, key.encode() * 100, retry=True)
+                    assert len(stored.acks) >= 2
+                    written[key] = key.encode() * 100
+
+            put_some(20)
+            fill(folder, leave=1 << 15)
+            # The log has room for some. None fails although one of the owners has no space.
+            put_some(500)
+            wait_for("c says that it is full", lambda: status_says(cluster, "c", "No space left"))
+            with Client(cluster.processes["c"].address, only_given=True) as to_c:
+                with pytest.raises(kvorum.Overloaded, match=r"No space left.*nothing was written"):
+                    to_c.table("default").put("to c", b"value")
+                assert to_c.table("default").get("key-0").value == written["key-0"]
+            put_some(50)
+            (folder / BALLAST).unlink()
+            wait_for("c writes again", lambda: cluster_writable(cluster, "c"))
+            with Client(cluster.processes["c"].address, only_given=True) as to_c:
+                assert "to c" not in written
+                assert to_c.table("default").get("to c", r=3).values == ()
+                to_c.table("default").put("to c", b"now", w=3)
+        cluster.processes["c"].kill()
+        cluster.start_again("c")
+        with cluster.connect("c") as client:
+            table = client.table("default")
+            for key, value in written.items():
+                assert table.get(key).value == value
+            assert table.get("to c").value == b"now"
+
+
+def cluster_writable(cluster: RunningCluster, name: str) -> bool:
+    with cluster.connect(name) as client:
+        return bool(client.status(name).writable)
+
+
+@requires("tmpfs-mounts")
+def test_a_node_that_is_started_on_a_full_disk(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """It comes up as far as it can, or says why not; either way it keeps what it has."""
+    break_nodes(monkeypatch, tmp_path, "never_fills_up", "owes_nothing")
+    with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
+        with cluster.connect() as client:
+            client.table("default").put("key", b"value", w=3)
+        node = cluster.processes["c"]
+        assert node.stop() == 0
+        fill(folder)
+        node.start()
+        refused: NodeFailed | None = None
+        try:
+            cluster.wait_until_ready()
+            assert held_by(cluster, "c", "key") == (b"value",)
+            node.kill()
+        except NodeFailed as failure:
+            refused = failure
+        if refused is not None:
+            assert refused.exit_code == 1
+            assert "No space left" in str(refused)
+            assert "Traceback" not in str(refused)
+        (folder / BALLAST).unlink()
+        cluster.start_again("c")
+        assert held_by(cluster, "c", "key") == (b"value",)
+        with Client(node.address, only_given=True) as client:
+            client.table("default").put("another", b"value", w=3)
+
+
+def held_by(cluster: RunningCluster, name: str, key: str) -> tuple[bytes, ...]:
+    """What the node itself has; a get through it might be answered by others."""
+    with cluster.connect(name) as client:
+        (copy,) = client.local_get_many("default", [key], node=name)
+        return copy.values
+
+
+@requires("tmpfs-mounts")
+def test_an_engine_without_space() -> None:
+    """The log goes on alone; past the bound of the write buffer the node refuses, until it can."""
+    settings = {"flush_bytes": 200_000, "overlay_bytes_max": 1_000_000}
+    with running_cluster(engine="lmdb", config=settings) as cluster:
+        node = cluster.processes["c"]
+        assert node.stop() == 0
+        engine = cluster.data_dir("c") / "engine"
+        kept = {file.name: file.read_bytes() for file in engine.iterdir()}
+        command = ["mount", "-t", "tmpfs", "-o", "size=500k", "none", str(engine)]
+        subprocess.run(command, check=True)
+        try:
+            for name, content in kept.items():
+                (engine / name).write_bytes(content)
+            cluster.start_again("c")
+            written: dict[str, bytes] = {}
+            with cluster.connect() as client:
+                table = client.table("default")
+                reason = "the write buffer is full: LMDB finds no space"
+                while not status_says(cluster, "c", reason):
+                    assert len(written) < 5_000, "the engine took it all"
+                    some = {f"key-{len(written) + more}": bytes(1000) for more in range(100)}
+                    table.put_many(some.items(), retry=True)  # None fails.
+                    written |= some
+                with Client(node.address, only_given=True) as to_c:
+                    with pytest.raises(kvorum.Overloaded, match="the write buffer is full"):
+                        to_c.table("default").put("to c", b"value")
+                    assert to_c.table("default").get("key-0").value == written["key-0"]
+                assert "engine_full" in node.said()
+                subprocess.run(["mount", "-o", "remount,size=64m", str(engine)], check=True)
+                wait_for("c writes again", lambda: cluster_writable(cluster, "c"))
+                with Client(node.address, only_given=True) as to_c:
+                    to_c.table("default").put("to c", b"now", w=3)
+            node.kill()
+            cluster.start_again("c")
+            with cluster.connect("c") as client:
+                found = client.table("default").get_many(list(written))
+                assert [one.value for one in found] == list(written.values())
+        finally:
+            node.kill()
+            subprocess.run(["umount", str(engine)], check=True)
+
+
+@requires("compiler")
+@requires("linux")
+def test_a_failed_sync_ends_all_acknowledging_until_a_restart(
+    cluster: RunningCluster, tmp_path: Path
+) -> None:
+    shim = Shim(tmp_path)
+    node = cluster.processes["c"]
+    node.stop()
+    with shim.loaded():
+        cluster.start_again("c")
+    with cluster.connect("c") as client:
+        store_id = client.status("c").store_id
+    with cluster.connect() as client:
+        table = client.table("default")
+        table.put("synced", b"value", w=3, durability="all")
+        shim.fail_syncs()
+        for number in range(30):
+            stored = table.put(f"unsynced-{number}", b"value", retry=True, durability="one")
+            assert len(stored.acks) >= 2
+        text = "could not be synced"
+        wait_for("c says that a sync failed", lambda: status_says(cluster, "c", text))
+        shim.fail_syncs(False)  # That the next one would succeed proves nothing.
+        with Client(node.address, only_given=True) as to_c:
+            with pytest.raises(kvorum.Overloaded, match=text):
+                to_c.table("default").put("to c", b"value")
+            assert to_c.table("default").get("synced").value == b"value"
+    with (
+        cluster.connect(timeout_seconds=1.5) as client,
+        pytest.raises((kvorum.OutcomeUnknown, kvorum.QuorumNotMet)),
+    ):
+        client.table("default").put("all three", b"value", w=3, durability="all")
+    assert node.stop() == 0
+    cluster.start_again("c")
+    with cluster.connect("c") as client:
+        status = client.status("c")
+        assert status.writable
+        assert not status.clean_start, "no clean stop may be claimed after a failed sync"
+        assert status.store_id != store_id
+        for number in range(30):
+            assert client.table("default").get(f"unsynced-{number}").value == b"value"

@@ -1,0 +1,531 @@
+"""Nodes are given garbage, as clients, as members and as the other side of their own connections.
+
+So are their HTTP ports: requests nearly right, cut, joined, doubled, and none at all. No node may
+die, hang, answer 500, lose a write of somebody else, keep the memory, or take a request for what it
+is not. Every run tries the same garbage; ``KVORUM_FUZZ_SEED`` makes other, ``KVORUM_FUZZ_ROUNDS``
+more.
+"""
+
+import http.client
+import os
+import re
+import socket
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from itertools import count
+from random import Random
+
+import pytest
+
+import kvorum
+from kvorum.client.net.addresses import Address
+from kvorum.client.sync_client import Client
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.wire.batch_client import Link
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import (
+    ROLE_CLIENT,
+    ROLE_CONTROL,
+    ROLE_DATA,
+    ROLE_FORWARD,
+    ROLE_LARGE,
+    Welcome,
+)
+from tests.golden.samples import RECORDS, samples
+from tests.support.fakes.fake_node import FakeNode
+from tests.support.fakes.http_node import request
+from tests.support.fakes.recording import RecordingHandler
+from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.raw_client import START, Stranger, client_hello, member_hello
+from tests.support.processes.resource_usage import resident_bytes
+from tests.support.waiting import Stopwatch
+
+SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "20260401"))
+ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "200"))
+MEMORY_MAY_GROW = 64 << 20
+GOOD_CLIENT_SECONDS = 2.0
+STATUS = re.compile(rb"^HTTP/1\.1 (\d{3}) ", re.MULTILINE)
+HEAD = b"Host: localhost\r\n"
+# How a second request may be hidden in the body of the first, whose length stands for %d.
+SMUGGLING = (
+    b"Content-Length: %d\r\n", b"Content-Length:%d\r\n", b"content-length: 0%d\r\n",
+    b"Content-Length: %d\r\nTransfer-Encoding: chunked\r\n",
+    b"Transfer-Encoding: chunked\r\nContent-Length: %d\r\n",
+    b"Content-Length: %d\r\nTransfer-Encoding: identity\r\n",
+    b"Content-Length: %d\r\nTransfer-Encoding : chunked\r\n",
+    b"Content-Length: %d\r\nTransfer-Encoding:\tchunked\r\n",
+    b"Content-Length: %d\r\nTransfer-Encoding: x\r\n chunked\r\n",
+    b"Content-Length: %d\r\nX: y\rTransfer-Encoding: chunked\r\n",
+    b"Content-Length: %d\r\nX: y\nTransfer-Encoding: chunked\r\n",
+    b"Content-Length: %d\r\nContent-Length: 0\r\n",
+    b"Content-Length: %d\r\nConnection: Content-Length\r\n",
+)  # fmt: skip
+
+PIECES = [
+    b"\r\n", b"\n", b"\r", b"\0", b" ", b"\t", b":", b"%", b"%2", b"%zz", b"/", b"//", b"/../",
+    b"?", b"#", b"&", b"=", b"HTTP/1.1", b"HTTP/2.0", b"Content-Length: 0\r\n",
+    b"Content-Length: 5\r\n", b"Content-Length: 18446744073709551616\r\n",
+    b"Transfer-Encoding: chunked\r\n", b"Transfer-Encoding: identity\r\n", b" folded\r\n",
+    b"Connection: close\r\n", b"Upgrade: h2c\r\nConnection: upgrade\r\n", b"Expect: x\r\n",
+    b"Host: evil.example\r\n", b"0\r\n\r\n", b"ffffffffffffffff\r\n", b"1;x=y\r\n", b"-1\r\n",
+    b"\xff\xfe", b"\xe2\x80\xa8", b"A" * 300, b"X: " + b"y" * 3000 + b"\r\n", b"[" * 500, b"{}",
+    b'"\\ud800"', b"1e999", b"Accept-Encoding: gzip;q=\r\n", b"If-None-Match: \r\n",
+]  # fmt: skip
+AFTERWARDS_SECONDS = 1.0  # for one update
+WARM = {f"warm-{number}": b"v" * 1000 for number in range(2000)}
+_numbers = count(1)
+ABSENT = "d"  # a member of the topology that does not run; the fuzzer takes its place
+CONFIG = {
+    "reconnect_last_ms": 200, "http_request_timeout_ms": 1_000, "http_idle_timeout_ms": 5_000
+}  # fmt: skip
+
+ALLOWED = {
+    100, 200, 201, 204, 300, 304, 400, 403, 404, 405, 408, 409, 411, 413, 414, 415, 417, 421, 431,
+    501, 503, 504, 505,
+}  # fmt: skip
+KEY = "/tables/default/keys/k"
+JSON = {"Content_Type": "application/json"}
+CORPUS = [
+    request("GET", "/"),
+    request("GET", "/openapi.json", Accept_Encoding="gzip"),
+    request("GET", "/tables"),
+    request("GET", "/tables/default/keys/a%2Fb/c?r=2&timeout_ms=500"),
+    request("HEAD", KEY, If_None_Match='W/"a", *'),
+    request("GET", KEY, Accept="application/json;q=0.5"),
+    request("GET", "/tables/default/keys?prefix=a&limit=10"),
+    b"GET /tables/default/keys?after=AAAA HTTP/1.0\r\n\r\n",
+    request("PUT", KEY, b"value"),
+    request("PUT", f"{KEY}?w=1&ttl_seconds=9", Transfer_Encoding="chunked")
+    + b"3\r\nabc\r\n0\r\n\r\n",
+    request("PUT", KEY, b"v", X_Kvorum_Context="AQABAAEAAABfoa33ToFwNQAAAAAtc014"),
+    request("PUT", KEY, b"v", X_Kvorum_Put_Id="1767225600000-8f14e45fceea167a5a36dedd4bea2543"),
+    request("PUT", KEY, b"v", Expect="100-continue"),
+    request("DELETE", KEY, If_Match="*"),
+    request("DELETE", f"{KEY}?durability=none"),
+    request("PUT", "/tables/fuzz", b'{"w":1}', **JSON),
+    request("PATCH", "/tables/fuzz", b'{"r":1}', **JSON),
+    request("DELETE", "/tables/fuzz"),
+    request("POST", "/tables/default/batch", b'{"requests":[{"op":"get","key":"a"}]}', **JSON),
+    request("OPTIONS", "*", Connection="close"),
+]
+ADMIN_CORPUS = [
+    *(
+        request("GET", path)
+        for path in (
+            "/", "/health", "/metrics", "/openapi.json", "/api/status", "/api/overview",
+            "/api/events?after=3", "/api/key?table=default&key=ff&encoding=hex",
+            "/api/explain?key=k", "/../etc/passwd", "http://localhost/health",
+        )
+    ),
+    request("POST", "/api/key", b'{"table": "default", "key": "k", "value": "x"}', **JSON),
+    request("POST", "/api/key", Origin="http://localhost", Transfer_Encoding="chunked", **JSON)
+    + b"1\r\n{\r\nzz\r\n",
+]  # fmt: skip
+
+
+@contextmanager
+def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) -> Iterator[None]:
+    """Somebody goes on doing ``once`` meanwhile, and is served well and in time each time."""
+    over = threading.Event()
+    failures: list[str] = []
+
+    def work() -> None:
+        while not over.is_set():
+            watch = Stopwatch()
+            try:
+                once()
+            except Exception as error:
+                failures.append(repr(error))  # Whatever it is: in a thread nobody would see it.
+            if watch.is_past(seconds):
+                failures.append(f"it took {watch.seconds():.2f} s")
+            over.wait(0.01)
+
+    thread = threading.Thread(target=work, name="good-client")
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
+    assert not failures, failures[:5]
+
+
+@contextmanager
+def no_node_grows(cluster: RunningCluster) -> Iterator[None]:
+    """Afterwards all nodes still run, have met nothing unexpected, and have not grown."""
+    nodes = {name: node for name, node in cluster.processes.items() if node.running}
+    before = {name: resident_bytes(node.pid) for name, node in nodes.items()}
+    told = {name: len(node.log.read_text()) for name, node in nodes.items()}
+    yield
+    for name, node in nodes.items():
+        assert node.running, f"node {name} died: {node.exit_code}"
+        grown = resident_bytes(node.pid) - before[name]
+        assert grown < MEMORY_MAY_GROW, f"node {name} has {grown} bytes more than before"
+        new = node.log.read_text()[told[name] :]
+        assert "Traceback" not in new, f"node {name} met what it did not expect: {new[-3000:]}"
+
+
+def cluster_with_an_absent_member() -> Iterator[RunningCluster]:
+    with running_cluster(4, "lmdb", CONFIG, http=True, admin=True) as cluster:
+        cluster.processes[ABSENT].stop()
+        with cluster.connect() as client:
+            client.table("default").put_many(WARM.items())
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RunningCluster]:
+    yield from cluster_with_an_absent_member()
+
+
+@pytest.fixture(scope="module")
+def deceived() -> Iterator[RunningCluster]:
+    """One of its own for garbage in a member's name: some of it is believed, and goes around."""
+    yield from cluster_with_an_absent_member()
+
+
+class FrameGarbler:
+    """Makes frames that are nearly right, or not at all."""
+
+    def __init__(self, random: Random, topology: Topology) -> None:
+        self.random = random
+        self.corpus = [
+            body
+            for name, body in samples().items()
+            if name.startswith(("message/", "request/", "link/"))
+        ]
+        self.corpus += _real_batches(topology)
+
+    def frame(self) -> bytes:
+        random = self.random
+        frame = bytearray(random.choice(self.corpus))
+        kind = random.randrange(10)
+        if kind == 0:
+            return bytes(frame)  # A good frame, most likely in the wrong place.
+        if kind == 1:
+            return random.randbytes(random.randrange(1, 200))
+        if kind == 2:
+            return len(frame[5:]).to_bytes(4, "little") + random.randbytes(len(frame) - 4)
+        if kind == 3:
+            return random.choice((0, 1, 1 << 16, 1 << 24, 1 << 27, (1 << 32) - 1)).to_bytes(
+                4, "little"
+            ) + bytes(frame[4:])
+        if kind == 4:
+            cut = frame[4 : random.randrange(5, len(frame) + 1)]
+            return len(cut).to_bytes(4, "little") + bytes(cut)
+        if kind == 5:
+            frame += random.randbytes(random.randrange(1, 50))
+            return (len(frame) - 4).to_bytes(4, "little") + bytes(frame[4:])
+        if kind == 6:
+            return bytes(frame[: random.randrange(1, len(frame))])  # left open
+        for _ in range(random.choice((1, 1, 2, 8))):
+            place = random.randrange(4, len(frame))
+            if random.random() < 0.5:
+                frame[place] ^= 1 << random.randrange(8)
+            else:
+                frame[place] = random.choice((0, 1, 2, 127, 128, 254, 255))
+        return bytes(frame)
+
+    def frames(self) -> bytes:
+        return b"".join(self.frame() for _ in range(self.random.randrange(1, 12)))
+
+
+def _real_batches(topology: Topology) -> list[bytes]:
+    """Batches whose keys every node owns, with records of every kind under the same few keys."""
+    batches = []
+    for table in (b"default\0", b"table id"):
+        link = Link(2, [], {}, 1 << 20, 1 << 20)
+        link.open(0)
+        for number in range(3):
+            name = b"fuzzed %d" % number
+            key = engine_key(topology.hash_key, table, name, b"")
+            for record in RECORDS.values():
+                link.put(key, pack_copy(NO_OWN, name, record), 1, 0, RecordingHandler())
+                link.get(key, 1, 0, RecordingHandler())
+                batches += link.take_frames(0)
+        for record in RECORDS.values():
+            link.put(key, pack_copy(NO_OWN, name, record), 1, 0, RecordingHandler())
+        batches += link.take_frames(0)
+    return batches
+
+
+@contextmanager
+def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
+    """Afterwards all nodes run, have served good clients at once, and have not grown."""
+    # Only those: in the absent member's place there may be one that lies to clients too.
+    addresses = [node.address for name, node in cluster.processes.items() if name != ABSENT]
+    address = address_of(cluster, "a")
+    connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
+    with (
+        no_node_grows(cluster),
+        closing(connection),
+        Client(addresses, only_given=True) as client,
+        good_client(partial(put_and_get, client)),
+        good_client(partial(put_and_get_over_http, connection, 2 if is_deceived else 0)),
+    ):
+        yield
+    for each in addresses:
+        with Client(each, only_given=True) as client:
+            watch = Stopwatch()
+            client.table("default").update("afterwards", lambda values: b"still here")
+            assert watch.seconds() < AFTERWARDS_SECONDS
+
+
+def put_and_get(client: kvorum.Client) -> None:
+    number = next(_numbers)
+    table = client.table("default")
+    # A node may have forwarded it to the member that lies; then it is sent again.
+    table.put(f"good-{number}", b"%d" % number, retry=True)
+    assert table.get(f"good-{number}").value == b"%d" % number, f"put {number} is not there"
+
+
+def put_and_get_over_http(connection: http.client.HTTPConnection, unknown_max: int) -> None:
+    """The outcome of so many puts in a row may be unknown, as a member that lies has taken them."""
+    path = f"/tables/default/keys/good-{next(_numbers)}"
+    for method, body in (("PUT", path.encode()), ("GET", None)):
+        connection.request(method, path, body)
+        with connection.getresponse() as response:
+            got = response.read()
+        if body and response.status == 504 and unknown_max:
+            put_and_get_over_http(connection, unknown_max - 1)
+            return
+        assert response.status in (200, 204), f"{method} {path}: {got[:1000]!r}"
+        assert body is not None or got == path.encode(), (path, got[:200])
+
+
+def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Address:
+    address: Address | None = getattr(cluster.processes[name], port)
+    assert address is not None
+    return address
+
+
+def shake_hands(cluster: RunningCluster, stranger: Stranger, role: str, target: int) -> None:
+    if role == ROLE_CLIENT:
+        answer = stranger.greet(client_hello())
+    else:
+        absent = cluster.processes[ABSENT].member.id
+        answer = stranger.greet(member_hello(cluster.topology, absent, target, role))
+    assert isinstance(answer, Welcome), answer
+
+
+@pytest.mark.parametrize(
+    "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
+)
+def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster, role: str) -> None:
+    """With a role: after a valid handshake. Some connections stay open until the end."""
+    if role not in ("", ROLE_CLIENT):
+        cluster = deceived
+    random = Random(f"{SEED} {role}")
+    garbler = FrameGarbler(random, cluster.topology)
+    targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
+    kept: list[Stranger] = []
+    with nothing_worse(cluster, cluster is deceived):
+        for _ in range(ROUNDS):
+            target = random.choice(targets)
+            stranger = Stranger(target.address)
+            if role:
+                shake_hands(cluster, stranger, role, target.id)
+            stranger.send(garbler.frames())
+            if random.random() < 0.3:
+                stranger.send(garbler.frames())
+            if random.random() < 0.2 and len(kept) < 40:
+                kept.append(stranger)
+            else:
+                stranger.close()
+        for stranger in kept:
+            stranger.close()
+    with cluster.connect() as client:
+        assert all(client.status(name).counters["bad_frames"] > 0 for name in "abc")
+
+
+class LyingMember(FakeNode):
+    """Takes the absent member's place, and answers every connection with garbage."""
+
+    def __init__(self, cluster: RunningCluster, garbler: FrameGarbler) -> None:
+        member = cluster.processes[ABSENT].member
+        cluster_id = cluster.topology.cluster_id
+        self._garbler = garbler
+        self._welcome = encode(Welcome(1, cluster_id, member.id, member.name, START, 0))
+        self.answered = 0
+        super().__init__(member.host, member.port)
+
+    def serve(self, connection: socket.socket) -> None:
+        with connection, suppress(OSError):
+            connection.settimeout(1.0)
+            connection.recv(1 << 14)
+            if self._garbler.random.random() < 0.8:
+                connection.sendall(self._welcome)
+                if self._garbler.random.random() < 0.5:
+                    connection.settimeout(0.1)
+                    with suppress(TimeoutError):
+                        connection.recv(1 << 14)  # A table update, a ping or a batch.
+            connection.sendall(self._garbler.frames())
+            self.answered += 1
+
+
+def test_a_member_that_answers_garbage_harms_nobody(deceived: RunningCluster) -> None:
+    garbler = FrameGarbler(Random(f"{SEED} answers"), deceived.topology)
+    with nothing_worse(deceived, True), LyingMember(deceived, garbler) as member:
+        watch = Stopwatch()
+        while member.connections < ROUNDS // 6 and not watch.is_past(8.0):
+            time.sleep(0.05)
+    assert member.answered > 10
+
+
+# Over HTTP.
+
+
+class RequestGarbler:
+    """Makes requests that are nearly right, or not at all."""
+
+    def __init__(self, random: Random, corpus: Sequence[bytes]) -> None:
+        self.random = random
+        self.corpus = corpus
+
+    def request(self) -> bytes:
+        random = self.random
+        request = bytearray(random.choice(self.corpus))
+        kind = random.randrange(8)
+        if kind == 0:
+            return bytes(request)
+        if kind == 1:
+            return random.randbytes(random.randrange(1, 300))
+        if kind == 2:
+            return bytes(request[: random.randrange(1, len(request))])
+        if kind == 3:
+            other = random.choice(self.corpus)
+            cut = random.randrange(1, len(request))
+            return bytes(request[:cut]) + other[random.randrange(len(other)) :]
+        if kind == 4:
+            lines = bytes(request).split(b"\r\n")
+            lines.insert(random.randrange(len(lines)), random.choice(lines))
+            return b"\r\n".join(lines)
+        for _ in range(random.choice((1, 1, 2, 5))):
+            place = random.randrange(len(request) + 1)
+            if random.random() < 0.6:
+                request[place:place] = random.choice(PIECES)
+            elif place < len(request):
+                request[place] = random.randrange(256)
+        return bytes(request)
+
+    def requests(self) -> bytes:
+        return b"".join(self.request() for _ in range(self.random.choice((1, 1, 2, 6))))
+
+
+def answers(connection: socket.socket) -> bytes:
+    """What the node says within a moment."""
+    data = b""
+    connection.settimeout(0.02)
+    with suppress(OSError):
+        while chunk := connection.recv(1 << 16):
+            data += chunk
+    return data
+
+
+def check(said: bytes, sent: bytes, allowed: Collection[int]) -> None:
+    found = {int(status) for status in STATUS.findall(said)}
+    assert found <= set(allowed), (
+        f"{sorted(found.difference(allowed))} to {sent!r}: {said[:2000]!r}"
+    )
+    assert not said or said.startswith(b"HTTP/1.1 "), said[:200]
+
+
+def send_garbage(
+    address: Address, random: Random, corpus: Sequence[bytes], allowed: set[int]
+) -> None:
+    """So many rounds of it; some connections are kept until the end, as if forgotten."""
+    garbler = RequestGarbler(random, corpus)
+    kept: list[socket.socket] = []
+    heard = 0
+    for _ in range(ROUNDS):
+        connection = socket.create_connection((address.host, address.port), timeout=10)
+        sent = b""
+        with suppress(BrokenPipeError, ConnectionResetError):
+            for _ in range(random.choice((1, 1, 3))):
+                data = garbler.requests()
+                sent += data
+                if random.random() < 0.2:
+                    cut = random.randrange(len(data))
+                    connection.sendall(data[:cut])
+                    connection.sendall(data[cut:])
+                else:
+                    connection.sendall(data)
+            said = answers(connection)
+            heard += bool(said)
+            check(said, sent, allowed)
+        if random.random() < 0.1 and len(kept) < 40:
+            kept.append(connection)
+        else:
+            connection.close()
+    for connection in kept:
+        connection.close()
+    assert heard > ROUNDS // 3
+
+
+def send_smuggled(
+    address: Address, random: Random, outer: bytes, hidden: bytes, allowed: set[int]
+) -> None:
+    """``outer``: the first line and headers of a request that would carry the hidden one."""
+    for turn in range(ROUNDS // 3):
+        form = SMUGGLING[turn % len(SMUGGLING)] % len(hidden)
+        request = outer + form + b"\r\n" + hidden
+        with socket.create_connection((address.host, address.port), timeout=10) as connection:
+            cut = random.randrange(1, len(request))
+            with suppress(BrokenPipeError, ConnectionResetError):
+                connection.sendall(request[:cut])
+                if random.random() < 0.3:
+                    time.sleep(0.001)
+                connection.sendall(request[cut:])
+            check(answers(connection), request, allowed)
+
+
+def send_header_floods(address: Address, refusal: bytes) -> None:
+    """More headers than a port may keep, in many lines or one; all it may answer is a refusal."""
+    refused = 0
+    for turn in range(20):
+        with socket.create_connection((address.host, address.port), timeout=10) as connection:
+            connection.sendall(b"GET / HTTP/1.1\r\n" + HEAD)
+            line = (b"X-%d: " % turn) + b"y" * (turn * 500) + (b"\r\n" if turn % 2 else b"")
+            with suppress(BrokenPipeError, ConnectionResetError):
+                for _ in range((4 << 20) // len(line)):
+                    connection.sendall(line)
+            said = b""
+            with suppress(OSError):
+                said = connection.recv(1 << 16)
+            assert not said or said.startswith(refusal), said[:100]
+            refused += bool(said)
+    assert refused, "a flood may drown the refusal, but not each time"
+
+
+@pytest.mark.parametrize(("port", "corpus"), [("http", CORPUS), ("admin", ADMIN_CORPUS)])
+def test_garbage_over_http_harms_nobody(
+    cluster: RunningCluster, port: str, corpus: list[bytes]
+) -> None:
+    with nothing_worse(cluster):
+        send_garbage(address_of(cluster, "b", port), Random(SEED), corpus, ALLOWED)
+
+
+def test_what_is_smuggled_is_never_carried_out(cluster: RunningCluster) -> None:
+    """Whatever stands around it, a second request hidden in the first one is not run."""
+    address = address_of(cluster, "a")
+    outer = b"PUT /tables/default/keys/outer HTTP/1.1\r\n" + HEAD
+    hidden = (
+        b"PUT /tables/default/keys/smuggled HTTP/1.1\r\n" + HEAD + b"Content-Length: 1\r\n\r\nx"
+    )
+    with nothing_worse(cluster):
+        send_smuggled(address, Random(f"{SEED} smuggling"), outer, hidden, ALLOWED)
+    connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
+    connection.request("GET", "/tables/default/keys/smuggled")
+    with connection.getresponse() as response:
+        assert response.status == 404
+    connection.close()
+
+
+def test_floods_of_headers_are_cut_short(cluster: RunningCluster) -> None:
+    with nothing_worse(cluster):
+        send_header_floods(address_of(cluster, "b"), b"HTTP/1.1 431 ")

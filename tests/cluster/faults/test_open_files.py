@@ -1,0 +1,52 @@
+"""A node that may open few files serves whoever asks, however many others only stay connected."""
+
+import contextlib
+import json
+import socket
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+
+import kvorum
+from tests.support.processes.ports import free_row
+
+FILES = 256
+PATIENCE_SECONDS = 60
+LOW_LIMIT = ("sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh")  # the hard one too
+
+
+def test_idle_connections_make_room(tmp_path: Path) -> None:
+    """Whichever port they are at: without room, nobody else could be let in at any."""
+    first = free_row(3)
+    command = [*LOW_LIMIT, sys.executable, "-m", "kvorum", "up", "--json", "--nodes", "1"]
+    command += ["--data", str(tmp_path / "data"), "--partitions", "8"]
+    command += ["--port", str(first), "--http-port", str(first + 1)]
+    command += ["--admin-port", str(first + 2)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as up:
+        assert up.stdout is not None
+        try:
+            node = json.loads(up.stdout.readline())["nodes"]["a"]
+            for flooded in range(first, first + 3):
+                flood(flooded, node)
+        finally:
+            up.terminate()
+            up.wait()
+    log = (tmp_path / "data" / "a.log").read_text()
+    assert "few_open_files" in log
+    assert "no more files are left for them" in log
+
+
+def flood(port: int, node: dict[str, str]) -> None:
+    """Use a node while others do nothing but stay connected to one of its ports."""
+    with contextlib.ExitStack() as idle:
+        for _ in range(FILES):
+            idle.enter_context(
+                socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_SECONDS)
+            )
+        with kvorum.connect(node["address"], timeout_seconds=PATIENCE_SECONDS) as client:
+            for number in range(20):  # enough for new segments of the log
+                client.table("default").put(f"key-{port}-{number}", bytes(1_000_000))
+        for url in (f"{node['admin']}health", f"{node['http']}/tables"):
+            with urllib.request.urlopen(url, timeout=PATIENCE_SECONDS) as answer:
+                assert answer.status == 200

@@ -1,0 +1,134 @@
+"""What stands in the way of a start: each time a clear text, an exit code, and nothing changed."""
+
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kvorum.cli.node.child_processes import free_ports
+from kvorum.model.cluster.topology import Topology, encode_topology
+from kvorum.model.quorum import Durability
+from tests.support.command_line import kvorum as typed
+from tests.support.processes.cluster import running_cluster
+from tests.support.requirements import requires
+
+SETTINGS = 2
+IN_USE = 6
+
+
+def founded(folder: Path, port: int = 0) -> Path:
+    """The topology file of a node that is alone, at this port or a free one."""
+    file, port = folder / "topology.json", port or free_ports(1)[0]
+    assert typed("init", str(file), "--force", f"--node=a=127.0.0.1:{port}").code == 0
+    return file
+
+
+def write_topology(folder: Path, topology: Topology) -> Path:
+    file = folder / "topology.json"
+    file.write_bytes(encode_topology(topology))
+    return file
+
+
+def serve(topology: Path, data: Path, name: str = "a", *options: str) -> tuple[int, str]:
+    """Run a node that cannot start; its exit code and what it said."""
+    command = [sys.executable, "-m", "kvorum", "serve", "--name", name]
+    command += ["--topology", str(topology), "--data", str(data), *options]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    said = done.stdout + done.stderr
+    assert "Traceback" not in said
+    return done.returncode, " ".join(said.split())
+
+
+def content_of(folder: Path) -> dict[str, bytes]:
+    return {
+        str(file.relative_to(folder)): file.read_bytes()
+        for file in sorted(folder.rglob("*"))
+        if file.is_file() and file.name not in ("lock", "lock.mdb")
+    }
+
+
+@pytest.fixture(scope="module")
+def used(tmp_path_factory: pytest.TempPathFactory) -> tuple[Topology, Path]:
+    """A topology of two nodes, and the data directory of the first after a clean stop."""
+    folder = tmp_path_factory.mktemp("used")
+    with running_cluster(nodes=1, engine="lmdb") as cluster:
+        with cluster.connect() as client:
+            client.table("default").put("key", b"value")
+        assert cluster.processes["a"].stop() == 0
+        shutil.copytree(cluster.data_dir("a"), folder / "data")
+        return cluster.topology, folder / "data"
+
+
+def test_a_port_that_is_in_use(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        http = ["--http", f"127.0.0.1:{port}"]
+        for own, options in ((port, []), (0, http)):
+            topology = founded(tmp_path, own)
+            code, said = serve(topology, tmp_path / "data", "a", *options)
+            assert code == IN_USE
+            assert f"port {port}" in said
+            assert "in use" in said
+    assert not (tmp_path / "data").exists()
+
+
+def test_a_directory_of_another_node(tmp_path: Path, used: tuple[Topology, Path]) -> None:
+    topology, data = used
+    members = (
+        msgspec.structs.replace(topology.members[0], id=2, name="b"),
+        *topology.members[1:],
+    )
+    entries = tuple(msgspec.structs.replace(one, owners=(2,)) for one in topology.partitions)
+    other = msgspec.structs.replace(topology, members=members, partitions=entries)
+    before = content_of(data)
+    code, said = serve(write_topology(tmp_path, other), data, "b")
+    assert code == SETTINGS
+    assert "belongs to node 'a' (id 1), but this is node 'b' (id 2)" in said
+    assert content_of(data) == before
+
+
+def test_a_directory_with_data_that_a_node_in_memory_would_ignore(
+    tmp_path: Path, used: tuple[Topology, Path]
+) -> None:
+    topology, data = used
+    in_memory = msgspec.structs.replace(topology, default_durability=Durability.NONE)
+    before = content_of(data)
+    code, said = serve(write_topology(tmp_path, in_memory), data, "a", "--engine", "memory")
+    assert code == SETTINGS
+    assert "has the data of a node, which --engine memory would neither read nor keep" in said
+    assert content_of(data) == before
+
+
+@pytest.mark.parametrize("kind", ["a file", "in a file", "read-only"])
+def test_a_directory_that_cannot_be_written(tmp_path: Path, kind: str) -> None:
+    topology = founded(tmp_path)
+    (tmp_path / "file").write_bytes(b"")
+    data = {"a file": tmp_path / "file", "in a file": tmp_path / "file/data"}.get(
+        kind, Path("/proc/kvorum")
+    )
+    code, said = serve(topology, data)
+    assert code == SETTINGS
+    assert f"the data directory {data} cannot be used" in said
+
+
+@requires("tmpfs-mounts")
+@pytest.mark.parametrize(
+    ("options", "expected", "told"),
+    [("ro", SETTINGS, "Read-only file system"), ("size=16k", 1, "No space left on device")],
+)
+def test_a_full_disk_is_no_wrong_setting_and_a_read_only_one_is(
+    tmp_path: Path, options: str, expected: int, told: str
+) -> None:
+    """Who keeps nodes running leaves one alone whose settings are wrong."""
+    data = tmp_path / "data"
+    data.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", str(data)], check=True)
+    try:
+        code, said = serve(founded(tmp_path), data)
+    finally:
+        subprocess.run(["umount", str(data)], check=True)
+    assert (code, told in said) == (expected, True), said

@@ -1,0 +1,42 @@
+"""Commands and connection URLs prefer the right region of a real, secure cluster."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import kvorum
+from kvorum.client.net.credentials import read_login
+from tests.support.command_line import kvorum as typed
+from tests.support.processes.cluster import up
+from tests.support.processes.ports import free_row
+
+
+def test_connection_url_begins_with_the_region_of_the_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = ("--regions", "eu,us", "--nodes", "1", "--engine", "memory", "--secure")
+    with up(tmp_path, free_row(2), *options) as (_, ready):
+        eu, us = (ready["nodes"][name]["address"] for name in "ab")
+        monkeypatch.setenv("KVORUM_SECURE", str(next(tmp_path.rglob("cluster.pem"))))
+
+        def add_user(name: str, nodes: str) -> str:
+            done = typed("user", "add", name, "--write", "default", "--nodes", nodes, "--json")
+            assert done.code == 0, done.err
+            return json.loads(done.out)["login"]
+
+        def addresses(url: str) -> list[str]:
+            return [str(address) for address in read_login(url).addresses]
+
+        assert addresses(add_user("paris", eu)) == [eu, us]
+        url = add_user("boston", us)
+        assert addresses(url) == [us, eu]
+        with kvorum.connect(url) as client:
+            assert client._entered().routes.region == "us"
+
+        monkeypatch.setenv("KVORUM_REGION", "us")
+        assert addresses(add_user("denver", eu)) == [us, eu]
+        monkeypatch.setenv("KVORUM_REGION", "asia")
+        done = typed("get", "alice", "--nodes", eu)
+        assert done.code != 0
+        assert "no region 'asia': it has eu, us" in done.err

@@ -1,0 +1,82 @@
+"""A cluster with atomic tables moves to another data center while programs use them."""
+
+import threading
+from itertools import takewhile
+
+import kvorum
+from kvorum.cli.node.child_processes import free_ports
+from kvorum.client.net.addresses import Address
+from kvorum.model.cluster.regions import home_of
+from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.waiting import wait_until
+
+AT_ONCE = 20  # numbers that the test waits for
+
+
+class Counter:
+    """A thread that adds 1 to a number of an atomic table, again and again."""
+
+    def __init__(self, cluster: RunningCluster) -> None:
+        self._client = cluster.connect()
+        self._over = threading.Event()
+        self._thread = threading.Thread(target=self._count, name="counter")
+        self.added = 0  # for certain
+        self.unknown = 0
+
+    def _count(self) -> None:
+        with self._client as client:
+            table = client.table("stock")
+            while not self._over.is_set():
+                try:
+                    table.add("sold")
+                    self.added += 1
+                except kvorum.OutcomeUnknown:
+                    self.unknown += 1
+                except kvorum.KvorumError:
+                    pass  # Nothing was added.
+                self._over.wait(0.002)
+
+    def __enter__(self) -> "Counter":
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._over.set()
+        self._thread.join()
+
+    def wait_for(self, more: int) -> None:
+        wanted = self.added + more
+        wait_until(lambda: self.added >= wanted, "nothing can be added", 60)
+
+
+def home(client: kvorum.Client) -> str:
+    topology = client.learn_topology()
+    return home_of(topology.members, topology.voters)
+
+
+def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None:
+    """Each addition counts once, and a program that follows the table misses no change."""
+    with running_cluster(3, "lmdb", partitions=16) as cluster:
+        with cluster.connect() as client:
+            client.create_table("stock", resolution="atomic")
+            client.table("stock").put("first", b"0")
+            assert next(client.table("stock").changes("billing")).key == b"first"
+        for name in "def":
+            cluster.add_node(name, Address("127.0.0.1", free_ports(1)[0]), region="us")
+        cluster.wait_until_ready(whole=True)
+        with Counter(cluster) as counter, cluster.connect("d") as client:
+            counter.wait_for(AT_ONCE)
+            client.change_member("us", "home")
+            wait_until(lambda: home(client) == "us", "us does not become home", 60)
+            counter.wait_for(AT_ONCE)
+            client.change_member("home", "leave", of_region=True)
+            gone = [cluster.processes.pop(name) for name in "abc"]
+            wait_until(lambda: not any(each.running for each in gone), "home does not leave", 120)
+            counter.wait_for(AT_ONCE)
+        with cluster.connect() as client:
+            table = client.table("stock")
+            total = int(table.get("sold").value)
+            assert counter.added <= total <= counter.added + counter.unknown
+            told = (int(each.value) for each in table.changes("billing") if each.key == b"sold")
+            sums = [*takewhile(lambda each: each != total, told), total]
+            assert sorted({*sums}) == list(range(1, total + 1))

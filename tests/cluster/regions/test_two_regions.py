@@ -1,0 +1,67 @@
+"""Two regions of real processes, as a person starts them, cuts them apart and lets one go."""
+
+from pathlib import Path
+
+import kvorum
+from kvorum.client.sync_client import Client
+from tests.support.command_line import kvorum as typed
+from tests.support.processes.cluster import up
+from tests.support.processes.ports import free_row
+from tests.support.waiting import wait_until
+
+KEYS = [f"k{number}" for number in range(40)]
+WRONG = (
+    (("up", "--cut", "asia"), "there is no region asia; there are eu, us"),
+    (("up", "--cut", "eu,us"), "name the regions on one side of the cut only"),
+    (("leave", "--region", "asia"), "there is no region asia; there are eu, us"),
+    (("leave", "--region", "us", "--undo"), "us is not leaving"),
+    (("leave", "c", "--region", "us"), "name a node, or a region with --region"),
+)
+
+
+def tags(client: Client) -> list[set[str]]:
+    """All sets, as a region has them."""
+    return [client.sets("tags")[key].read() for key in KEYS]
+
+
+def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_path: Path) -> None:
+    port = free_row(4)
+    options = ("--regions", "eu,us", "--nodes", "2", "--partitions", "16", "--engine", "memory")
+    with up(tmp_path, port, *options) as (_, ready):
+        eu_node, us_node = (ready["nodes"][name]["address"] for name in "ac")
+
+        def types(*words: str) -> tuple[int, str]:
+            more = ("--data", str(tmp_path)) if words[0] == "up" else ("--nodes", eu_node)
+            done = typed(*words, *more)
+            return done.code, done.out + done.err
+
+        for words, told in WRONG:
+            code, said = types(*words)
+            assert (code in (1, 2), told in said) == (True, True), said
+        with kvorum.connect(eu_node) as eu, kvorum.connect(us_node) as us:
+            eu.create_table("tags", resolution="set")
+            for key in KEYS:
+                eu.sets("tags")[key].add("old")
+            before = [{"old"}] * len(KEYS)
+            wait_until(lambda: tags(us) == before, "the writes have not crossed")
+            code, said = types("up", "--cut", "us")
+            assert (code, said.startswith("eu and us do not hear each other")) == (0, True)
+            for number, key in enumerate(KEYS):
+                eu.sets("tags")[key].add("eu")
+                us.sets("tags")[key].add("us")
+                if number % 2:
+                    eu.sets("tags")[key].discard("old")
+            assert {"old", "us"} in tags(us)
+            assert {"eu"} in tags(eu)
+            assert types("up", "--heal") == (0, "all regions hear each other\n")
+            merged = [{"eu", "us", "old"}, {"eu", "us"}] * (len(KEYS) // 2)
+            wait_until(lambda: tags(eu) == tags(us) == merged, "the regions are not equal")
+        code, said = types("backup", str(tmp_path / "backups"))
+        assert (code, f"{len(KEYS)} records in" in said) == (0, True), said
+        code, said = types("leave", "--region", "us")
+        assert (code, "us has left" in said) == (0, True)
+        with kvorum.connect(eu_node) as eu:
+            assert [member.name for member in eu.learn_topology().members] == ["a", "b"]
+            assert tags(eu) == merged
+        code, said = types("leave", "--region", "eu")
+        assert (code, "eu is the last region" in said) == (1, True)

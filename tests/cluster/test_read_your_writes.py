@@ -1,0 +1,30 @@
+"""A read that must have seen a write waits for the one node that has it."""
+
+from threading import Thread
+
+from kvorum.client.results import Found
+from tests.support.processes.cluster import RunningCluster
+
+
+def test_a_read_after_a_write_ends_when_the_node_is_back_that_has_it(
+    on_disks: RunningCluster,
+) -> None:
+    nodes = on_disks.processes
+    for name in "ab":
+        nodes[name].kill()
+    with on_disks.connect("c") as client:
+        stored = client.table("default").put("after", b"book", w=1, sloppy=False)
+        assert stored.replicas == (3,)
+    nodes["c"].kill()
+    on_disks.start_again("a", "b")
+    answers: list[Found] = []
+    with on_disks.connect("a", timeout_seconds=30.0) as client:
+        table = client.table("default")
+        assert not table.get("after", r=1)
+        reader = Thread(
+            target=lambda: answers.append(table.get("after", r=1, after=stored.context_text))
+        )
+        reader.start()
+        on_disks.start_again("c")
+        reader.join()
+    assert [found.value for found in answers] == [b"book"]

@@ -1,0 +1,308 @@
+"""Clients that change sets and maps while everything fails, and the judge of what is left.
+
+The judge knows what each writer had seen, as nodes tell it, and compares the end with the same in
+plain Python: an element is there if nobody who had seen it has replaced or removed it.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvorum.client.api.crdt_types import Counter, Map, Set, counter_change, map_change, set_change
+from kvorum.client.arguments import JSON
+from kvorum.client.ops.control_requests import ask_create
+from kvorum.client.ops.requests import Request, make_get
+from kvorum.errors import OutcomeUnknown, Refused
+from kvorum.model.quorum import Durability, Resolution
+from kvorum.model.records.crdt_set_map import name_of
+from kvorum.model.records.record import Value, split_values
+from kvorum.protocol.replicas import version_writer
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.simulator.checks.outcomes import OutcomeWitness
+from kvorum.simulator.faults.node_faults import strike
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, PlannedFault, TablePlan
+from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
+from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
+
+CLIENTS = 4
+CHANGES = 120
+KEYS = ("alice", "bob")
+NAMES = ("book", "pen", "lamp", "cup")
+PATIENCE = 60 * SECOND
+TRIES = 8
+
+
+class Answered:
+    """One request and its end."""
+
+    def __init__(self, world: World, request: Request[Any]) -> None:
+        self.world = world
+        self.request = request
+        self.began_at = world.schedule.now
+        self.ended_at = -1
+        request.on_done = self._settled
+
+    def _settled(self) -> None:
+        self.ended_at = self.world.schedule.now
+
+    @property
+    def is_ok(self) -> bool:
+        return self.ended_at >= 0 and self.request.error is None
+
+    @property
+    def may_be_done(self) -> bool:
+        return self.is_ok or isinstance(self.request.error, OutcomeUnknown)
+
+    def may_have_been_after(self, other: "Answered") -> bool:
+        """Return whether some node may have done this after it had done ``other``."""
+        return self.may_be_done and (not self.is_ok or self.ended_at > other.began_at)
+
+
+@dataclass
+class Mint:
+    """One version that a node has made of a change, and what it had seen."""
+
+    written: dict[bytes, bytes]  # dot -> name
+    removed: set[bytes]  # names
+    replaced: set[bytes]  # dots
+
+
+def plan_of(seed: int) -> Plan:
+    """Draw a plan whose faults break no promise; in some runs one disk is lost as well."""
+    random = Random(f"{seed}/elements")
+    plan = next(plan for number in range(100) if (plan := draw_plan(seed * 100 + number)).inside)
+    unfit = ("clock_skew", "clock_step", "cut_client")  # which end promises, or other clients
+    faults = [each for each in plan.faults if each.kind not in unfit]
+    durability = random.choice((Durability.ONE, Durability.ALL))
+    if durability is Durability.ALL and plan.n > 2:
+        at = random.randrange(plan.duration)
+        faults.append(PlannedFault(at, "wiped_disk", random.randint(1, plan.members), dice=seed))
+    majority = plan.n // 2 + 1
+    tables = (TablePlan("default", majority, majority, durability),)
+    faults.sort(key=lambda each: each.at)
+    return replace(plan, volatile=(), work=(), tables=tables, faults=tuple(faults))
+
+
+class Run:
+    """One cluster with a set and a map under each key."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = Random(f"{seed}/changes")
+        self.plan = plan_of(seed)
+        self.world = World(self.plan, Trace(False), is_judged=False)
+        self.world.witness = self.outcomes = OutcomeWitness(self.world)
+        self.shells: list[SimulatedShell] = []
+        self.changes: list[tuple[str, str, Answered]] = []  # table, key
+        self.mints: dict[bytes, list[Mint]] = {}  # by put id
+        self.blurred: set[bytes] = set()  # ids of puts whose reads may have missed something
+        self.is_strict = self.random.random() < 0.5
+
+    def result(self) -> list[str]:
+        """Run it, and return what is wrong."""
+        world = self.world
+        with self.recording():
+            world.start()
+            world.schedule.run_until(SECOND)
+            addresses = [world.address_of(each.name) for each in world.machines.values()]
+            for number in range(CLIENTS):
+                shell = SimulatedShell(
+                    world, FIRST_CLIENT + number, addresses, b"client %d" % number,
+                    self.plan.client_timeout,
+                )  # fmt: skip
+                shell.session.routes.only_given = self.plan.only_given
+                self.shells.append(shell)
+                shell.call_session(lambda session: session.start())
+            for resolution in ("set", "map", "counter"):
+                options: Any = {"resolution": resolution, "sloppy": not self.is_strict}
+                self.create(resolution, options)
+            begin = world.schedule.now
+            for _ in range(CHANGES):
+                world.schedule.at(begin + self.random.randrange(self.plan.duration), self.change)
+            for fault in self.plan.faults:
+                world.schedule.at(begin + fault.at, strike, world, fault)
+            world.points_open = True
+            world.schedule.run_until(begin + self.plan.duration)
+            world.heal()
+            world.schedule.run_until(
+                world.schedule.now + PATIENCE,
+                lambda: all(each.ended_at >= 0 for _, _, each in self.changes),
+            )
+            world.schedule.run_until(world.network.all_arrived_at + 10 * SECOND)
+            for _, _, change in self.changes:
+                self.outcomes.refused_writes.on_outcome(change.request)
+            self.outcomes.request_counts.check()
+            return [*world.failures, *self.wrong()]
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        """Have nodes tell what each change has seen."""
+        made = version_writer.changed
+        answer = GetCoordinator._answer
+
+        def _answer(read: GetCoordinator) -> None:
+            """Note reads for which an owner had to count that may lack writes: a disk was lost."""
+            if read.reader is not None and read.answered_mask.bit_count() < read.r:
+                self.blurred.add(read.reader._reading.put_id)
+            answer(read)
+
+        def changed(
+            record: bytes, read: bytes, resolution: Resolution, elements: dict[bytes, bytes],
+            dot: bytes, clock: int, expiry: int, put_id: bytes, wall: int,
+        ) -> tuple[bytes, bytes]:  # fmt: skip
+            seen = {
+                value[:16]: value for each in (record, read) if each for value in split_values(each)
+            }
+            result, last = made(
+                record, read, resolution, elements, dot, clock, expiry, put_id, wall
+            )
+            names = [name for name, content in elements.items() if content]
+            written = {
+                dot[:12] + (int.from_bytes(dot[12:], "big") + place).to_bytes(4, "big"): name
+                for place, name in enumerate(names)
+            }
+            replaced = {
+                each for each, value in seen.items()
+                if not Value(value).tombstone and name_of(value, resolution) in elements
+            }  # fmt: skip
+            removed = elements.keys() - names
+            self.mints.setdefault(put_id, []).append(Mint(written, removed, replaced))
+            return result, last
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(version_writer, "changed", changed)
+            patch.setattr(GetCoordinator, "_answer", _answer)
+            yield
+
+    def change(self) -> None:
+        """Let a client change some elements."""
+        random = self.random
+        if random.random() < 0.3:
+            self.count()
+            return
+        names = random.sample(NAMES, random.choice((1, 1, 1, 2)))
+        added = [name for name in names if random.random() < 0.6]
+        removed = [name for name in names if name not in added]
+        table, key = random.choice(("set", "map")), random.choice(KEYS)
+        if table == "set":
+            tags = Set(None, table, key, b"", JSON)
+            request = tags._change(set_change(JSON, added, removed))
+        else:
+            cart = Map(None, table, key, b"", JSON)
+            fields = {name: len(self.changes) for name in added}
+            request = cart._change(map_change(JSON, fields, removed))
+        self.changes.append((table, key, self.submit(request, random.choice(self.shells))))
+
+    def count(self) -> None:
+        """Let a client add to a counter, or rarely delete the one that may be deleted."""
+        key = self.random.choice(KEYS)
+        counter = Counter(None, "counter", key, b"", JSON)
+        is_add = key == KEYS[0] or self.random.random() < 0.8
+        request = counter._change(counter_change(1)) if is_add else counter._delete()
+        shell = self.random.choice(self.shells)
+        self.changes.append(("counter", key, self.submit(request, shell)))
+
+    def submit(self, request: Request[Any], shell: SimulatedShell) -> Answered:
+        answered = Answered(self.world, request)
+        shell.call_session(lambda session: session.submit(request))
+        return answered
+
+    def ask(self, request: Request[Any]) -> Any:
+        answered = self.submit(request, self.shells[0])
+        schedule = self.world.schedule
+        schedule.run_until(schedule.now + PATIENCE, lambda: answered.ended_at >= 0)
+        return request.outcome()
+
+    def create(self, name: str, options: Any) -> None:
+        """Create a table; a slow network may need a second try."""
+        for _ in range(TRIES):
+            with suppress(OutcomeUnknown, Refused):
+                self.ask(ask_create(name, options))
+                return
+        pytest.fail(f"table {name} could not be created")
+
+    def wrong(self) -> Iterator[str]:
+        """Yield what is wrong at the end."""
+        replaced_ever = {
+            dot for each in self.mints.values() for mint in each for dot in mint.replaced
+        }
+        yield from self.miscounted()
+        for table in ("set", "map"):
+            for key in KEYS:
+                found = self.ask(make_get(table, key, b"", self.plan.n, False))
+                alive = {each.dot: each for each in found.siblings if each.value is not None}
+                of_key = [one for at, of, one in self.changes if (at, of) == (table, key)]
+                acked = [one for one in of_key if one.is_ok]
+                for one in acked:
+                    mints = self.mints.get(one.request.put_id or b"", [])
+                    gone = set.intersection(*(mint.replaced for mint in mints)) if mints else set()
+                    if back := gone & alive.keys():
+                        yield f"{table} {key}: {len(back)} removed elements are back"
+                    names = {name for mint in mints for name in mint.written.values()}
+                    for name in names:
+                        dots = {
+                            dot for mint in mints for dot, of in mint.written.items() if of == name
+                        }
+                        if not dots & (alive.keys() | replaced_ever):
+                            yield f"{table} {key}: {name!r} is lost, and nobody had seen it"
+                if self.is_strict:
+                    yield from self.overtaken(table, key, alive, of_key)
+
+    def miscounted(self) -> Iterator[str]:
+        """Yield counters that show less than what was added for certain, or more than may be.
+
+        A delete takes what was acknowledged before it began, if it cannot have missed it, and
+        nothing that was added after its end.
+        """
+        for key in KEYS:
+            changes = [one for table, of, one in self.changes if (table, of) == ("counter", key)]
+            deletes = [one for one in changes if one.request.flags == TOMBSTONE | READ_FIRST]
+            adds = [one for one in changes if one not in deletes]
+            least = sum(
+                add.is_ok and not any(each.may_have_been_after(add) for each in deletes)
+                for add in adds
+            )
+            most = sum(
+                add.may_be_done
+                and not any(
+                    self.is_strict
+                    and each.is_ok
+                    and add.is_ok
+                    and add.ended_at < each.began_at
+                    and each.request.put_id not in self.blurred
+                    for each in deletes
+                )
+                for add in adds
+            )
+            found = self.ask(make_get("counter", key, b"", self.plan.n, False, JSON))
+            if not least <= (found.value or 0) <= most:
+                yield f"counter {key}: {found.value}, and not {least} to {most}"
+
+    def overtaken(
+        self, table: str, key: str, alive: dict[bytes, Any], changes: list[Answered]
+    ) -> Iterator[str]:
+        """Yield elements of which an earlier change shows though a later one was acknowledged."""
+        written: dict[bytes, tuple[bytes, Answered]] = {}  # dot -> name, change
+        gone: dict[bytes, list[Answered]] = {}  # name -> what has removed or replaced it
+        for one in changes:
+            for mint in self.mints.get(one.request.put_id or b"", []):
+                written.update({dot: (name, one) for dot, name in mint.written.items()})
+                if one.request.put_id in self.blurred:
+                    continue
+                for name in (*mint.removed, *(mint.written.values() if table == "map" else ())):
+                    gone.setdefault(name, []).append(one)
+        shown: dict[bytes, Answered] = {}
+        for each in sorted(alive.values(), key=lambda each: (each.clock, each.dot)):
+            name, one = written[each.dot]
+            shown[name] = one
+        for name, one in shown.items():
+            if one.is_ok and any(
+                later.is_ok and one.ended_at < later.began_at for later in gone.get(name, ())
+            ):
+                yield f"{table} {key}: {name!r} shows a change before the last one"

@@ -1,0 +1,81 @@
+"""Mistakes that would let the wrong users in; ``tests/simulation/test_checkers.py`` convicts them."""
+
+from typing import Any
+
+from kvorum.model.users import Register, UserRegistry
+from kvorum.protocol.connections.authorization import Access, Caller
+from kvorum.protocol.members.handshake import Handshakes
+from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.tables.users import Accounts
+from tests.simulation.mistakes.core import Patch, convicted_of
+from tests.support.plans import draw_users
+
+
+@convicted_of("let in", 26, draw_users)
+def one_record_for_each_user(patch: Patch) -> None:
+    """Rights have one version together, so that the newest change undoes those it has not seen."""
+    honest = UserRegistry.merge
+
+    def merge(self: UserRegistry, register: Register) -> bool:
+        rights = [each for each in self.all() if each.user == register.user and each.tables]
+        if register.tables and any(each.version > register.version for each in rights):
+            return False
+        return honest(self, register)
+
+    patch.setattr(UserRegistry, "merge", merge)
+
+
+@convicted_of("let in", 7, draw_users)
+def rights_are_kept_by_connection(patch: Patch) -> None:
+    """What was allowed once is not looked at again."""
+    honest = Access.refusal
+    kept: dict[tuple[int, Need], Caller] = {}  # Each connection has a caller of its own.
+
+    def refusal(self: Access, caller: Caller, need: Need) -> str:
+        if (id(caller), need) in kept:
+            return ""
+        text = honest(self, caller, need)
+        if not text:
+            kept[id(caller), need] = caller
+        return text
+
+    patch.setattr(Access, "refusal", refusal)
+
+
+@convicted_of("let in", draw=draw_users)
+def serials_begin_anew(patch: Patch) -> None:
+    """Who is added again gets the first key again."""
+    honest = Accounts._changed
+
+    def changed(self: Accounts, wish: Any) -> list[Register]:
+        made = honest(self, wish)
+        if wish.what == "remove":
+            return [Register(wish.name, "", made[0].base, 1, 0)]
+        if wish.what == "add":
+            return [Register(wish.name, "", made[0].base, 1, 1), *made[1:]]
+        return made
+
+    patch.setattr(Accounts, "_changed", changed)
+
+
+@convicted_of("impostor", draw=draw_users)
+def clients_get_the_role_they_want(patch: Patch) -> None:
+    patch.setattr(Handshakes, "_judge_name", lambda self, member, proven_name: None)
+
+
+@convicted_of("let in", draw=draw_users)
+def a_node_without_users_lets_everybody_in(patch: Patch) -> None:
+    """As before users were made, which a new disk looks like."""
+    honest = Access.refusal
+
+    def holds(self: Access, caller: Caller) -> bool:
+        return not self._node.tables.users.users() or honest_holds(self, caller)
+
+    def refusal(self: Access, caller: Caller, need: Need) -> str:
+        if not self._node.tables.users.users():
+            return ""
+        return honest(self, caller, need)
+
+    honest_holds = Access._holds
+    patch.setattr(Access, "_holds", holds)
+    patch.setattr(Access, "refusal", refusal)

@@ -1,0 +1,586 @@
+"""Small, plausible mistakes, each put into the real code for the length of a test.
+
+``tests/simulation/test_checkers.py`` shows that the simulator's judges convict them: most with a seed, by the
+checker that stands above the mistake, and some in a history. Those in the access of users and in
+atomic tables have modules of their own.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from kvorum.client.core.session import Session
+from kvorum.client.ops.requests import Request
+from kvorum.errors import QUORUM_NOT_MET
+from kvorum.features.ranges.range_read import SliceRead
+from kvorum.features.read_your_writes import GetAfter
+from kvorum.features.rebalancing.paxos import Decree
+from kvorum.features.rebalancing.transitions import Steps
+from kvorum.features.tombstones.reap_rounds import Reaping, Round
+from kvorum.model.cluster import member_status
+from kvorum.model.cluster.member_status import Belief, State
+from kvorum.model.key_hashing import POSITION_OFFSET
+from kvorum.model.merkle import Trees, leaf_of
+from kvorum.model.quorum import ENOUGH
+from kvorum.model.records import merge as siblings
+from kvorum.model.records.record import EXPIRES, Value, split_values
+from kvorum.model.records.stored_record import NO_OWN, own_dot, with_own
+from kvorum.model.records.version_vector import make_actor
+from kvorum.protocol.anti_entropy.merkle_diff import Descent, Work
+from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.durability_queue import AwaitsDisk, WhenDurable
+from kvorum.protocol.hints.eviction import Eviction
+from kvorum.protocol.hints.handoff import Handoff, HintDelivery
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.members.failure_detector import FailureDetector
+from kvorum.protocol.replicas import merge_remote, version_writer
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.merge_remote import Merger
+from kvorum.protocol.replicas.reap_generations import Generations
+from kvorum.protocol.replicas.record_store import Records
+from kvorum.protocol.replicas.table_positions import Places
+from kvorum.protocol.requests import get, put_replication
+from kvorum.protocol.requests.admission import Requests
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.put import PutCoordinator
+from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.protocol.requests.replica_set import ReplicaSet
+from kvorum.protocol.topology import diff, sync
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.plan import SECOND, Plan
+from kvorum.simulator.runtime.machine import Machine
+from kvorum.storage.store import Store
+from kvorum.storage.wal import SyncTicket
+from kvorum.storage.write_buffer import Buffer
+from kvorum.wire import batch_client
+from kvorum.wire.batch_client import OK, Link, ReplyHandler
+from kvorum.wire.client_frames import refused_frame
+from kvorum.wire.messages.anti_entropy import EntriesAnswer
+from tests.support.plans import draw_afters, draw_ranges
+
+Patch = pytest.MonkeyPatch
+Break = Callable[[Patch], None]
+Draw = Callable[[int], Plan]
+PROOFS: list[tuple[Break, str, int, Draw]] = []  # mistake, checker, the first seed to try, plans
+
+
+def convicted_of(checker: str, seed: int = 1, draw: Draw = draw_plan) -> Callable[[Break], Break]:
+    """Note which checker convicts a mistake, in which plans, and with which seed."""
+
+    def note(broken: Break) -> Break:
+        PROOFS.append((broken, checker, seed, draw))
+        return broken
+
+    return note
+
+
+@convicted_of("hollow ack")
+def answers_at_the_first_ack(patch: Patch) -> None:
+    patch.setattr(put_replication, "put_verdict", lambda *masks: ENOUGH)
+
+
+@convicted_of("lost", seed=16)
+def says_disk_before_the_sync(patch: Patch) -> None:
+    patch.setattr(SyncTicket, "run", lambda ticket: None)
+
+
+@convicted_of("hollow ack")
+def says_logged_without_writing(patch: Patch) -> None:
+    honest = Buffer.end_turn
+
+    def end_turn(buffer: Buffer) -> bool:
+        if buffer.position % 3:
+            return True
+        return honest(buffer)
+
+    patch.setattr(Buffer, "end_turn", end_turn)
+
+
+@convicted_of("hollow ack")
+def acks_before_it_logs(patch: Patch) -> None:
+    """Answers leave with the turn, and what they speak of is written at the end of the next."""
+    honest = Buffer.end_turn
+    ended: dict[Buffer, int] = {}
+
+    def end_turn(buffer: Buffer) -> bool:
+        before, ended[buffer] = ended.get(buffer, -1), buffer.position
+        if buffer.position > buffer.written_position >= before:
+            return True
+        return honest(buffer)
+
+    patch.setattr(Buffer, "end_turn", end_turn)
+
+
+@convicted_of("hollow ack", seed=2)
+def acks_the_unchanged_as_if_on_disk(patch: Patch) -> None:
+    """A batch that has changed nothing has nothing to wait for."""
+    honest = Replica.begin
+    began: dict[Replica, int] = {}
+
+    def begin(self: Replica) -> None:
+        began[self] = self._buffer.position
+        honest(self)
+
+    def position(self: Replica) -> int:
+        return self._buffer.position if self._buffer.position != began[self] else 0
+
+    patch.setattr(Replica, "begin", begin)
+    patch.setattr(Replica, "position", position)
+
+
+@convicted_of("backwards")
+def stores_a_run_over_what_is_there(patch: Patch) -> None:
+    """A node with a new disk takes writes before others have brought it the older ones."""
+    patch.setattr(Replica, "_holds_any", lambda replica, first, last: False)
+
+
+def pops_abandoned_entries_early(patch: Patch) -> None:
+    """What has timed out is out of the queue, so its answer is taken for the next one's."""
+    honest_sweep, honest_answers = Link.sweep, Link.on_answers
+
+    def sweep(self: Link, now: int) -> None:
+        honest_sweep(self, now)
+        while self.in_flight and self.in_flight[0].abandoned:
+            self._room += self.in_flight.popleft().size
+
+    def on_answers(self: Link, payload: bytes, now: int) -> None:
+        kind, flags, count, number = batch_client.unpack_head(payload, 0)
+        if self.in_flight and count == len(self.in_flight[0].handlers):
+            number = self.in_flight[0].number
+        head = batch_client.pack_head(kind, flags, count, number)
+        honest_answers(self, head + payload[len(head) :], now)
+
+    patch.setattr(Link, "sweep", sweep)
+    patch.setattr(Link, "on_answers", on_answers)
+
+
+@convicted_of("backwards")
+def overwrites_instead_of_merging(patch: Patch) -> None:
+    def keep(self: Merger, key: bytes, copy: bytes) -> bool:
+        held = self._records.get(key)
+        self._records.write(key, held, with_own(copy, own_dot(held) if held else NO_OWN))
+        return True
+
+    patch.setattr(Merger, "keep", keep)
+
+
+@convicted_of("dot twice")
+def hands_out_one_stamp_for_ever(patch: Patch) -> None:
+    patch.setattr(Store, "next_stamp", lambda store: 1)
+
+
+@convicted_of("dot twice")
+def draws_the_same_store_id_after_every_start(patch: Patch) -> None:
+    def draw(machine: Machine, size: int) -> bytes:
+        return bytes((machine.member,)) * size
+
+    patch.setattr(Machine, "draw", draw)
+
+
+@convicted_of("reaped unproven")
+def forgets_tombstones(patch: Patch) -> None:
+    honest = Replica.read
+
+    def read(self: Replica, key: bytes, partition_key: bytes) -> bytes | None:
+        record = honest(self, key, partition_key)
+        if record and all(Value(one).tombstone for one in siblings.alive(record).values()):
+            self._records.forget(key, self._records.get(key))
+            return None
+        return record
+
+    patch.setattr(Replica, "read", read)
+
+
+@convicted_of("reaped alive")
+def reaps_what_is_alive(patch: Patch) -> None:
+    patch.setattr(Records, "is_gone", lambda self, key, record, expired_by: True)
+
+
+@convicted_of("tombstones left", seed=38)
+def never_reaps_what_expires(patch: Patch) -> None:
+    honest = Records.is_gone
+
+    def is_gone(self: Records, key: bytes, record: bytes, expired_by: int) -> bool:
+        return not record[1] & EXPIRES and honest(self, key, record, expired_by)
+
+    patch.setattr(Records, "is_gone", is_gone)
+
+
+@convicted_of("expired early", seed=2)
+def takes_values_for_expired_too_early(patch: Patch) -> None:
+    honest = get.encode_shown
+    patch.setattr(get, "encode_shown", lambda record, now: honest(record, now + SECOND))
+
+
+@convicted_of("outlived", seed=2)
+def shows_what_has_expired(patch: Patch) -> None:
+    honest = get.encode_shown
+    patch.setattr(get, "encode_shown", lambda record, now: honest(record, 0))
+
+
+@convicted_of("reaped early", seed=2)
+def reaps_as_soon_as_its_own_clock_says(patch: Patch) -> None:
+    """That the clocks of others may be behind is not thought of."""
+    patch.setattr(PeerClocks, "expired_by", PeerClocks.wall)
+
+
+@convicted_of("expiry", seed=2)
+def forgets_the_time_to_live(patch: Patch) -> None:
+    honest = version_writer.pack_value
+
+    def pack_value(*parts: Any) -> bytes:
+        return honest(*parts[:2], 0, *parts[3:])
+
+    patch.setattr(version_writer, "pack_value", pack_value)
+
+
+@convicted_of("merge")
+def prefers_the_left_side(patch: Patch) -> None:
+    """What the right side has beside the left one's values is taken for seen."""
+
+    def union(left: bytes, right: bytes) -> bytes:
+        seen = siblings.seen_of(left)
+        seen.merge(siblings.seen_of(right))
+        return siblings.encode(seen, siblings.alive(left) or siblings.alive(right))
+
+    patch.setattr(merge_remote, "merge", union)
+    patch.setattr(siblings, "merge", union)
+
+
+def waits_for_a_sync_that_never_comes(patch: Patch) -> None:
+    """Also where the put was found, not written, and all that is written is on the disk."""
+
+    def wait(self: WhenDurable, waiting: AwaitsDisk) -> bool:
+        self._waiting.append((self._buffer.position, waiting))
+        return True
+
+    patch.setattr(WhenDurable, "wait", wait)
+
+
+def reaps_winners_like_any_delete(patch: Patch) -> None:
+    """Their times are not looked at."""
+
+    def is_gone(self: Records, key: bytes, record: bytes, expired_by: int) -> bool:
+        return all(Value(each).tombstone for each in split_values(record))
+
+    patch.setattr(Records, "is_gone", is_gone)
+
+
+@convicted_of("undead", seed=29)
+def reaps_on_its_own_word(patch: Patch) -> None:
+    def agreed(self: Round, place: int) -> bytes:
+        return next(each[place].version for each in self.statements.values())
+
+    patch.setattr(Round, "_agreed_version", agreed)
+
+
+@convicted_of("set aside", seed=5)
+def sets_aside_whoever_is_told(patch: Patch) -> None:
+    honest = Generations.learn
+
+    def learn(self: Generations, partition: int, generation: int, dropped: int) -> bool:
+        return honest(self, partition, generation, generation)
+
+    patch.setattr(Generations, "learn", learn)
+
+
+@convicted_of("undead")
+def merges_what_is_superseded(patch: Patch) -> None:
+    def union(left: bytes, right: bytes) -> bytes:
+        seen = siblings.seen_of(left)
+        seen.merge(siblings.seen_of(right))
+        return siblings.encode(seen, siblings.alive(left) | siblings.alive(right))
+
+    patch.setattr(merge_remote, "merge", union)
+
+
+@convicted_of("siblings", seed=12)
+def ignores_contexts(patch: Patch) -> None:
+    honest = version_writer.update
+
+    def update(record: bytes | None, context: Any, value: bytes) -> bytes:
+        return honest(record, None, value)
+
+    patch.setattr(version_writer, "update", update)
+
+
+@convicted_of("vanished")
+def claims_siblings_the_writer_has_not_seen(patch: Patch) -> None:
+    patch.setattr(version_writer, "context_after_put", lambda record, dot: siblings.seen_of(record))
+
+
+@convicted_of("unseen destroyed")
+def covers_more_than_the_context(patch: Patch) -> None:
+    honest = version_writer.update
+
+    def update(record: bytes | None, context: Any, value: bytes) -> bytes:
+        seen = siblings.seen_of(record) if record else None
+        return honest(record, seen, value)
+
+    patch.setattr(version_writer, "update", update)
+
+
+@convicted_of("refused appears", seed=5)
+def refuses_what_it_has_begun(patch: Patch) -> None:
+    def answer(self: PutCoordinator, why: str) -> None:
+        self.answered = True
+        self.client.in_flight -= 1
+        if not self.client.closed:
+            self.client.send(refused_frame(self.request, QUORUM_NOT_MET, why))
+
+    patch.setattr(PutCoordinator, "_answer_unknown", answer)
+
+
+@convicted_of("strange value")
+def alters_values(patch: Patch) -> None:
+    honest = version_writer.pack_value
+
+    def pack_value(*fields: Any) -> bytes:
+        return honest(*fields[:-1], fields[-1] + b"!")
+
+    patch.setattr(version_writer, "pack_value", pack_value)
+
+
+@convicted_of("stale")
+def answers_a_get_with_its_own_copy(patch: Patch) -> None:
+    patch.setattr(GetCoordinator, "_merge", lambda get, peer, record: True)
+
+
+@convicted_of("missed", draw=draw_ranges)
+def reads_only_its_own_slice_of_a_range(patch: Patch) -> None:
+    def start(read: SliceRead, own: bytes | None, behind: bool) -> None:
+        read.own = own
+        read.answered_mask = read.replicas.owner_mask
+        read._answer()
+
+    patch.setattr(SliceRead, "start", start)
+
+
+@convicted_of("unseen", draw=draw_afters)
+def takes_a_write_for_gone_while_its_owner_is_away(patch: Patch) -> None:
+    patch.setattr(GetAfter, "_is_complete", property(lambda read: True))
+
+
+@convicted_of("unequal", seed=4)
+def never_mends(patch: Patch) -> None:
+    patch.setattr(GetCoordinator, "_repair_replicas", lambda get: None)
+    never_exchanges(patch)
+
+
+@convicted_of("unhealed")
+def never_exchanges(patch: Patch) -> None:
+    patch.setattr(Exchange, "on_due", lambda exchange, session: None)
+
+
+@convicted_of("reaped unproven")
+def exchange_deletes(patch: Patch) -> None:
+    """What the other one lacks must have been deleted there."""
+
+    def send(self: Descent, answer: EntriesAnswer) -> Work[None]:
+        for key in answer.wanted:
+            self._reading.core.records.forget(key, self._reading.get(key))
+        yield 1
+
+    patch.setattr(Descent, "_send", send)
+
+
+@convicted_of("unhealed")
+def forgets_the_tree_in_a_merge(patch: Patch) -> None:
+    honest = Merger._merge
+
+    def merge(self: Merger, key: bytes, held: bytes, copy: bytes, offset: int) -> None:
+        leaf = leaf_of(key)
+        value = self._records.trees.signed[leaf]
+        honest(self, key, held, copy, offset)
+        self._records.trees.signed[leaf] = value
+
+    patch.setattr(Merger, "_merge", merge)
+
+
+@convicted_of("unhealed")
+def believes_its_leaves_after_a_crash(patch: Patch) -> None:
+    patch.setattr(Trees, "mark_all_stale", lambda trees: None)
+
+
+@convicted_of("unhealed")
+def forgets_where_a_record_is(patch: Patch) -> None:
+    """So a scan of its table passes over it."""
+    honest = Places.add
+
+    def add(self: Places, key: bytes) -> None:
+        if key[POSITION_OFFSET] % 8:
+            honest(self, key)
+
+    patch.setattr(Places, "add", add)
+
+
+def never_owes_anything(patch: Patch) -> None:
+    patch.setattr(CatchUp, "await_all", lambda catch_up: None)
+
+
+def takes_every_start_for_its_own(patch: Patch) -> None:
+    """It has the store id that the members remember, and has been started more often."""
+    patch.setattr(Store, "has_started_as", lambda store, nonce: True)
+
+
+def founds_its_cluster_at_every_start(patch: Patch) -> None:
+    """So does a node that has a new disk."""
+    always = property(lambda machine: True, lambda machine, value: None)
+    patch.setattr(Machine, "founding", always, raising=False)
+
+
+@convicted_of("endless", seed=142)
+def waits_for_ever(patch: Patch) -> None:
+    def wait_longer(self: Session, request: Request[Any]) -> None:
+        request.deadline += 3_600_000_000
+
+    patch.setattr(Session, "_on_deadline", wait_longer)
+
+
+@convicted_of("late", seed=2)
+def postpones_its_deadlines(patch: Patch) -> None:
+    honest = Session._on_deadline
+
+    def on_deadline(self: Session, request: Request[Any]) -> None:
+        if self.shell.now < request.submitted_at + self._request_timeout + 3_000_000:
+            request.deadline += 3_000_000
+            self.wake_by(request.deadline)
+        else:
+            honest(self, request)
+
+    patch.setattr(Session, "_on_deadline", on_deadline)
+
+
+@convicted_of("unavailable")
+def refuses_every_get(patch: Patch) -> None:
+    def start(self: GetCoordinator, own: bytes | None, behind: bool) -> None:
+        self._refuse("out of spite")
+
+    patch.setattr(GetCoordinator, "start", start)
+
+
+@convicted_of("unavailable", seed=4)
+def waits_for_every_owner(patch: Patch) -> None:
+    """A quorum is not enough for it, which only shows while some are away for long."""
+    honest = PutCoordinator.replicate
+
+    def replicate(self: PutCoordinator) -> None:
+        self.w = self.replicas.n
+        honest(self)
+
+    patch.setattr(PutCoordinator, "replicate", replicate)
+
+
+@convicted_of("strange dot")
+def mints_under_nobodys_id(patch: Patch) -> None:
+    patch.setattr(version_writer, "make_actor", lambda store_id, stamp: make_actor(bytes(8), stamp))
+
+
+@convicted_of("unbelieved")
+def does_not_refute(patch: Patch) -> None:
+    patch.setattr(FailureDetector, "on_own", lambda detector, heard: None)
+
+
+@convicted_of("unbelieved")
+def ignores_refutations(patch: Patch) -> None:
+    honest = member_status.is_news
+
+    def is_news(held: Belief, heard: Belief) -> bool:
+        return honest(held, heard) and (held.state is heard.state or heard.state > State.ALIVE)
+
+    patch.setattr(member_status, "is_news", is_news)
+
+
+@convicted_of("hint dropped", seed=2)
+def drops_hints_at_the_ack(patch: Patch) -> None:
+    patch.setattr(HintDelivery, "on_ok", lambda self, peer: self.end(OK))
+
+
+@convicted_of("strict", seed=2)
+def counts_fallbacks_of_strict_puts(patch: Patch) -> None:
+    honest = PutCoordinator.replicate
+
+    def replicate(self: PutCoordinator) -> None:
+        self.sloppy = True
+        honest(self)
+
+    patch.setattr(PutCoordinator, "replicate", replicate)
+
+
+@convicted_of("hollow ack")
+def acks_hints_that_it_does_not_keep(patch: Patch) -> None:
+    patch.setattr(Hints, "_write", lambda self, key, owners, created, encoded: None)
+
+
+@convicted_of("hint bounds", seed=4)
+def keeps_more_hints_than_it_may(patch: Patch) -> None:
+    patch.setattr(Hints, "has_room", lambda self, key, owners, size: True)
+
+
+@convicted_of("request bounds", seed=5)
+def takes_any_number_of_requests(patch: Patch) -> None:
+    patch.setattr(Requests, "is_full", lambda self, client: False)
+
+
+@convicted_of("overlay bounds", seed=117)
+def fills_the_overlay_without_end(patch: Patch) -> None:
+    def refusal(self: Buffer) -> str:
+        log = self.log
+        return self.failed or (log.failed or log.refused if log is not None else "")
+
+    patch.setattr(Buffer, "refusal", property(refusal))
+
+
+def queues_without_end(patch: Patch) -> None:
+    honest = Link.put_entry
+
+    def put_entry(self: Link, entry: bytes, asker: ReplyHandler) -> bool:
+        if not self.connected:
+            return honest(self, entry, asker)
+        room, self._room = self._room, 1 << 40
+        taken = honest(self, entry, asker)
+        self._room -= (1 << 40) - room
+        return taken
+
+    patch.setattr(Link, "put_entry", put_entry)
+
+
+@convicted_of("tombstones left", seed=4)
+def never_reaps(patch: Patch) -> None:
+    patch.setattr(Reaping, "work_for", lambda self, allowance: 0)
+
+
+@convicted_of("hint shed", seed=171)
+def sheds_what_nobody_covers(patch: Patch) -> None:
+    patch.setattr(Eviction, "_covers", lambda self, key, claim: True)
+
+
+@convicted_of("hints left")
+def never_hands_off(patch: Patch) -> None:
+    patch.setattr(Handoff, "_step", lambda self, owner, keys, allowance: 0)
+
+
+@convicted_of("unavailable", seed=5)
+def asks_no_fallback(patch: Patch) -> None:
+    """Neither for a hint, nor to coordinate."""
+    honest = ReplicaSet.route
+    patch.setattr(ReplicaSet, "takes_hints", lambda self, fallback, owner: False)
+    patch.setattr(ReplicaSet, "route", lambda self, sloppy: honest(self, False))
+
+
+def decides_with_one_vote(patch: Patch) -> None:
+    """Whoever has promised or accepted first is taken for most voters."""
+    patch.setattr(Decree, "are_enough", lambda self, votes: True)
+
+
+def applies_changes_to_any_topology(patch: Patch) -> None:
+    """A change is applied without a look at whether the topology is the one that it changes."""
+    patch.setattr(sync, "apply_change", diff._changed)
+
+
+def moves_without_waiting_for_words(patch: Patch) -> None:
+    """Partitions change hands as if everybody had said that all is copied."""
+    patch.setattr(Steps, "_has_entered", lambda self, entry, member: True)
+    patch.setattr(Steps, "_is_ready", lambda self, number, entry, member: True)

@@ -1,0 +1,105 @@
+"""Mistakes in the merging of sets, maps and counters; ``tests/simulation/test_crdts.py`` convicts them."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from kvorum.client.api import crdt_types
+from kvorum.client.arguments import PutOptions
+from kvorum.model.records import merge
+from kvorum.model.records.record import NO_PUT_ID, Value, pack_value, split_values
+from kvorum.model.records.version_vector import Seen
+from kvorum.protocol.replicas import version_writer
+from kvorum.protocol.replicas.version_writer import Minter
+from kvorum.protocol.requests import put, validation
+from tests.simulation.mistakes.core import Patch
+
+# Of changes to sets and maps (``tests/simulation/crdt_workload.py``).
+
+
+def _changes_by(patch: Patch, spoil: Callable[..., bytes]) -> None:
+    """Have the record that a change makes of this node's own spoilt before it is stored."""
+    honest = version_writer.changed
+
+    def changed(record: bytes, read: bytes, *given: Any) -> tuple[bytes, bytes]:
+        made, last = honest(record, b"", *given)
+        return spoil(record, read, made), last
+
+    patch.setattr(version_writer, "changed", changed)
+
+
+def drops_the_other_elements(patch: Patch) -> None:
+    """A change replaces the whole record, as a put does."""
+
+    def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
+        old = merge.alive(record) if record else {}
+        alive = merge.alive(made)
+        new = {dot: value for dot, value in alive.items() if dot not in old}
+        return merge.encode(merge.seen_of(made), new or alive)
+
+    _changes_by(patch, spoil)
+
+
+def claims_to_have_replaced_all_that_it_read(patch: Patch) -> None:
+    """A remove takes adds with it that only other replicas have."""
+
+    def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
+        seen = merge.seen_of(made)
+        if read:
+            seen.merge(merge.seen_of(read))
+        return merge.encode(seen, merge.alive(made))
+
+    _changes_by(patch, spoil)
+
+
+# Of counters.
+
+
+def continues_every_slot(patch: Patch) -> None:
+    """A store goes on from slots that it merely finds, though their owners do so, too."""
+
+    def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
+        found = Seen()
+        for value in map(Value, split_values(record) if record else []):
+            if not value.tombstone:
+                amount += int.from_bytes(value.data, "little", signed=True)
+                found.add(value.dot)
+        data = amount.to_bytes(8, "little", signed=True)
+        slot = pack_value(dot, clock, 0, NO_PUT_ID, False, b"", data)
+        return merge.update(record or None, found, slot)
+
+    patch.setattr(version_writer, "counted", counted)
+
+
+def repeats_changes_elsewhere(patch: Patch) -> None:
+    """A client in doubt sends a change to the next node, too, which makes it once more."""
+    patch.setattr(crdt_types, "PutOptions", partial(PutOptions, retry=True))
+    patch.setattr(validation, "REPEATABLE", 0)
+
+
+def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
+    """A delete covers the slots that it has read, and their stores go on from the old sums."""
+
+    def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
+        seen = Seen()
+        for each in (record, read):
+            if each:
+                seen.merge(merge.seen_of(each))
+        note = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", b"")
+        return merge.update(record or None, seen, note)
+
+    patch.setattr(version_writer, "cleared", cleared)
+
+
+def writes_fields_without_reading_them(patch: Patch) -> None:
+    """A write of a field loses to one before it, of which its node had not heard."""
+    honest = version_writer.changed
+    patch.setattr(
+        version_writer, "changed", lambda record, read, *given: honest(record, b"", *given)
+    )
+    patch.setattr(Minter, "_tick_lww", lambda self, floor, read: self.clock.tick(self._env.wall))
+
+
+def begins_what_nobody_waits_for(patch: Patch) -> None:
+    """A node that has hung makes the changes that it finds, though their clients have given up."""
+    patch.setattr(put, "is_late", lambda put: False)

@@ -1,0 +1,69 @@
+"""Deliberate mistakes in measuring the replication lag; ``tests/simulation/regions/test_lag.py`` catches each of them."""
+
+from typing import Any
+
+from kvorum.features.atomic.raft.log_drain import LogDrain
+from kvorum.protocol.anti_entropy.merkle_diff import Descent
+from kvorum.protocol.anti_entropy.region_lag import Lag, _Task
+from kvorum.protocol.anti_entropy.region_stream import RegionStream
+from kvorum.protocol.anti_entropy.watermark import Watermark
+from kvorum.protocol.requests.cross_region_write import Crossing
+from kvorum.wire.batch_client import OK
+from tests.simulation.mistakes.core import Patch
+
+
+def ignores_missed_writes(patch: Patch) -> None:
+    honest = RegionStream.end
+    patch.setattr(RegionStream, "end", lambda self, began_at, _: honest(self, began_at, True))
+
+
+def ignores_writes_in_flight(patch: Patch) -> None:
+    patch.setattr(RegionStream, "in_flight_for", lambda self, now: 0)
+
+
+def ignores_restarts(patch: Patch) -> None:
+    """A new process has missed no write, so all seems well."""
+    honest = Watermark.on_report
+
+    def on_report(self: Watermark, member: int, report: Any, progress: Any) -> None:
+        if before := self._reported.get(member):
+            before.report.nonce, before.report.losses = report.nonce, report.losses
+        honest(self, member, report, progress)
+
+    patch.setattr(Watermark, "on_report", on_report)
+
+
+def ignores_nodes_that_are_down(patch: Patch) -> None:
+    def follow_streams(self: Watermark) -> None:
+        self._raise_to(max(self._reported[member].streamed_until for member in self._sources))
+
+    patch.setattr(Watermark, "_follow_streams", follow_streams)
+
+
+def trusts_a_new_region(patch: Patch) -> None:
+    """The lag covers only the writes that were made after the region was added."""
+    honest = Watermark.advance
+
+    def advance(self: Watermark, now: int) -> None:
+        if self.time is None and any(member in self._reported for member in self._targets):
+            self._has_gap = False
+        honest(self, now)
+
+    patch.setattr(Watermark, "advance", advance)
+
+
+def does_not_wait_for_the_remote_disk(patch: Patch) -> None:
+    patch.setattr(Crossing, "on_ok", lambda self, peer: self.end(OK))
+
+
+def does_not_wait_for_raft_logs(patch: Patch) -> None:
+    patch.setattr(LogDrain, "is_done", lambda self: True)
+
+
+def does_not_compare(patch: Patch) -> None:
+    patch.setattr(Lag, "_compare", lambda self, number, peers: _Task(number, lambda: True))
+
+
+def waits_for_equal_digests(patch: Patch) -> None:
+    """Only a moment without any difference counts as a comparison, and load leaves none."""
+    patch.setattr(Descent, "settled", lambda self, partitions, since=0: [])

@@ -1,0 +1,46 @@
+"""Mistakes that show when networks are cut or engines away; ``tests/simulation/test_checkers.py`` convicts them."""
+
+from kvorum.model.latency_estimator import Latency
+from kvorum.protocol.connections.peer_connector import Connector
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.storage.write_buffer import Buffer
+from kvorum.wire.batch_client import Link
+from tests.simulation.mistakes.core import Patch, convicted_of
+from tests.support.plans import draw_cuts
+
+
+@convicted_of("not prompt", 6, draw_cuts)
+def waits_a_second_for_a_silent_node(patch: Patch) -> None:
+    patch.setattr(Latency, "timeout", property(lambda latency: 1_000_000))
+
+
+@convicted_of("refused", 5, draw_cuts)
+def refuses_what_members_that_are_away_could_serve(patch: Patch) -> None:
+    """Their connections are about to be back."""
+    patch.setattr(GetCoordinator, "_wait_for", lambda get, missing: False)
+
+
+@convicted_of("not prompt", 6, draw_cuts)
+def keeps_connections_that_a_cut_has_left(patch: Patch) -> None:
+    """The kernel repeats what they have lost, some time."""
+    patch.setattr(Link, "hangs", lambda link, now: False)
+
+
+@convicted_of("exception", draw=draw_cuts)
+def looks_again_before_it_replaces_a_connection(patch: Patch) -> None:
+    """The one that a cut has left may have gone on in between, and then there are two."""
+    honest = Connector.drop
+    patch.setattr(Connector, "drop", lambda connector, held_up=False: honest(connector, True))
+
+
+@convicted_of("backwards")
+def asks_later_why_a_record_cannot_be_read(patch: Patch) -> None:
+    """The engine is back by then, so the record counts as damaged, and is written over."""
+    honest = Buffer._read_engine
+
+    def read(self: Buffer, key: bytes) -> bytes | None:
+        entry = honest(self, key)
+        self.away = self.engine.away
+        return entry
+
+    patch.setattr(Buffer, "_read_engine", read)

@@ -1,0 +1,202 @@
+"""Mistakes about regions, one or more for each rule; ``tests/simulation/regions/test_histories.py`` convicts them."""
+
+from collections.abc import Collection
+from typing import Any
+
+import pytest
+
+from kvorum.features.atomic.raft.leader import Lead
+from kvorum.features.ranges.range_read import SliceRead
+from kvorum.features.rebalancing import next_topology, paxos, primary_region_change, transitions
+from kvorum.features.rebalancing.controller import Planning
+from kvorum.features.tombstones.reap_rounds import Reaping
+from kvorum.model.cluster.regions import view_of
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Member, Topology
+from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.core import Core
+from kvorum.protocol.members import handshake
+from kvorum.protocol.replicas.partition_state import ANYBODY, Partition, Partitions
+from kvorum.protocol.replicas.reap_generations import Generations
+from kvorum.protocol.requests import put
+from kvorum.protocol.requests.cross_region_write import cross
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.replica_set import Owner, ReplicaSet, ReplicaSets
+from kvorum.protocol.topology import sync
+from kvorum.protocol.topology.fencing import Standing
+from tests.simulation.mistakes.core import Patch
+
+
+def counts_owners_of_all_regions(patch: Patch) -> None:
+    honest = ReplicaSets._make
+
+    def make(self: ReplicaSets, partition: int) -> ReplicaSet:
+        with pytest.MonkeyPatch.context() as meanwhile:
+            meanwhile.setattr(Ring, "owners", Ring.all_owners)
+            return honest(self, partition)
+
+    patch.setattr(ReplicaSets, "_make", make)
+
+
+def takes_a_complete_copy_for_all(patch: Patch) -> None:
+    """A next owner that has met one complete copy asks nobody else."""
+    honest = Partitions.met
+
+    def met(self: Partitions, partition: Partition, member: int, is_whole: bool = False) -> None:
+        for each in (*partition.awaited, *partition.unmet) if is_whole else ():
+            honest(self, partition, each)
+        honest(self, partition, member, is_whole)
+
+    patch.setattr(Partitions, "met", met)
+
+
+def sends_writes_to_all_far_owners(patch: Patch) -> None:
+    def send(
+        core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[Owner]]
+    ) -> None:
+        for owner in [owner for owners in regions for owner in owners]:
+            cross(core, key, copy, generation, [[owner]])
+
+    patch.setattr(put, "cross", send)
+
+
+def awaits_the_owners_of_all_regions(patch: Patch) -> None:
+    """After an unclean stop, and before it takes over a partition."""
+    honest = Partitions._copies
+
+    def copies(self: Partitions, number: int) -> tuple[int, ...]:
+        return tuple(dict.fromkeys(honest(self, number) + self.ring.all_owners(number)))
+
+    def begin_to_meet(self: Partitions, partition: Partition) -> None:
+        begin(self, partition)
+        if partition.unmet:
+            partition.unmet = self._but_me(self.ring.all_owners(partition.number))
+
+    begin = Partitions._begin_to_meet
+    patch.setattr(Partitions, "_copies", copies)
+    patch.setattr(Partitions, "_begin_to_meet", begin_to_meet)
+
+
+def believes_new_disks(patch: Patch) -> None:
+    """Whatever all near owners agree on is taken for all that there is."""
+
+    def await_new(self: Partitions, partition: Partition, members: tuple[int, ...]) -> None:
+        self.await_members(partition, members)
+
+    patch.setattr(Partitions, "_await_new", await_new)
+
+
+def believes_fallbacks(patch: Patch) -> None:
+    """They count where no owner answers, though their disks are as new."""
+    patch.setattr(GetCoordinator, "_has_owner", True)
+
+
+def begins_at_the_first_generation(patch: Patch) -> None:
+    """Silence of another region is taken for an answer."""
+    patch.setattr(Generations, "_is_told", lambda self, partition, heard: True)
+
+
+def reaps_in_one_region(patch: Patch) -> None:
+    patch.setattr(Ring, "all_holders", Ring.holders)
+    patch.setattr(Ring, "all_owners", Ring.owners)
+    patch.setattr(Ring, "is_settled_everywhere", Ring.is_settled)
+
+
+def reaps_without_a_region_that_is_away(patch: Patch) -> None:
+    honest = Reaping._begin
+
+    def begin(self: Reaping, partition: int) -> int:
+        links = self._core.env.links
+
+        def near(ring: Ring, partition: int) -> tuple[int, ...]:
+            holders = all_holders(ring, partition)
+            return tuple(
+                [each for each in holders if not ring.is_far(each) or links[each].connected]
+            )
+
+        all_holders = Ring.all_holders
+        with pytest.MonkeyPatch.context() as meanwhile:
+            meanwhile.setattr(Ring, "all_holders", near)
+            meanwhile.setattr(Ring, "all_owners", Ring.owners)
+            return honest(self, partition)
+
+    patch.setattr(Reaping, "_begin", begin)
+
+
+def never_compares_regions(patch: Patch) -> None:
+    patch.setattr(Exchange, "counterparts", lambda self, partition: ())
+
+
+def replaces_whom_a_cut_hides(patch: Patch) -> None:
+    def find_dead(self: Planning) -> tuple[int, ...]:
+        members = self._core.members
+        limit = self._core.env.now - self._replace_after
+        return tuple(sorted(each for each in members.gone if members.since(each) <= limit))
+
+    patch.setattr(Planning, "find_dead", find_dead)
+
+
+def spreads_votes_over_two_regions(patch: Patch) -> None:
+    def choose(
+        members: Collection[Member], present: Collection[int], absent: Collection[int] = ()
+    ) -> tuple[int, ...]:
+        return tuple(sorted(member.id for member in members if not member.state)[:3])
+
+    patch.setattr(transitions, "choose_voters", choose)
+    patch.setattr(paxos, "choose_voters", choose)
+
+
+def compares_its_clock_with_far_ones(patch: Patch) -> None:
+    honest = PeerClocks.__init__
+
+    def begin(self: PeerClocks, env: Any, most: int, ring: Ring) -> None:
+        honest(self, env, most, Ring(view_of(ring.topology, ring.region)))
+
+    patch.setattr(PeerClocks, "__init__", begin)
+
+
+def waits_for_the_next_home_until_it_is_dead(patch: Patch) -> None:
+    """While another region becomes home, no write is answered without it."""
+    honest = primary_region_change.next_step
+    patch.setattr(next_topology, "next_step", lambda *known: honest(*known[:4]))
+
+
+def serves_on_when_it_is_given_up(patch: Patch) -> None:
+    patch.setattr(Standing, "begin", lambda self, by: None)
+
+
+def talks_to_whom_it_gave_up(patch: Patch) -> None:
+    patch.setattr(handshake, "line_of", lambda topology: topology.cluster_id)
+
+
+def follows_the_higher_epoch(patch: Patch) -> None:
+    """Of two sides that gave up each other, the one that is ahead wins."""
+
+    def is_newer(topology: Topology, other: Topology) -> bool:
+        return topology.epoch > other.epoch
+
+    patch.setattr(sync, "is_newer", is_newer)
+    patch.setattr(sync, "is_given_up", lambda topology, before, member: False)
+    patch.setattr(handshake, "line_of", lambda topology: topology.cluster_id)
+
+
+def waits_for_a_region_that_is_gone(patch: Patch) -> None:
+    """New copies wait for a complete one, though nobody is left who could have it."""
+    honest = Partitions._met
+
+    def met(self: Partitions, partition: Partition, member: int) -> None:
+        if member != ANYBODY or self.ring.far:
+            honest(self, partition, member)
+
+    patch.setattr(Partitions, "_met", met)
+
+
+def streams_to_the_owners_at_its_election(patch: Patch) -> None:
+    """A Raft leader never notices that a region was added, or that its owners have changed."""
+    patch.setattr(Lead, "regions", property(lambda self: self.replicas.regions))
+
+
+def reads_ranges_in_one_region_only(patch: Patch) -> None:
+    """A range read never falls back to another region, although a get does."""
+    patch.setattr(SliceRead, "ask_far", lambda self, link, epoch, handler: False)

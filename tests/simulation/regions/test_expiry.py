@@ -1,0 +1,118 @@
+"""Histories of values that expire while their region is cut off from another one.
+
+The members are those of ``test_histories.py``. Here data is dropped as soon as a value has expired by
+every near clock, and not an hour later.
+"""
+
+from collections.abc import Callable
+
+import pytest
+
+from kvorum.client.ops.requests import Get
+from kvorum.model.records import merge
+from kvorum.model.records.record import (
+    EXPIRES,
+    HEAD_BYTES,
+    Value,
+    lww_record,
+    pack_value,
+    split_values,
+)
+from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.replicas import record_store
+from kvorum.protocol.replicas.record_store import Records
+from tests.simulation.mistakes.core import Break, Patch
+from tests.simulation.regions.test_histories import CUT, SIX
+from tests.support.scripts import Stage, ends_as
+
+SIZE = 1_000
+LONG = "x" * SIZE
+
+
+@pytest.fixture(autouse=True)
+def _soon(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(record_store, "HOUR", 0)
+
+
+def dates_what_it_drops_anew(patch: Patch) -> None:
+    """As an ordinary delete would."""
+    honest = Records.without_data
+
+    def without_data(self: Records, key: bytes, copy: bytes) -> bytes:
+        made = honest(self, key, copy)
+        record = record_of(made)
+        if made == copy or not record[1] & merge.LWW:
+            return made
+        value = Value(record[HEAD_BYTES:])
+        wall = self._core.env.wall
+        later = pack_value(value.dot, wall, value.expiry, value.put_id, True, b"", b"")
+        return made[: -len(record)] + lww_record(later)
+
+    patch.setattr(Records, "without_data", without_data)
+
+
+def drops_all_that_expires(patch: Patch) -> None:
+    patch.setattr(
+        record_store, "gone_at", lambda record, skew: 0 if record[1] & EXPIRES else 1 << 63
+    )
+    patch.setattr(
+        record_store,
+        "is_gone",
+        lambda record, expired_by, skew: record[1] & EXPIRES and expired_by > 0,
+    )
+
+
+def held(stage: Stage, name: str) -> dict[str, int]:
+    """Node -> the bytes that it holds of a key's values; nodes that hold none are left out."""
+    found: dict[str, int] = {}
+    for process in stage.world.running:
+        copy = process.store.get(stage._engine_key(name))
+        if copy:
+            values = [Value(each) for each in split_values(record_of(copy))]
+            found[process.machine.name] = sum(len(each.data) for each in values)
+    return found
+
+
+def touched_elsewhere(stage: Stage) -> None:
+    """A value expires here, where its data goes, and gets more time in the other region."""
+    stage.play(SIX, "table short lww ttl=10", "put a short:k=0 as last", "pass 1s", *CUT, "pass 6s")
+    for number, seconds in enumerate((8, 4, 6), start=1):
+        stage.play(f"put b short:k={number} with last as last", f"pass {seconds}s")
+    assert held(stage, "short:k") == dict.fromkeys("ace", 0) | dict.fromkeys("bdf", 1)
+    stage.play("heal", "pass 1s", "get a short:k as read", "pass 1s")
+    request = stage._named["read"].request
+    assert isinstance(request, Get)
+    assert request.outcome().values == (b"3",), "a value that was touched is gone"
+
+
+def expired_everywhere(stage: Stage) -> None:
+    """Both regions drop the data, and nothing crosses before the records are reaped."""
+    stage.play(SIX, "table short ttl=5", f"put a short:k={LONG}", "pass 1s", *CUT, "pass 30s")
+    assert held(stage, "short:k") == dict.fromkeys("abcdef", 0), "data is kept"
+    stage.play("heal", "pass 30s")
+    assert held(stage, "short:k") == {}
+
+
+def expires_beside_others(stage: Stage) -> None:
+    """Some values in a partition have expired, and others have not."""
+    stage.play(SIX, "table short ttl=9", *CUT, "put a short:k=1", "pass 12s")
+    stage.play(*[f"put a short:k{number}=2" for number in range(9)], "pass 11s", "heal")
+
+
+HISTORIES: list[tuple[Callable[[Stage], None], Break, str]] = [
+    (touched_elsewhere, dates_what_it_drops_anew, "a value that was touched is gone"),
+    (expires_beside_others, drops_all_that_expires, "dropped early"),
+]
+
+
+@pytest.mark.parametrize("told", [touched_elsewhere, expired_everywhere, expires_beside_others])
+def test_a_history_ends_well(told: Callable[[Stage], None]) -> None:
+    assert ends_as(told) == set()
+
+
+@pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
+def test_the_rule_that_a_history_guards_is_missed_when_it_is_broken(
+    told: Callable[[Stage], None], broken: Break, convicted: str, monkeypatch: Patch
+) -> None:
+    broken(monkeypatch)
+    assert convicted in ends_as(told)

@@ -1,0 +1,394 @@
+"""Histories of two regions, in which one rule alone saves a write, a delete, a get or a region.
+
+Members a, c and e are in eu, which is home; b, d and f are in us. Each history is told twice, with
+the code as it is and with the rule broken, as in ``tests/simulation/test_histories.py``.
+"""
+
+from collections.abc import Callable
+from itertools import permutations
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvorum.client.ops.requests import Get
+from kvorum.features.rebalancing.feature import Moves
+from kvorum.model.quorum import Durability
+from kvorum.simulator.faults.membership_changes import give_up, let_go, let_in
+from kvorum.simulator.faults.region_faults import leave_region, move_home, wiped_region
+from kvorum.simulator.plans.generate_multi_region import REGIONS, draw_regions
+from kvorum.simulator.plans.plan import Plan, PlannedFault, TablePlan
+from kvorum.wire.batch_client import Link
+from tests.simulation.mistakes.core import Break, Patch
+from tests.simulation.mistakes.regions import (
+    awaits_the_owners_of_all_regions,
+    begins_at_the_first_generation,
+    believes_fallbacks,
+    believes_new_disks,
+    compares_its_clock_with_far_ones,
+    counts_owners_of_all_regions,
+    follows_the_higher_epoch,
+    never_compares_regions,
+    reads_ranges_in_one_region_only,
+    reaps_in_one_region,
+    reaps_without_a_region_that_is_away,
+    replaces_whom_a_cut_hides,
+    sends_writes_to_all_far_owners,
+    serves_on_when_it_is_given_up,
+    spreads_votes_over_two_regions,
+    takes_a_complete_copy_for_all,
+    talks_to_whom_it_gave_up,
+    waits_for_a_region_that_is_gone,
+    waits_for_the_next_home_until_it_is_dead,
+)
+from tests.simulation.test_rebalancing import Mover, nobody_plans
+from tests.support.scripts import Stage, ends_as
+from tests.support.seeds import assert_convicted
+
+SIX = "cluster a b c d e f n=3 r=2 w=2 regions=eu,us"
+CUT = ("cut a b d f", "cut c b d f", "cut e b d f")  # the sea
+US = ("b", "d", "f")
+
+
+def far_apart(stage: Stage) -> None:
+    """Let everything take a third of a second from one region to the other and back."""
+    world = stage.world
+    for one, other in permutations(world.everybody.values(), 2):
+        if one.region != other.region:
+            world.network.path(one.member, other.member).distance = 150_000
+
+
+def new_disks(stage: Stage, *nodes: str) -> None:
+    """Replace the disks of these, which are all of a region, and start them again."""
+    stage.play(*[f"wipe {node}" for node in nodes])
+    world = stage.world
+    world.renewal.begin(world.everybody[stage._member(nodes[0])].region)
+    stage.play(*[f"start {node}" for node in nodes])
+
+
+# Writes.
+
+
+def only_far_nodes_answer(stage: Stage) -> None:
+    """Node a reaches nobody in its region, and takes a write."""
+    stage.play(SIX, "cut a c e", "put a k=1", "pass 60ms", "heal")
+
+
+def many_writes_cross(stage: Stage) -> None:
+    """Each goes to one far owner, and comparing the regions costs no further crossings."""
+    stage.play(SIX)
+    far = {
+        link
+        for process in stage.world.running
+        for peer, link in process.env.links.items()
+        if stage.world.everybody[peer].region != process.machine.region
+    }
+    crossed: list[int] = []
+    honest = Link.put_entry
+
+    def put_entry(link: Link, entry: Any, asker: Any) -> bool:
+        if link in far:
+            crossed.append(link.peer)
+        return honest(link, entry, asker)
+
+    with pytest.MonkeyPatch.context() as meanwhile:
+        meanwhile.setattr(Link, "put_entry", put_entry)
+        stage.play(*[f"put {'abcdef'[each % 6]} k{each}={each}" for each in range(12)], "pass 30s")
+    assert len(crossed) == 12, "each write crosses once"
+
+
+def written_in_a_cut(stage: Stage) -> None:
+    """Both regions write, and nobody reads afterwards."""
+    stage.play(SIX, *CUT, "pass 5s", "put a k=1", "put b k=2", "pass 5s", "heal", "pass 1s")
+
+
+def an_hour_apart(stage: Stage) -> None:
+    """All clocks of us are an hour ahead. Each node sees two that agree, and three that do not."""
+    stage.play(SIX, "table latest lww", *[f"skew {node} 60m" for node in US], "pass 9s")
+    for node in "ab":
+        stage.play(f"put {node} latest:{node}=1", "pass 60ms")
+        written = [each for each in stage.world.history.writes.values() if each.name[-1] == node]
+        assert [each.outcome for each in written] == ["ok"], "a region refuses puts"
+    stage.play(*[f"skew {node} 0s" for node in US])
+
+
+# Copies.
+
+
+def restarted_in_a_cut(stage: Stage) -> None:
+    """A killed node counts again as soon as it has met the others of its region."""
+    stage.play(SIX, "put a k=1", "pass 60ms", *CUT, "kill a", "start a", "pass 9s")
+    assert not stage.world.process(1).node.catch_up.count, "it waits for the other region"
+    stage.play("heal")
+
+
+def moved_in_a_cut(stage: Stage) -> None:
+    """A partition moves within eu, though us does not answer."""
+    mover = Mover(stage, "a b c d e f g n=2 r=2 w=1 regions=eu,us", owners=(1, 3), fallbacks=())
+    stage.play("put a k=1", "pass 60ms", *CUT, "cut g b d f")
+    mover.decide(next_owners=(5, 7))
+    stage.play("pass 9s")
+    assert mover.is_ready(5, 7), "a next owner waits for the other region"
+    stage.play("heal")
+
+
+def one_owner_has_missed_it(stage: Stage) -> None:
+    """A next owner has met one of two owners, which has missed a write."""
+    mover = Mover(stage, "a b c d e f n=2 r=2 w=1 regions=eu,us", owners=(1, 3), fallbacks=())
+    stage.play("pass 9s", *CUT, "cut c a e", "put c k=1", "pass 60ms")
+    mover.decide(next_owners=(5,))
+    stage.play("pass 9s")
+    if mover.is_ready(5):
+        mover.turn()
+        stage.play("get e k", "pass 60ms")
+    stage.play("heal")
+
+
+def nothing_agrees_with_nothing(stage: Stage) -> None:
+    """All disks of us are new, and its nodes have compared their copies with each other first."""
+    stage.play(SIX, "put a k=1", "pass 1s")
+    far_apart(stage)
+    new_disks(stage, *US)
+    for _ in range(100):
+        stage.play("get b k", "pass 20ms")
+
+
+def only_a_new_fallback_answers(stage: Stage) -> None:
+    """Both disks of us are new, and the only owner there is away. Home knows of the write."""
+    stage.play("cluster a b c d n=1 r=1 w=1 regions=eu,us")
+    ring = stage.world.ring_near(2)
+    key = next(
+        key
+        for key in map("k{}".format, range(99))
+        if ring.owners_of_engine_key(stage._engine_key(key)) == (2,)
+    )
+    stage.play(f"put a {key}=1", "pass 1s", "wipe b", "wipe d", "start d", "pass 5s")
+    stage.play(f"get d {key} as read", "pass 1s")
+    request = stage._named["read"].request
+    assert isinstance(request, Get)
+    assert request.outcome().values == (b"1",), "a new fallback is believed"
+
+
+def new_disks_in_a_cut(stage: Stage) -> None:
+    """The same, after a delete was reaped; us must not take writes under the first generation."""
+    stage.play(SIX, "put a k=1 as first", "pass 1s", "delete a k with first", "pass 20s", *CUT)
+    new_disks(stage, *US)
+    stage.play("pass 20s", "put b k=2", "pass 1s", "heal")
+
+
+# Deletes.
+
+
+def deleted_in_a_cut(stage: Stage) -> None:
+    """The other region still has the value."""
+    stage.play(SIX, "put a k=1 as first", "pass 1s", *CUT)
+    stage.play("delete a k with first", "pass 20s", "heal")
+
+
+# Topologies.
+
+
+def replaced_in_a_cut(stage: Stage) -> None:
+    """Home may replace the dead, and us is only out of reach."""
+    stage.play(SIX)
+    plannings = [each.node.part(Moves).planning for each in stage.world.running]
+    for planning in plannings:
+        planning._replace_after = 1_000_000
+    stage.play(*CUT, "pass 20s")
+    assert not any(planning.find_dead() for planning in plannings), "a region that lives is dead"
+    stage.play("heal")
+
+
+def decided_in_a_cut(stage: Stage) -> None:
+    """Home decides, though one of its voters is down, too."""
+    stage.play(SIX, "propose a", "pass 3s", *CUT, "stop c")
+    epoch = stage.world.ring.epoch
+    stage.play("propose a", "pass 9s")
+    assert stage.world.ring.epoch > epoch, "nothing can be decided"
+    stage.play("heal")
+
+
+def cut_off_while_it_becomes_home(stage: Stage) -> None:
+    """In the last step of the change atomic writes need a majority of us, too."""
+    stage.play(f"{SIX} atomic=seats", "propose a", "pass 2s", "put a seats:k=1", "pass 1s")
+    world = stage.world
+    move_home(world, PlannedFault(0, "move_home", node=2), Random(1))
+
+    def is_last() -> bool:
+        change = world.ring.topology.home_change
+        return change is not None and change.joint
+
+    world.schedule.run_until(world.schedule.now + 20_000_000, is_last)
+    assert is_last()
+    stage.play(*CUT, "put a seats:k=2", "pass 3s")
+    assert world.atomic is not None
+    assert not world.atomic._open, "writes at home wait for a region that is cut off"
+    stage.play("heal")
+
+
+def given_up_and_alive(stage: Stage) -> None:
+    stage.play(SIX, "put b k=1", "pass 1s", *CUT, "pass 5s")
+    give_up(stage.world, "eu", ["us"])
+    stage.play("pass 5s", "put b k=2", "put a k=3", "pass 1s", "heal", "pass 5s")
+
+
+def both_given_up(stage: Stage) -> None:
+    stage.play(SIX, "put b k=1", "pass 1s", *CUT, "pass 5s")
+    give_up(stage.world, "eu", ["us"])
+    give_up(stage.world, "us", ["eu"])
+    stage.play("pass 5s", "put b k=2", "put a k=3", "pass 1s", "heal", "pass 5s", "put b k=4")
+
+
+def given_up_while_half_filled(stage: Stage) -> None:
+    """All disks of us are new, and home burns down before they are filled."""
+    stage.play(SIX, "put a k=1", "pass 1s", *CUT)
+    new_disks(stage, *US)
+    for node in "ace":
+        stage.play(f"wipe {node}")
+        stage.world.everybody[stage._member(node)].wanted = False
+    give_up(stage.world, "us", ["eu"])
+    stage.play("pass 20s", "put b k=2", "pass 1s")
+
+
+def given_up_with_a_table(stage: Stage) -> None:
+    """Only home has heard of a table when us gives it up."""
+    stage.play(SIX, *CUT, "pass 5s", "table latest lww", "put a latest:k=1", "pass 1s")
+    give_up(stage.world, "us", ["eu"])
+    stage.play("pass 5s", "heal", "pass 5s")
+
+
+def asked_where_nobody_is(stage: Stage) -> None:
+    """Whoever lets a node in knows only the addresses of a region that burns down."""
+    stage.play(SIX)
+    for node in "ace":
+        stage.play(f"wipe {node}")
+        stage.world.everybody[stage._member(node)].wanted = False
+    let_in(stage.world)
+    give_up(stage.world, "us", ["eu"])
+    stage.play("pass 20s")
+    assert all(wish.done for wish in stage.world.wishes), "those who go on are never asked"
+
+
+def lost_while_the_other_one_leaves(stage: Stage) -> None:
+    """Us is about to leave, and home burns down, which should take everything."""
+    stage.play(SIX, "put a k=1", "put b l=1", "pass 1s")
+    world = stage.world
+    leave_region(world, PlannedFault(0, "leave_region", node=2), Random(1))
+    world.schedule.run_until(
+        world.schedule.now + 9_000_000, lambda: len(world.ring.topology.regions) == 1
+    )
+    assert world.ring.topology.regions == ("eu",)
+    for node in "ace":
+        stage.play(f"wipe {node}")
+        world.everybody[stage._member(node)].wanted = False
+    give_up(world, "us", ["eu"])
+    stage.play("pass 20s", "put b k=2", "pass 1s")
+    assert world.ring.topology.regions == ("us",), "us goes, though nobody else is left"
+
+
+def left_before_its_region_was_lost(stage: Stage) -> None:
+    """A node has given what it had to others of home, which burns down behind a cut."""
+    stage.play("cluster a b c d e f g n=2 r=2 w=2 regions=eu,us", "pass 2s", *CUT, "cut g b d f")
+    stage.play(*[f"put a k{number}=1" for number in range(8)], "pass 1s")
+    world = stage.world
+    let_go(world, world.everybody[1])
+    world.schedule.run_until(world.schedule.now + 30_000_000, lambda: 1 not in world.machines)
+    assert 1 not in world.machines
+    for node in "ceg":
+        stage.play(f"wipe {node}")
+        world.everybody[stage._member(node)].wanted = False
+    give_up(world, "us", ["eu"])
+    stage.play("pass 9s")
+
+
+HISTORIES: list[tuple[Callable[[Stage], None], Break, str]] = [
+    (only_far_nodes_answer, counts_owners_of_all_regions, "hollow ack"),
+    (moved_in_a_cut, awaits_the_owners_of_all_regions, "a next owner waits for the other region"),
+    (one_owner_has_missed_it, takes_a_complete_copy_for_all, "missed"),
+    (many_writes_cross, sends_writes_to_all_far_owners, "each write crosses once"),
+    (restarted_in_a_cut, awaits_the_owners_of_all_regions, "it waits for the other region"),
+    (nothing_agrees_with_nothing, believes_new_disks, "renewed"),
+    (only_a_new_fallback_answers, believes_fallbacks, "a new fallback is believed"),
+    (new_disks_in_a_cut, begins_at_the_first_generation, "set aside"),
+    (deleted_in_a_cut, reaps_in_one_region, "reaped unproven"),
+    (deleted_in_a_cut, reaps_without_a_region_that_is_away, "reaped unproven"),
+    (written_in_a_cut, never_compares_regions, "unhealed"),
+    (replaced_in_a_cut, replaces_whom_a_cut_hides, "a region that lives is dead"),
+    (decided_in_a_cut, spreads_votes_over_two_regions, "nothing can be decided"),
+    (
+        cut_off_while_it_becomes_home,
+        waits_for_the_next_home_until_it_is_dead,
+        "writes at home wait for a region that is cut off",
+    ),
+    (an_hour_apart, compares_its_clock_with_far_ones, "a region refuses puts"),
+    (given_up_and_alive, serves_on_when_it_is_given_up, "given up"),
+    (both_given_up, talks_to_whom_it_gave_up, "unavailable"),
+    (both_given_up, follows_the_higher_epoch, "unavailable"),
+    (given_up_while_half_filled, waits_for_a_region_that_is_gone, "unhealed"),
+]
+
+JUDGED = (
+    left_before_its_region_was_lost,
+    lost_while_the_other_one_leaves,
+    given_up_with_a_table,
+    asked_where_nobody_is,
+)  # Here the simulator alone could err.
+
+# In these the test alone decides the topology.
+MOVED = (moved_in_a_cut, one_owner_has_missed_it)
+
+
+def end_of(told: Callable[[Stage], None]) -> set[str]:
+    return ends_as(told, nobody_plans() if told in MOVED else None)
+
+
+@pytest.mark.parametrize("told", dict.fromkeys([*(told for told, _, _ in HISTORIES), *JUDGED]))
+def test_a_history_ends_well(told: Callable[[Stage], None]) -> None:
+    assert end_of(told) == set()
+
+
+@pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
+def test_the_rule_that_a_history_guards_is_missed_when_it_is_broken(
+    told: Callable[[Stage], None], broken: Break, convicted: str, monkeypatch: Patch
+) -> None:
+    broken(monkeypatch)
+    assert convicted in end_of(told)
+
+
+def test_a_region_that_gets_an_old_disk_back_may_answer_with_what_that_has() -> None:
+    stage = Stage()
+    stage.play("cluster a b n=1 r=1 w=1 regions=eu,us", "put b k=1 as old", "pass 1s", "save b")
+    stage.play("put a k=2 with old", "pass 1s")
+    new_disks(stage, "b")
+    stage.play("kill b", "restore b", "cut a b", "start b", "pass 2s", "get b k as read", "pass 1s")
+    request = stage._named["read"].request
+    assert isinstance(request, Get)
+    assert request.outcome().values == (b"1",)
+    assert not stage.world.failures
+
+
+def test_a_region_with_new_disks_begins_with_the_topology_of_today() -> None:
+    """With the first one its voters would decide on the same epochs anew."""
+    stage = Stage()
+    stage.play(SIX, *CUT, "propose a", "pass 1s")
+    world = stage.world
+    assert world.ring.epoch > 1
+    wiped = wiped_region(world, PlannedFault(0, "wiped_region"), Random(1)).split()
+    world.heal()
+    epochs = [each.node.ring.epoch for each in world.running if each.machine.name in wiped]
+    assert epochs == [world.ring.epoch] * 3
+
+
+def test_checker_catches_a_range_that_ignores_other_regions(monkeypatch: Patch) -> None:
+    reads_ranges_in_one_region_only(monkeypatch)
+    assert_convicted(draw_spare_nodes, "range differs")
+
+
+def draw_spare_nodes(seed: int) -> Plan:
+    """Draw a short plan without faults, whose regions have more nodes than a key has owners."""
+    plan = draw_regions(seed)
+    plan.members, plan.n, plan.regions, plan.founds_region = 8, 2, REGIONS, False
+    plan.tables = (TablePlan("default", 1, 1, Durability.ONE),)
+    plan.distances, plan.faults = (), ()
+    plan.work = tuple(work for work in plan.work if work.table == "default")[:20]
+    return plan

@@ -1,0 +1,34 @@
+"""Requests to a cluster of two regions whose nodes have just been started by hand."""
+
+from kvorum.protocol.requests.forward import NO_OWNER_ANSWERS
+from kvorum.simulator.checks.invariants import Checks
+from kvorum.simulator.run import run_plan
+from tests.support.plans import draw_home
+
+
+def early_requests():
+    """Return a plan without faults in which the first requests find the owners initializing."""
+    plan = draw_home(2039)
+    plan.started_by_hand = True
+    plan.faults, plan.points, plan.duration = (), (), 6_000_000
+    plan.work = tuple(work for work in plan.work if work.at < 500_000)
+    return plan
+
+
+def test_refusal_is_accepted_while_the_owners_are_initializing():
+    result = run_plan(early_requests(), keep_trace=True)
+    assert NO_OWNER_ANSWERS in result.text
+    assert not result.failures
+
+
+def test_refusal_is_reported_if_the_request_began_after_initialization(monkeypatch):
+    judge_error = Checks.judge_error
+
+    def judge_as_begun_later(checks, what, error, key, started_at):
+        # Judge the same refusal once all owners have initialized, as that of a new request.
+        schedule = checks._world.schedule
+        schedule.after(300_000, lambda: judge_error(checks, what, error, key, schedule.now))
+
+    monkeypatch.setattr(Checks, "judge_error", judge_as_begun_later)
+    failures = run_plan(early_requests()).failures
+    assert any(each.startswith("unavailable") and NO_OWNER_ANSWERS in each for each in failures)

@@ -1,0 +1,123 @@
+"""The steps of an exchange are as large as the background budget allows, and hardly larger."""
+
+from itertools import product
+from typing import Final
+
+import pytest
+
+from kvorum.model.quorum import Durability
+from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, QUESTION_COST, READ_LEAST, Reading
+from kvorum.protocol.anti_entropy.repair_batch import Shipment
+from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.background_scheduler import RECORD_TAKEN, RUN_TAKEN, Background
+from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedWork, TablePlan
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
+
+RECORDS: Final = 300
+EXCESS: Final = max(QUESTION_COST + LEAVES_MAX // 4, QUESTION_COST + READ_LEAST + 100)
+
+
+def written_without(lacking: int, seed: int = 5) -> World:
+    """Two nodes; while one of them was down the other has taken all records."""
+    plan = Plan(
+        seed=seed, members=2, n=2, partitions=1, keys=RECORDS, value_bytes=400,
+        tables=(TablePlan("default", 1, 1, Durability.ONE),),
+    )  # fmt: skip
+    world = World(plan, Trace())
+    world.struck = True  # A node is down, and some writes ask for both.
+    world.start()
+    client = world.add_client()
+    world.schedule.run_until(2 * SECOND)
+    world.machines[lacking].stop_clean()
+    for number in range(RECORDS):
+        work = PlannedWork(0, 1, "blind", "default", number, number)
+        world.schedule.after(number * 1_000, client.work, work)
+    world.schedule.run_until(world.schedule.now + SECOND)
+    assert not world.busy
+    return world
+
+
+def until_equal(world: World) -> None:
+    end = world.schedule.now + 30 * SECOND
+    while world.checks.unequal() and world.schedule.now < end:
+        world.schedule.run_until(world.schedule.now + SECOND)
+    assert world.checks.unequal() == []
+    assert world.failures == []
+
+
+@pytest.mark.parametrize(("seed", "answers"), [(2, True), (1, False)])  # Dice say who asks.
+def test_steps_cost_what_they_may_whoever_sends(
+    monkeypatch: pytest.MonkeyPatch, seed: int, answers: bool
+) -> None:
+    world = written_without(1, seed)
+    excess: list[int] = []
+    sent = {True: 0, False: 0}  # records in answers to queries, and those that answers ask for
+    real_step, real_ship = Exchange.work_for, Reading.ship
+
+    def work_for(self: Exchange, allowance: int) -> int:
+        cost = real_step(self, allowance)
+        excess.append(cost - allowance)
+        return cost
+
+    def ship(self: Reading, shipment: Shipment, key: bytes, copy: bytes | None) -> int:
+        sent[shipment.in_runs] += 1
+        return real_ship(self, shipment, key, copy)
+
+    monkeypatch.setattr(Exchange, "work_for", work_for)
+    monkeypatch.setattr(Reading, "ship", ship)
+    world.machines[1].start()
+    until_equal(world)
+    assert sent[answers] > RECORDS // 2
+    assert max(excess) < EXCESS
+
+
+@pytest.mark.parametrize("lacking", [1, 2])
+def test_the_node_that_takes_records_is_charged_for_them(
+    monkeypatch: pytest.MonkeyPatch, lacking: int
+) -> None:
+    world = written_without(lacking)
+    charged: dict[Background, int] = {}
+    real = Background.charge
+
+    def charge(self: Background, units: int) -> None:
+        if units:
+            charged[self] = charged.get(self, 0) + units
+        real(self, units)
+
+    monkeypatch.setattr(Background, "charge", charge)
+    world.machines[lacking].start()
+    until_equal(world)
+    sent = world.process(3 - lacking).env.counters.exchange_sent
+    assert sent > RECORDS * 3 // 4
+    assert list(charged) == [world.process(lacking).node.background]
+    (units,) = charged.values()
+    assert sent * RUN_TAKEN <= units <= sent * RECORD_TAKEN, "some came in runs"
+
+
+def test_what_two_regions_have_written_alone_crosses_once() -> None:
+    """Both find that they differ while the other one's first question is on its way."""
+    plan = Plan(
+        seed=5, members=2, n=1, partitions=1, keys=RECORDS, regions=("eu", "us"),
+        distances=(Distance("eu", "us", 40_000),),
+        tables=(TablePlan("default", 1, 1, Durability.ONE),),
+    )  # fmt: skip
+    world = World(plan, Trace())
+    world.struck = True
+    world.start()
+    clients = {member: world.add_client() for member in (1, 2)}
+    world.schedule.run_until(5 * SECOND)
+    sides = [(1, clients[1].host), (2, clients[2].host)]
+    cut = [pair for one, other in (sides, sides[::-1]) for pair in product(one, other)]
+    world.network.cut(cut)
+    world.schedule.run_until(10 * SECOND)
+    for member, client in clients.items():
+        for number in range(RECORDS):
+            work = PlannedWork(0, 1, "blind", "default", number, member * RECORDS + number)
+            world.schedule.after(number * 1_000, client.work, work)
+    world.schedule.run_until(20 * SECOND)
+    assert not world.busy
+    world.network.heal(cut)
+    until_equal(world)
+    sent = [world.process(member).env.counters.exchange_sent for member in (1, 2)]
+    assert sum(sent) == 2 * RECORDS

@@ -1,0 +1,120 @@
+"""Sets and maps while everything fails: what is left is what each writer had seen."""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import kvorum
+from kvorum.testing import Cluster
+from tests.simulation.crdt_workload import Run
+from tests.simulation.mistakes.core import Break, Patch, refuses_what_it_has_begun
+from tests.simulation.mistakes.crdt import (
+    begins_what_nobody_waits_for,
+    claims_to_have_replaced_all_that_it_read,
+    continues_every_slot,
+    drops_the_other_elements,
+    forgets_the_slots_that_it_deletes,
+    repeats_changes_elsewhere,
+    writes_fields_without_reading_them,
+)
+
+MISTAKES = (
+    (drops_the_other_elements, "is lost"),
+    (claims_to_have_replaced_all_that_it_read, "is lost"),
+    (continues_every_slot, "counter"),
+    (repeats_changes_elsewhere, "counter"),
+    (refuses_what_it_has_begun, "refused visible"),
+)
+
+
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_nothing_is_lost_that_nobody_had_seen(seed: int) -> None:
+    assert Run(seed).result() == []
+
+
+@pytest.mark.parametrize(("broken", "verdict"), MISTAKES)
+def test_a_node_that_merges_wrongly_is_convicted(
+    broken: Break, verdict: str, monkeypatch: Patch
+) -> None:
+    broken(monkeypatch)
+    for seed in range(8, 60):  # Most are convicted by the first of these, and all soon.
+        if any(verdict in wrong for wrong in Run(seed).result()):
+            return
+    pytest.fail(f"{broken.__name__} was never convicted")
+
+
+def write_a_field_behind_a_fast_clock() -> object:
+    """Node a has missed a write by b, whose clock is ahead, and takes the next one."""
+    with Cluster() as cluster:
+        b, a = (kvorum.connect(cluster.address(node), only_given=True) for node in "ba")
+        b.create_table("carts", resolution="map")
+        cluster.clock("b", 3)
+        cluster.partition("a", "bc")
+        b.maps("carts")["alice"]["book"] = 1
+        cluster.heal(at_once=True)
+        a.maps("carts")["alice"]["book"] = 2
+        cluster.sleep(5)
+        return a.maps("carts")["alice"]["book"]
+
+
+def delete_a_counter_while_it_counts() -> object:
+    """Both sides of a cut have seen five; one adds to them, and the other deletes them."""
+    with Cluster(4) as cluster:
+        cluster.client().create_table("views", resolution="counter")
+        left, right = (cluster.client(node).counters("views")["home"] for node in "ad")
+        left.add(5)
+        cluster.partition("ab", "cd")
+        left.add(1)
+        right.clear()
+        cluster.heal()
+        return left.read()
+
+
+def write_twice_while_a_node_hangs() -> object:
+    """The node that has the first of two writes goes on only after a while."""
+    with Cluster() as cluster, ThreadPoolExecutor(1) as pool:
+        client = cluster.client()
+        client.create_table("carts", resolution="map")
+        cart = client.maps("carts")["alice"]
+        cart["book"] = 0
+        node = "abc"[client.table("carts").get("alice").coordinator - 1]
+        cluster.pause(node, at_once=True)
+        writes = pool.submit(lambda: [cart.update(book=number) for number in (1, 2)])
+        cluster.sleep(0.5)
+        cluster.start(node)
+        writes.result()
+        return cart["book"]
+
+
+def write_again_after_a_node_has_hung() -> object:
+    """A client has given up its first write when the node that has it goes on."""
+    with Cluster() as cluster:
+        client = cluster.client()
+        client.create_table("carts", resolution="map")
+        cart = client.maps("carts")["dora"]
+        cart["book"] = 0
+        node = "abc"[client.table("carts").get("dora").coordinator - 1]
+        cluster.pause(node, at_once=True)
+        with pytest.raises(kvorum.OutcomeUnknown):
+            cart["book"] = 1
+        cart["book"] = 2
+        cluster.start(node)
+        return cart.read()["book"]
+
+
+@pytest.mark.parametrize(
+    ("story", "end", "broken", "wrong_end"),
+    [
+        (write_a_field_behind_a_fast_clock, 2, writes_fields_without_reading_them, 1),
+        (write_twice_while_a_node_hangs, 2, repeats_changes_elsewhere, 1),
+        (write_again_after_a_node_has_hung, 2, begins_what_nobody_waits_for, 1),
+        (delete_a_counter_while_it_counts, 1, forgets_the_slots_that_it_deletes, 6),
+    ],
+)
+def test_what_hardly_any_seed_comes_upon_is_told_step_by_step(
+    story: Callable[[], object], end: int, broken: Break, wrong_end: int, monkeypatch: Patch
+) -> None:
+    assert story() == end
+    broken(monkeypatch)
+    assert story() == wrong_end

@@ -1,0 +1,299 @@
+"""Histories of partitions that change hands, in which one rule alone saves a write or a get.
+
+The test decides the topology in place of the cluster, by what the members say of themselves. Each
+history is told twice, with the code as it is and with the rule broken, as in
+``test_histories.py``.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import pytest
+
+from kvorum.client.ops.requests import Get
+from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.next_topology import Planner
+from kvorum.features.rebalancing.progress_reporter import Reporter
+from kvorum.features.rebalancing.transitions import Steps
+from kvorum.model.cluster.topology import encode_topology
+from kvorum.model.placement.rebalance import Placed
+from kvorum.protocol.reconfiguration import Reconfiguration
+from kvorum.protocol.replicas.catch_up import LATEST, CatchUp
+from kvorum.protocol.replicas.partition_state import Part, Partition, Partitions
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
+from kvorum.simulator.runtime.process import Process
+from kvorum.simulator.workloads.key_value import Operation
+from kvorum.wire.messages import ROLE_DATA
+from kvorum.wire.messages.gossip import TopologyTold
+from tests.simulation.mistakes.core import Break, Patch
+from tests.support.members import with_entry
+from tests.support.scripts import Stage, ends_as
+
+STEPS = 20_000  # of a millisecond, for a member to get ready
+
+
+@contextmanager
+def nobody_plans() -> Iterator[None]:
+    """Let the test alone decide the topology."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Planner, "plan", lambda planner: None)
+        yield
+
+
+class Mover:
+    """Moves the partition of a key, and lets nobody else decide."""
+
+    def __init__(
+        self, stage: Stage, cluster: str, key: str = "k", **entry: tuple[int, ...]
+    ) -> None:
+        stage.play(f"cluster {cluster}")
+        self.stage = stage
+        self.partition = stage.world.ring.partition_of_engine_key(stage._engine_key(key))
+        self.decide(**entry)
+
+    def process(self, member: int) -> Process:
+        found = self.stage.world.process(member)
+        return found
+
+    def decide(self, but_for: tuple[int, ...] = (), **entry: Any) -> None:
+        """Put another entry in force on all nodes that run, also on those that are cut off.
+
+        Some may not hear of it.
+        """
+        document = encode_topology(
+            with_entry(self.stage.world.ring.topology, self.partition, **entry)
+        )
+        for process in self.stage.world.running:
+            member = process.machine.member
+            if member not in but_for:
+                process.run_turn(partial(process.node.on_control, member, TopologyTold(document)))
+        self.stage.play("pass 1ms")
+
+    def is_ready(self, *members: int, but_for: int = 0) -> bool:
+        """Whether these say that they have exchanged all, as owners to be or as keepers."""
+        reporters = [self.process(each).node.part(Moves).planning._reporter for each in members]
+        for reporter in reporters:
+            reporter.note_puts()
+        lacking = [reporter.lacking(self.partition) for reporter in reporters]
+        return all(each == ([but_for] if but_for else []) for each in lacking)
+
+    def await_ready(self, *members: int, but_for: int = 0) -> None:
+        for _ in range(STEPS):
+            if self.is_ready(*members, but_for=but_for):
+                return
+            self.stage.play("pass 1ms")
+        pytest.fail("nobody gets ready")
+
+    def turn(self, passed: int = 0, but_for: tuple[int, ...] = ()) -> None:
+        entry = self.stage.world.ring.topology.partitions[self.partition]
+        self.decide(
+            but_for, owners=entry.next_owners, next_owners=(), last_owners=entry.owners,
+            passed=passed,
+        )  # fmt: skip
+
+    def move(self, *owners: int) -> None:
+        """Take all steps until these own it, and nobody else has anything of it."""
+        before = self.stage.world.ring.topology.partitions[self.partition].owners
+        self.decide(next_owners=owners, fallbacks=())
+        self.await_ready(*owners)
+        self.turn()
+        leavers = tuple(each for each in before if each not in owners)
+        self.decide(last_owners=(), keepers=leavers)
+        self.await_ready(*leavers)
+        self.decide(keepers=())
+
+
+# The histories.
+
+
+def only_the_leaver_has_it(stage: Stage) -> None:
+    """One of two owners leaves, and the other one has missed a write."""
+    mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
+    stage.play("cut a", "put b k=1", "pass 60ms")
+    mover.decide(next_owners=(1,))
+    stage.play("pass 1s")
+    if not mover.is_ready(1):
+        stage.play("heal")
+        mover.await_ready(1)
+    mover.turn()
+    stage.play("get a k", "pass 60ms", "heal")
+
+
+def exchanged_too_early(stage: Stage) -> None:
+    """The same, while an exchange is under way that has compared the partition before the write."""
+    mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
+    # The dice say who asks whom: from this moment on it is a.
+    stage.play("pass 38ms", "stop a")
+    stage.play(*(f"put b x{number}=1" for number in range(9)), "start a 1ms")
+    for _ in range(STEPS):
+        descent = mover.process(1).node.exchange.sessions[2].descent
+        if descent and descent.waiting and descent.reached == descent.place(mover.partition):
+            break
+        stage.play("pass 1ms")
+    stage.play("cut b > a", "pass 3ms", "put b k=1", "pass 20ms")
+    connection = mover.process(2).peers._connectors[1, ROLE_DATA].connection
+    connection.end()  # and with it what is on the way
+    mover.decide(next_owners=(1,))
+    stage.play("heal b > a")
+    mover.await_ready(1)
+    mover.turn()
+    stage.play("get a k", "pass 60ms")
+
+
+def a_get_meets_a_turn(stage: Stage) -> None:
+    """A get has one answer when other nodes become the owners, and one of them lacks a write."""
+    mover = Mover(stage, "a b c d n=2 r=2 w=1", owners=(1, 2), fallbacks=(3, 4))
+    mover.decide(next_owners=(3, 4), fallbacks=())
+    mover.await_ready(3, 4)
+    stage.play("cut a b", "cut a c", "cut d b", "cut d c", "put b k=1", "pass 60ms")
+    read = Operation(stage.client, "final", stage._tables["default"], "k")  # from owners alone
+    stage.client.call_session(lambda session: stage.client.get(read, 2, 1))
+    stage.play("pass 3ms")
+    mover.turn()
+    stage.play("pass 3s", "heal")
+    get = read.request
+    assert isinstance(get, Get)
+    assert not get.done or get.error or get.outcome().values, "an answer of a former owner counted"
+
+
+def only_the_keeper_has_it(stage: Stage) -> None:
+    """A dead owner was passed over, and has the only copy of a write."""
+    mover = Mover(stage, "a b c n=2 r=2 w=1", owners=(1, 2), fallbacks=(3,))
+    stage.play("cut a", "put a k=1", "pass 60ms")
+    mover.decide(owners=(2, 3), fallbacks=(), keepers=(1,), passed=1)
+    stage.play("pass 1s")
+    if not mover.is_ready(1):
+        stage.play("heal")
+        mover.await_ready(1)
+    mover.decide(keepers=(), passed=0)
+    stage.play("heal")
+
+
+def only_the_dead_one_has_it(stage: Stage) -> None:
+    """The same, but it stays away, and the present owners are read."""
+    mover = Mover(stage, "a b c n=2 r=2 w=1", owners=(1, 2), fallbacks=(3,))
+    stage.play("cut a", "put a k=1", "pass 60ms")
+    mover.decide(next_owners=(2, 3), fallbacks=())
+    mover.await_ready(2, 3, but_for=1)
+    mover.turn(passed=1)
+    stage.play("get b k", "pass 60ms", "heal")
+
+
+def a_former_fallback_has_a_hint(stage: Stage) -> None:
+    """It is on the list no more, and the owner that missed the write is still away."""
+    mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
+    stage.play("cut b", "put a k=1", "pass 3s")
+    entry = stage.world.ring.topology.partitions[mover.partition]
+    made = Steps({}, (), ()).next_entry(mover.partition, entry, Placed((1, 2)), entry.epoch + 1)
+    mover.decide(fallbacks=made.fallbacks, keepers=made.keepers)
+    stage.play("pass 1s", "heal", "pass 3s")
+    if made.keepers:
+        mover.await_ready(*made.keepers)
+        mover.decide(keepers=())
+
+
+def a_former_owner_owns_it_again(stage: Stage) -> None:
+    """What it had is deleted and reaped meanwhile."""
+    mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
+    stage.play("put a k=1 as first", "pass 60ms")
+    mover.move(2, 3)
+    stage.play("delete b k with first", "pass 9s")
+    mover.move(1, 2)
+
+
+# The rules, broken.
+
+
+def lets_only_newcomers_exchange(patch: Patch) -> None:
+    honest = Partitions._begin_to_meet
+
+    def begin_to_meet(self: Partitions, partition: Partition) -> None:
+        honest(self, partition)
+        if partition.part == Part.OWNER:
+            partition.unmet = ()
+            self.unmet.pop(partition.number, None)
+
+    patch.setattr(Partitions, "_begin_to_meet", begin_to_meet)
+
+
+def counts_exchanges_of_older_epochs(patch: Patch) -> None:
+    honest = CatchUp.settle
+
+    def settle(
+        self: CatchUp, member: int, numbers: list[int], losses: int = -1, epoch: int = LATEST,
+        whole: Collection[int] = (),
+    ) -> int:  # fmt: skip
+        return honest(self, member, numbers, losses, LATEST, whole)
+
+    patch.setattr(CatchUp, "settle", settle)
+
+
+def keeps_answers_over_an_epoch(patch: Patch) -> None:
+    honest, start = GetCoordinator.again, GetCoordinator._start_without_copy
+
+    def again(self: GetCoordinator, replicas: ReplicaSet) -> GetCoordinator:
+        successor = honest(self, replicas)
+        successor.answered_mask = replicas.translate(self.answered_mask, self.replicas)
+        return successor
+
+    def start_without_copy(self: GetCoordinator, own: bytes | None, behind: bool) -> None:
+        self.r -= self.answered_mask.bit_count()
+        start(self, own, behind)
+        self.r += self.answered_mask.bit_count()
+
+    patch.setattr(GetCoordinator, "again", again)
+    patch.setattr(GetCoordinator, "_start_without_copy", start_without_copy)
+
+
+def says_clean_before_it_has_handed_over(patch: Patch) -> None:
+    honest = Reporter.lacking
+
+    def lacking(self: Reporter, number: int) -> list[int] | None:
+        return [] if number in self._core.part(Moves).planning.kept() else honest(self, number)
+
+    patch.setattr(Reporter, "lacking", lacking)
+
+
+def forgets_whom_it_has_passed_over(patch: Patch) -> None:
+    honest = ReplicaSets._complete
+
+    def complete(self: ReplicaSets, replicas: ReplicaSet, partition: int) -> None:
+        honest(self, replicas, partition)
+        replicas.passed = False
+
+    patch.setattr(ReplicaSets, "_complete", complete)
+
+
+def forgets_former_fallbacks(patch: Patch) -> None:
+    patch.setattr(Steps, "_stays", lambda self, number, entry, member: False)
+
+
+def keeps_what_it_has_handed_over(patch: Patch) -> None:
+    patch.setattr(
+        Reconfiguration, "remove_left", lambda self: self._core.partitions.take_left().clear()
+    )
+
+
+MOVES: list[tuple[Callable[[Stage], None], Break, str]] = [
+    (only_the_leaver_has_it, lets_only_newcomers_exchange, "missed"),
+    (exchanged_too_early, counts_exchanges_of_older_epochs, "missed"),
+    (a_get_meets_a_turn, keeps_answers_over_an_epoch, "an answer of a former owner counted"),
+    (only_the_dead_one_has_it, forgets_whom_it_has_passed_over, "missed"),
+    (a_former_fallback_has_a_hint, forgets_former_fallbacks, "hint dropped"),
+    (a_former_owner_owns_it_again, keeps_what_it_has_handed_over, "set aside"),
+    (only_the_keeper_has_it, says_clean_before_it_has_handed_over, "lost"),
+]
+
+
+@pytest.mark.parametrize(("told", "broken", "convicted"), MOVES)
+def test_a_rule_of_moves_is_missed_when_it_is_broken(
+    told: Callable[[Stage], None], broken: Break, convicted: str, monkeypatch: Patch
+) -> None:
+    for honest in (True, False):
+        if not honest:
+            broken(monkeypatch)
+        found = ends_as(told, nobody_plans())
+        assert (convicted in found) if not honest else not found, found

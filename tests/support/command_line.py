@@ -1,0 +1,58 @@
+"""Command lines of ``kvorum``, run in the process of the test."""
+
+import io
+import json
+from contextlib import redirect_stderr, redirect_stdout
+from functools import partial
+from typing import Any, NamedTuple
+
+import pytest
+
+from kvorum.cli import main
+from kvorum.cli.framework import common_options
+from kvorum.testing import Cluster
+from kvorum.testing.clients import SimulatedClient
+
+
+class Done(NamedTuple):
+    """How a command ended, and what it said."""
+
+    code: int
+    out: str
+    err: str
+
+
+def kvorum(*words: str) -> Done:
+    """Run one command line."""
+    out, err = io.TextIOWrapper(io.BytesIO(), "utf-8"), io.StringIO()
+    with redirect_stdout(out), redirect_stderr(err):
+        code = main.run(words)
+        out.seek(0)
+        return Done(code, out.read(), err.getvalue())
+
+
+def lead_commands_to(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have commands talk to a simulated cluster, as if ``KVORUM_NODES`` named it."""
+    monkeypatch.setattr(common_options, "Client", partial(SimulatedClient, cluster))
+    monkeypatch.setenv("KVORUM_NODES", ",".join(cluster.addresses))
+
+
+class Terminal:
+    """A person at a terminal, and what the last command has said there."""
+
+    def __init__(self, captured: pytest.CaptureFixture[bytes]) -> None:
+        self._captured = captured
+        self.said = b""
+        self.noted = ""
+
+    def types(self, *words: str) -> int:
+        """Run one command line; return its exit code."""
+        code = main.run(words)
+        captured = self._captured.readouterr()
+        self.said = captured.out
+        self.noted = captured.err.decode()
+        return code
+
+    def document(self) -> dict[str, Any]:
+        document: dict[str, Any] = json.loads(self.said)
+        return document

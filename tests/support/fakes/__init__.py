@@ -1,0 +1,1 @@
+"""Nodes and peers without sockets or clocks, for unit tests."""

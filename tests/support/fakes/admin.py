@@ -1,0 +1,68 @@
+"""The administration port without sockets: bytes in and out, of a node that only stands.
+
+port = AdminPort(standing_node(OneNode()), ADDRESS, cluster)
+answer = ask(port, "/health")
+"""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, Final, cast
+
+from kvorum.admin.server import AdminPort
+from kvorum.client.net.addresses import Address
+from kvorum.counters import OperationCounts
+from kvorum.server.environment import Event
+from kvorum.server.net.fd_limits import OpenFiles
+from kvorum.server.process import RunningNode
+from tests.support.fakes.http_node import FakeTransport, FakeTurns, parse_replies
+from tests.support.fakes.recording import OneNode
+from tests.support.processes.http import Answer
+
+ADDRESS: Final = Address("127.0.0.1", 7490)
+
+
+def standing_node(
+    one: OneNode, *, path: str = "", stopping: bool = False, events: tuple[Event, ...] = ()
+) -> RunningNode:
+    """A node as the port sees it, with nothing around it that moves."""
+    member = one.ring.member(one.me)
+    assert member is not None
+    env = one.env
+    turns = cast(Any, FakeTurns(one))
+    turns.lags = OperationCounts().durations
+    turns.env = SimpleNamespace(
+        events=events, wall=env.wall, now=env.now, counters=env.counters, report=env.report
+    )
+    turns.accepted = SimpleNamespace(
+        access=None, client_count=2, open={1: None, 2: None, 3: None}, closing=stopping
+    )
+    opened = SimpleNamespace(store=one.store, engine=one.engine, path=path)
+    files = OpenFiles(1024, members=0)
+    return RunningNode(member, one.config, turns, cast(Any, opened), files)
+
+
+def ask(
+    port: AdminPort, target: str, *, method: str = "GET", headers: dict[str, str] | None = None,
+    body: bytes = b"", version: str = "1.1",
+) -> Answer:  # fmt: skip
+    """One request; ``headers`` are over a ``Host`` of ``127.0.0.1:7490``, unless it is empty."""
+    given = {"host": "127.0.0.1:7490", **(headers or {})}
+    if body:
+        given.setdefault("content-length", str(len(body)))
+    lines = [f"{method} {target} HTTP/{version}"]
+    lines += [f"{name}: {value}" for name, value in given.items() if value]
+    sent = "\r\n".join([*lines, "", ""]).encode("latin-1") + body
+    transport = FakeTransport()
+
+    async def run() -> None:
+        connection = port.accept()
+        connection.connection_made(cast(Any, transport))
+        connection.data_received(sent)
+        async with asyncio.timeout(5):
+            while not transport.written:
+                cast(FakeTurns, port.turns).end()
+                await asyncio.sleep(0)
+
+    asyncio.run(run())
+    (reply,), _ = parse_replies(transport.written, method == "HEAD")
+    return Answer(*reply)

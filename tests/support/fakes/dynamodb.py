@@ -1,0 +1,231 @@
+"""DynamoDB's API over one node without a network, and boto3 in front of it."""
+
+import json
+import os
+import re
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from types import SimpleNamespace
+from typing import Any, cast
+
+import boto3
+import pytest
+from botocore.awsrequest import AWSResponse
+from botocore.config import Config
+from botocore.exceptions import ClientError
+
+from kvorum.dynamodb import api_call
+from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.leader_functions import register_functions
+from kvorum.dynamodb.service import DynamoApi
+from kvorum.features.atomic.mutations import is_alive
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
+from kvorum.model.records.record import HEAD_BYTES, Value
+from kvorum.model.records.stored_record import record_of
+from kvorum.server.node_driver import Turns
+from tests.support.fakes.http_node import Client, HttpNode, request
+from tests.support.fakes.recording import OneNode
+from tests.support.processes.http import Answer
+
+ROUNDS = 1000  # turns that an answer may take; on a slow machine there are more
+
+
+def keys(*names: str) -> list[dict[str, str]]:
+    """Return the schema of a key: its partition key, and perhaps its sort key."""
+    return [
+        {"AttributeName": name, "KeyType": kind}
+        for name, kind in zip(names, ("HASH", "RANGE"), strict=False)
+    ]
+
+
+def defined(attributes: str) -> list[dict[str, str]]:
+    """Return what defines attributes, as in ``id at:N``: strings unless another type is named."""
+    parted = [each.partition(":") for each in attributes.split()]
+    return [{"AttributeName": name, "AttributeType": kind or "S"} for name, _, kind in parted]
+
+
+def index(name: str, *names: str, **projection: Any) -> dict[str, Any]:
+    """Return the wish for an index by these attributes, which has all others unless told so."""
+    wanted = projection or {"ProjectionType": "ALL"}
+    return {"IndexName": name, "KeySchema": keys(*names), "Projection": wanted}
+
+
+def table(name: str, key: str, others: str = "", **options: Any) -> dict[str, Any]:
+    """Return the wish for a table whose items have this key; ``others`` are keys of indexes."""
+    names = [each["AttributeName"] for each in defined(key)]
+    return {
+        "TableName": name, "KeySchema": keys(*names), "BillingMode": "PAY_PER_REQUEST",
+        "AttributeDefinitions": defined(f"{key} {others}"), **options,
+    }  # fmt: skip
+
+
+def refusal(
+    call: Callable[..., object], *arguments: object, name: str = "ValidationException"
+) -> str:
+    """Return why a call of the code fails: it was asked for what cannot be."""
+    with pytest.raises(Failure) as caught:
+        call(*arguments)
+    assert caught.value.name == name
+    return caught.value.message
+
+
+def refused(call: Any, **request: Any) -> str:
+    """Return the error that a method of boto3 raises."""
+    with pytest.raises(ClientError) as failure:
+        call(**request)
+    return str(failure.value)
+
+
+def stored_values(node: "DynamoNode", name: str, index_number: int = 0) -> list[bytes]:
+    """Return the stored items of a table, or the entries of one of its indexes."""
+    pattern = rf"dynamodb\.{name}\.[0-9a-f]+" + (rf"\.{index_number}" if index_number else "")
+    tables = node.one.node.registry.tables()
+    (table_id,) = [each.id for each in tables if re.fullmatch(pattern, each.name)]
+    return [
+        Value(record_of(copy)[HEAD_BYTES:]).data
+        for key, copy in node.one.store.scan(SPACE_RECORDS, SPACE_HINTS, 100_000)
+        if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id and is_alive(record_of(copy))
+    ]
+
+
+class _Raw:
+    """The body of an answer, as urllib3 would hand it over."""
+
+    def __init__(self, body: bytes) -> None:
+        self._body = body
+
+    def stream(self, **_: Any) -> list[bytes]:
+        return [self._body]
+
+
+class _Work(Future[Any]):
+    """Work for a thread, done at once. Its outcome comes in a later turn all the same."""
+
+    def __init__(self, work: Callable[[], Any]) -> None:
+        super().__init__()
+        self._work = work
+
+    def add_done_callback(self, call: Callable[[Future[Any]], object]) -> None:
+        super().add_done_callback(call)
+        try:
+            self.set_result(self._work())
+        except Exception as error:
+            self.set_exception(error)
+
+
+class DynamoNode(HttpNode):
+    """A volatile node that is alone and serves DynamoDB's API."""
+
+    def __init__(self) -> None:
+        register_functions()
+        super().__init__(OneNode(count=1, n=1, durable=False))
+        self.open_port()
+
+    def open_port(self) -> None:
+        self.api: Any = cast(Any, DynamoApi(cast(Turns, self.turns), self.one.config, True))
+        self.api._threads = cast(Any, SimpleNamespace(submit=_Work))
+
+    def call(self, operation: str, body: bytes, **headers: str) -> Answer:
+        """Send one request as it is given, and return the answer."""
+        return self.answer_to(self.sent(operation, body, **headers))
+
+    def call_twice(self, operation: str, body: bytes, **headers: str) -> list[Answer]:
+        """Send a request twice, have both go on in turns, and return their answers."""
+        go_on, waiting = Call._go_on, deque[Call]()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+            clients = [self.sent(operation, body, **headers) for _ in range(2)]
+            while waiting:
+                go_on(waiting.popleft())
+                self.turns.end()
+        return [self.answer_to(client) for client in clients]
+
+    def sent(
+        self, operation: str, body: bytes, client: Client | None = None, **headers: str
+    ) -> Client:
+        """Send one request, and return its connection."""
+        client = client or self.client()
+        headers = {"X_Amz_Target": f"DynamoDB_20120810.{operation}"} | headers
+        client.send(request("POST", "/", body, **headers))
+        return client
+
+    def answer_to(self, client: Client) -> Answer:
+        for _ in range(ROUNDS):
+            if client.transport.written and not client.connection.queue:  # It is whole.
+                (reply,) = client.take()
+                return reply
+            self.step()
+            handed_over, self.turns.loop.handed_over = self.turns.loop.handed_over, []
+            for call in handed_over:
+                call()
+            self.turns.end()
+        raise AssertionError("no answer")
+
+    def step(self) -> None:
+        """Let a moment pass, in which everybody who waits for one goes on."""
+        self.pass_time(1000)
+        self.one.node.advance()
+        loop = self.turns.loop
+        for seconds in {timer.seconds for timer in loop.timers if timer.seconds < 1}:
+            loop.ring(seconds)
+
+    def run_for(self, seconds: float) -> None:
+        """Let the node run for some time, in steps of a millisecond."""
+        for _ in range(int(seconds * 1000)):
+            self.step()
+            handed_over, self.turns.loop.handed_over = self.turns.loop.handed_over, []
+            for call in handed_over:
+                call()
+            self.turns.end()
+
+    def run_in_background(self, seconds: int) -> None:
+        """Let some seconds pass, in each of which a round of background work can finish."""
+        for _ in range(seconds):
+            self.pass_time(1_000_000)
+            self.run_for(0.001)
+            while self.api.maintenance._is_in_round:
+                self.run_for(0.001)
+
+    def boto3(self, service: str = "dynamodb", *, checked: bool = True) -> Any:
+        """Return a client of boto3 whose requests this node answers.
+
+        With ``checked`` false, boto3 sends what it knows to be wrong.
+        """
+        os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+        client = boto3.client(
+            service, endpoint_url="http://localhost:1", region_name="eu-west-1",
+            aws_access_key_id="key", aws_secret_access_key="secret",
+            config=Config(parameter_validation=checked, retries={"max_attempts": 0}),
+        )  # fmt: skip
+        client.meta.events.register("before-send", self._on_send)
+        return client
+
+    def _on_send(self, request: Any, **_: Any) -> AWSResponse:
+        headers = {
+            name.replace("-", "_"): value.decode() if isinstance(value, bytes) else str(value)
+            for name, value in request.headers.items()
+            if name.lower() not in ("content-length", "host")
+        }
+        reply = self.call("", request.body, **headers)
+        return AWSResponse(request.url, reply.status, reply.headers, cast(Any, _Raw(reply.body)))
+
+
+def suspended(
+    node: DynamoNode, steps: int, operation: str, body: dict[str, Any], **headers: str
+) -> tuple[Client, list[Call]]:
+    """Run a request for some steps. Return its connection, and its call unless that has ended."""
+    go_on, waiting = Call._go_on, list[Call]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+        # A call pauses after slow work, which would make its steps depend on the machine.
+        patch.setattr(api_call, "perf_counter", lambda: 0.0)
+        client = node.sent(operation, json.dumps(body).encode(), **headers)
+        for _ in range(steps):
+            if waiting:
+                go_on(waiting.pop())
+            node.turns.end()
+            if not waiting:
+                node.step()  # The call has paused, and its timer must not resume it later.
+    return client, waiting

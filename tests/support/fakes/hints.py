@@ -1,0 +1,34 @@
+"""A node that keeps hints, for tests of what becomes of them."""
+
+from kvorum.config import NodeConfig
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.protocol.hints.hint_store import Hints
+from tests.support.fakes.recording import OneNode
+from tests.support.records import BOOK
+
+
+class Keeper(OneNode):
+    """Member 1 of four, and hints that it keeps for member 2; ``hinted`` are their keys."""
+
+    def __init__(
+        self, hints: int = 1, record: bytes = BOOK, w: int = 1, disks: int = 0, n: int = 3,
+        config: NodeConfig | None = None,
+    ) -> None:  # fmt: skip
+        super().__init__(count=4, n=n, config=config)
+        self.connect(3, 4)
+        self.hinted = self.owned_keys(hints, owned=False)
+        for name in self.hinted:
+            assert self.keep(name, record, w=w, disks=disks) == 0, self.hints.refusal
+            self.advance(10)
+        self.env.sent.clear()
+
+    @property
+    def hints(self) -> Hints:
+        return self.node.hints
+
+    def keep(
+        self, name: bytes, record: bytes = BOOK, owner: int = 2, w: int = 1, disks: int = 0
+    ) -> int:
+        """Take one more hint, if there is room; the status."""
+        copy = pack_copy(NO_OWN, name, record)
+        return self.hints.keep_hint(self.key(name), owner, w, disks, copy)

@@ -1,0 +1,532 @@
+"""One node in a recorded world: what it asks of peers, answers to clients and tells people.
+
+Nothing happens here but what a test does: it hands in requests and messages, answers batches in
+the peers' place, moves the clock, and looks at what was queued. The links are real ones.
+``tests/support/fakes/wired_nodes.py`` joins several such nodes.
+"""
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from itertools import count as count_from
+from itertools import islice
+from random import Random
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
+from kvorum.client.results import Found, Stored
+from kvorum.config import NodeConfig
+from kvorum.features.registry import PARTS
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Member, Topology, encode_topology
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort, Environment
+from kvorum.protocol.node import Node
+from kvorum.simulator.runtime.disk import Disk
+from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
+from kvorum.storage.flush import drain, sync_now
+from kvorum.storage.store import Store, open_store
+from kvorum.wire.batch_client import (
+    ENTRY_BYTES,
+    HEAD_BYTES,
+    OK,
+    RECORD,
+    ReplyHandler,
+    pack_head,
+    unpack_entry,
+    unpack_head,
+)
+from kvorum.wire.client_frames import DEFAULT, get_frame, put_frame, unpack_request_number
+from kvorum.wire.codec import decode_control, encode
+from kvorum.wire.framing import ANSWERS, CONTROL, GET_OK, LENGTH_BYTES, MARK, PUT_OK, REFUSED
+from kvorum.wire.messages import Message, TableCreate
+from kvorum.wire.messages.gossip import TopologyTold
+from kvorum.wire.messages.reaping import GenerationStates
+from tests.support.members import some_topology
+from tests.support.records import BOOK
+
+NOW = 1_000_000  # when every test begins, on the steady clock
+WALL = 1_700_000_000_000_000
+CLIENT_ID = b"client 1"
+
+
+class Refusal(NamedTuple):
+    """A request that was refused: nothing was written."""
+
+    code: int
+    text: str
+
+
+class Unknown(NamedTuple):
+    """A put of which nobody knows what became of it."""
+
+    text: str
+
+
+Outcome: TypeAlias = Stored | Found | Refusal | Unknown
+M = TypeVar("M", bound=Message)
+Answer: TypeAlias = int | tuple[int, bytes]  # of a peer, to one entry of a batch
+
+
+def outcome_of(payload: bytes) -> Outcome:
+    kind = payload[0]
+    if kind == PUT_OK:
+        return decode_stored(payload, b"")
+    if kind == GET_OK:
+        return decode_found(payload)
+    code, text = decode_failure(payload)
+    return Refusal(code, text) if kind == REFUSED else Unknown(text)
+
+
+class RecordingPort(ClientPort):
+    """A client's connection; keeps what was sent on it."""
+
+    __slots__ = ("payloads",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.payloads: list[bytes] = []
+
+    def send(self, frame: bytes) -> None:
+        assert not self.closed, "an answer on a closed connection"
+        self.payloads.append(frame[LENGTH_BYTES:])
+
+    def take(self) -> list[bytes]:
+        taken, self.payloads = self.payloads, []
+        return taken
+
+    def outcomes(self) -> list[tuple[int, Outcome]]:
+        """(request number, outcome) of all answers since the last look."""
+        return [(unpack_request_number(each, 4)[0], outcome_of(each)) for each in self.take()]
+
+    def outcome(self) -> Outcome:
+        """The one answer since the last look."""
+        (payload,) = self.take()
+        return outcome_of(payload)
+
+    def stored(self) -> Stored:
+        """The one answer, to a put that has succeeded."""
+        outcome = self.outcome()
+        assert isinstance(outcome, Stored), outcome
+        return outcome
+
+    def found(self) -> Found:
+        """The one answer, to a get that has succeeded."""
+        outcome = self.outcome()
+        assert isinstance(outcome, Found), outcome
+        return outcome
+
+    def refused(self) -> Refusal:
+        """The one answer, which is that nothing was written."""
+        outcome = self.outcome()
+        assert isinstance(outcome, Refusal), outcome
+        return outcome
+
+    def unknown(self) -> Unknown:
+        """The one answer, which is that nobody knows what became of a put."""
+        outcome = self.outcome()
+        assert isinstance(outcome, Unknown), outcome
+        return outcome
+
+    def message(self, kind: type[M] = Message) -> M:
+        """The one control message since the last look, which is of this kind."""
+        (payload,) = self.take()
+        assert payload[0] == CONTROL
+        message = decode_control(payload)
+        assert isinstance(message, kind), message
+        return message
+
+
+class RecordingEnvironment(Environment):
+    """A world that keeps all effects and moves only when it is told to."""
+
+    def __init__(
+        self, me: int, members: tuple[int, ...], config: NodeConfig, draws: Iterator[int]
+    ) -> None:
+        super().__init__(config)
+        self.now = NOW
+        self.wall = WALL
+        self.random = Random(me)
+        for links in (self.links, self.large_links):
+            links.update({member: self.new_link(member) for member in members if member != me})
+        self.kept_links = list(self.links.values())
+        self.sent: list[tuple[int, Message]] = []
+        self.unreachable: dict[int, None] = {}  # members without a control connection
+        self.is_cut = False  # connections to members lead nowhere; else nobody listens there
+        self.forward_ports: dict[int, ClientPort] = {}
+        self.forward_wanted: list[int] = []
+        self.dropped: list[int] = []
+        self.reported: list[tuple[str, dict[str, Any]]] = []
+        self.stopped: list[str] = []
+        self._me = me
+        self._draws = draws
+
+    def draw(self, size: int) -> bytes:
+        """Bytes that differ at each call, and between members."""
+        return next(self._draws).to_bytes(size - 2, "big") + self._me.to_bytes(2, "big")
+
+    entropy = draw
+
+    def send(self, target: int, message: Message) -> bool:
+        if target in self.unreachable:
+            return False
+        self.sent.append((target, message))
+        return True
+
+    def forward(self, target: int) -> ClientPort | None:
+        self.forward_wanted.append(target)
+        return self.forward_ports.get(target)
+
+    def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
+        # Nobody has connected to new members yet.
+        self.unreachable |= {each.id: None for each in others if each.id not in self.links}
+        super().on_topology(others, on_call)
+
+    def drop_peer(self, target: int) -> None:
+        self.dropped.append(target)
+
+    def report(self, event: str, **detail: Any) -> None:
+        self.reported.append((event, detail))
+
+    def leave(self, reason: str) -> None:
+        self.stopped.append(reason)
+
+    def stop(self, reason: str) -> None:
+        self.stopped.append(reason)
+
+    @property
+    def events(self) -> list[str]:
+        return [event for event, _ in self.reported]
+
+
+def core_on(
+    store: Store | None = None, env: RecordingEnvironment | None = None,
+    config: NodeConfig | None = None, ring: Ring | None = None,
+) -> Core:  # fmt: skip
+    """Member 1 without any component, for tests of one of them."""
+    config = config or NodeConfig()
+    env = env or RecordingEnvironment(1, (1,), config, iter(()))
+    if store is None:
+        store = open_store(
+            None, MemoryEngine(), cluster_id=bytes(16), member_id=1, member_name="a", draw=bytes
+        )
+    return Core(env, store, ring or Ring(some_topology()), config, 1)
+
+
+class RecordingHandler(ReplyHandler):
+    """Asks peers for nobody, and keeps what it is told."""
+
+    __slots__ = ("told",)
+
+    def __init__(self, wants_disk: bool = False) -> None:
+        self.wants_disk = wants_disk
+        self.told: list[tuple[Any, ...]] = []
+
+    def on_ok(self, peer: int) -> None:
+        self.told.append(("ok", peer))
+
+    def on_record(self, peer: int, generation: int, record: bytes) -> None:
+        self.told.append(("record", peer, generation, record))
+
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        self.told.append(("refusal", peer, status, payload))
+
+    def on_disk(self, peer: int) -> None:
+        self.told.append(("disk", peer))
+
+    def on_slow(self, peer: int) -> None:
+        self.told.append(("slow", peer))
+
+    def on_silence(self, peer: int) -> None:
+        self.told.append(("silence", peer))
+
+    def on_lost(self, peer: int) -> None:
+        self.told.append(("lost", peer))
+
+
+class Entry(NamedTuple):
+    """One entry of a batch: a put's copy, or a get."""
+
+    op: int
+    key: bytes
+    body: bytes
+    generation: int  # under which the asking side has read it
+
+
+def entries_of(batch: bytes) -> list[Entry]:
+    _, _, count, _ = unpack_head(batch, 0)
+    found: list[Entry] = []
+    position = HEAD_BYTES
+    for _ in range(count):
+        op, _, key_length, body_length, _, generation = unpack_entry(batch, position)
+        body = position + ENTRY_BYTES + key_length
+        end = body + body_length
+        key = batch[position + ENTRY_BYTES : body]
+        found.append(Entry(op, key, batch[body:end], generation))
+        position = end
+    return found
+
+
+def number_of(payload: bytes) -> int:
+    """The number of a batch, of answers or of a mark."""
+    return int(unpack_head(payload, 0)[3])
+
+
+def answers_payload(number: int, answers: list[Answer]) -> bytes:
+    """What a peer answers to a batch."""
+    statuses = bytes(each if isinstance(each, int) else each[0] for each in answers)
+    extras: list[bytes] = []
+    for each in answers:
+        if each != OK:
+            extra = b"" if isinstance(each, int) else each[1]
+            extras += (len(extra).to_bytes(4, "little"), bytes(8), extra)
+    return b"".join([pack_head(ANSWERS, 0, len(statuses), number), statuses, *extras])
+
+
+def mark_payload(number: int) -> bytes:
+    return bytes(pack_head(MARK, 0, 0, number))
+
+
+def a_record(record: bytes) -> Answer:
+    """The answer of a replica that holds ``record``."""
+    return (RECORD, record)
+
+
+def generation_of(core: Core, key: bytes) -> int:
+    """The generation under which a node reads this key now, or ``NOT_READY``."""
+    return core.partitions.current[core.ring.partition_of_engine_key(key)]
+
+
+class OneNode:
+    """A node of a cluster, its peers played by the test.
+
+    A durable one keeps its log on a simulated disk that takes syncs when the test says so.
+    """
+
+    def __init__(
+        self, me: int = 1, count: int = 3, n: int = 3, durable: bool = True,
+        config: NodeConfig | None = None, topology: Topology | None = None, adopts: bool = True,
+    ) -> None:  # fmt: skip
+        self.me = me
+        self._adopts = adopts
+        self.config = config or NodeConfig()
+        self.topology = topology or some_topology(count, n)
+        self.ring = Ring(self.topology)
+        self.disk = Disk() if durable else None
+        self.engine = DurableMemoryEngine() if durable else MemoryEngine()
+        self.client = RecordingPort()
+        self.unanswered: dict[tuple[int, bool], deque[bytes]] = {}
+        self.last_answered: dict[tuple[int, bool], int] = {}
+        self._request = 0
+        self._counter = 0
+        self._draws = count_from(1)  # nothing is drawn twice, also not after a restart
+        self.start()
+
+    def start(self) -> None:
+        """Open what is on the disk, and begin; nobody is connected yet."""
+        self.env = RecordingEnvironment(self.me, self.ring.member_ids, self.config, self._draws)
+        self.store = self._open()
+        self.node = Node(self.env, self.store, self.ring, self.config, self.me, PARTS)
+        if self._adopts:
+            # As in a cluster that has just been made: nobody knows of any later generation.
+            for member in self.others:
+                self.node.on_control(member, GenerationStates([]))
+                self.node.catch_up.settle(member, list(range(self.ring.partitions)))
+                self.node.tables.on_told(member)
+            self.env.reported.clear()
+
+    def _open(self) -> Store:
+        member = self.ring.member(self.me)
+        assert member is not None
+        return open_store(
+            self.disk, self.engine, cluster_id=self.ring.cluster_id, member_id=self.me,
+            member_name=member.name, draw=self.env.draw,
+        )  # fmt: skip
+
+    def restart(self, clean: bool = True) -> "OneNode":
+        """Stop and start on the same disk; unless cleanly, as after a crash of the process."""
+        if clean:
+            assert self.store.close_clean(self.node.clock.last, self.node.checkpoint())
+        else:
+            self.store.close_abruptly()
+        self.unanswered.clear()
+        self.client = RecordingPort()
+        self.start()
+        return self
+
+    @property
+    def others(self) -> list[int]:
+        return [member for member in self.ring.member_ids if member != self.me]
+
+    def connect(self, *members: int) -> "OneNode":
+        """All connections to these members, or to everybody, stand; they have disks."""
+        for member in members or self.others:
+            self.env.links[member].open(self.env.now)
+            self.env.large_links[member].open(self.env.now)
+            self.node.on_data_open(member)
+        return self
+
+    def disconnect(self, member: int) -> None:
+        self.env.links[member].close()
+        self.env.large_links[member].close()
+        self.unanswered.pop((member, False), None)
+        self.unanswered.pop((member, True), None)
+        self.node.on_data_closed(member)
+        self._dial()
+
+    def _dial(self) -> None:
+        """Try to connect to members that requests wait for."""
+        for link in self.env.links.values():
+            if not link.connected and not self.env.is_cut:
+                link.end_waits(self.env.now)
+
+    # Requests.
+
+    def put(
+        self, key: bytes = b"alice", value: bytes = b"book", context: bytes = b"", w: int = 0,
+        durability: int = DEFAULT, flags: int = 0, counter: int = 0, ttl: int = 0,
+        table: bytes = DEFAULT_TABLE_ID, sort_key: bytes = b"", content_type: bytes = b"",
+        age: int = 0, lowest_open: int = 0, client: RecordingPort | None = None,
+        client_id: bytes = CLIENT_ID, sloppy: int = 1,
+    ) -> int:  # fmt: skip
+        """Hand in a put; its request number. A counter of 0 takes the next one."""
+        self._request += 1
+        if not counter:
+            self._counter += 1
+            counter = self._counter
+        frame = put_frame(
+            self._request, flags, table, key, sort_key, context, value, content_type,
+            client_id, counter, self.node.handshakes.steady - age, lowest_open, w, durability,
+            sloppy, ttl,
+        )  # fmt: skip
+        self.node.on_client(client or self.client, frame[LENGTH_BYTES:])
+        self._dial()
+        return self._request
+
+    def get(
+        self, key: bytes = b"alice", r: int = 0, flags: int = 0, sort_key: bytes = b"",
+        table: bytes = DEFAULT_TABLE_ID, client: RecordingPort | None = None, sloppy: int = 1,
+    ) -> int:  # fmt: skip
+        self._request += 1
+        frame = get_frame(self._request, flags, table, key, sort_key, r, sloppy)
+        self.node.on_client(client or self.client, frame[LENGTH_BYTES:])
+        self._dial()
+        return self._request
+
+    def question(self, message: Message, client: RecordingPort | None = None) -> None:
+        self.node.on_client(client or self.client, encode(message)[LENGTH_BYTES:])
+        self._dial()
+
+    def answer_to(self, message: Message, kind: type[M]) -> M:
+        self.question(message)
+        return self.client.message(kind)
+
+    def create(self, name: str, **settings: Any) -> bytes:
+        """Have a table made; its id. The answer comes when others have heard of it."""
+        self.question(TableCreate(1, name, **settings))
+        return self.node.registry.by_name(name).id
+
+    def key(self, partition_key: bytes = b"alice", table: bytes = DEFAULT_TABLE_ID) -> bytes:
+        return engine_key(self.ring.hash_key, table, partition_key, b"")
+
+    def owned_keys(self, count: int, owned: bool = True) -> list[bytes]:
+        """Partition keys that this node owns a copy of, or owns none of."""
+        keys = (b"%d" % number for number in count_from())
+        return list(islice((k for k in keys if (self.me in self.owners_of(k)) is owned), count))
+
+    def owned_key(self, owned: bool = True) -> bytes:
+        return self.owned_keys(1, owned)[0]
+
+    def partition_of(self, partition_key: bytes = b"alice") -> int:
+        return self.ring.partition_of_engine_key(self.key(partition_key))
+
+    def hold(self, partition_key: bytes = b"alice", record: bytes = BOOK) -> bytes:
+        """Have the node hold a record that others have made; its engine key."""
+        key = self.key(partition_key)
+        copy = pack_copy(NO_OWN, partition_key, record)
+        self.node.records.write(key, self.store.get(key), copy)
+        return key
+
+    def damage(self, key: bytes) -> None:
+        """Have the engine hold something of the key that fails its checksum."""
+        assert drain(self.store.buffer)
+        self.engine.records[key] = b"garbage that is long enough"
+
+    def learn(self, *topologies: Topology, teller: int = 2) -> None:
+        """Have a member tell one topology after the other."""
+        for topology in topologies:
+            self.node.on_control(teller, TopologyTold(encode_topology(topology)))
+
+    def owners_of(self, partition_key: bytes) -> tuple[int, ...]:
+        return self.ring.owners_of_engine_key(self.key(partition_key))
+
+    def fallbacks_of(self, partition_key: bytes) -> tuple[int, ...]:
+        return self.ring.fallbacks(self.partition_of(partition_key))
+
+    # Turns, the disk, and time.
+
+    def end_turn(self) -> "OneNode":
+        """Write the log and send each link's batch; the peers have them now."""
+        assert self.store.end_turn()
+        while self.env.dirty:
+            link = self.env.dirty.pop(0)
+            large = self.env.large_links[link.peer] is link
+            for frame in link.take_frames(self.env.now):
+                queue = self.unanswered.setdefault((link.peer, large), deque())
+                queue.append(frame[LENGTH_BYTES:])
+        return self
+
+    def sync(self) -> None:
+        """The turn ends, and its writes are on the disk."""
+        self.end_turn()
+        assert sync_now(self.store.buffer)
+        self.node.on_durable()
+
+    def advance(self, microseconds: int) -> None:
+        """Time passes, and the node does whatever falls due on the way."""
+        end = self.env.now + microseconds
+        while 0 <= self.node.next_deadline() <= end:
+            self._set_clocks(max(self.node.next_deadline(), self.env.now))
+            self.node.advance()
+            self.end_turn()
+        self._set_clocks(end)
+
+    def _set_clocks(self, now: int) -> None:
+        self.env.wall += now - self.env.now
+        self.env.now = now
+
+    # The peers' part.
+
+    def asked(self, member: int, large: bool = False) -> list[Entry]:
+        """What the member has been asked and has not answered, over all its batches."""
+        self.end_turn()
+        batches = self.unanswered.get((member, large), ())
+        return [entry for batch in batches for entry in entries_of(batch)]
+
+    def answers(self, member: int, *answers: Answer, large: bool = False) -> None:
+        """The member answers its oldest batch that asks for something."""
+        self.end_turn()
+        links = self.env.large_links if large else self.env.links
+        queue = self.unanswered[(member, large)]
+        while True:
+            batch = queue.popleft()
+            number = number_of(batch)
+            if entries_of(batch):
+                break
+            links[member].on_answers(answers_payload(number, []), self.env.now)
+        self.last_answered[(member, large)] = number
+        links[member].on_answers(answers_payload(number, list(answers)), self.env.now)
+        self._dial()
+
+    def accepts(self, member: int, large: bool = False) -> None:
+        """The member answers everything with ok."""
+        while self.asked(member, large):
+            batch = next(each for each in self.unanswered[(member, large)] if entries_of(each))
+            self.answers(member, *[OK for _ in entries_of(batch)], large=large)
+
+    def marks(self, member: int, large: bool = False) -> None:
+        """All that the member has answered is on its disk."""
+        links = self.env.large_links if large else self.env.links
+        links[member].on_mark(mark_payload(self.last_answered[(member, large)]))

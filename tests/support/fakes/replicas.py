@@ -1,0 +1,231 @@
+"""Replicas of one key without a network: the real minting and merging on a store of one dict.
+
+What a test does to them is what happens to nodes: puts, gets, records sent from one to another,
+copies dropped, disks wiped or rolled back, restarts clean and unclean, a copied directory.
+"""
+
+from typing import cast
+
+from hypothesis import strategies as st
+
+from kvorum.config import NodeConfig
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.records.causal_context import check_context, context_of_record, context_of_seen
+from kvorum.model.records.hybrid_clock import HybridClock
+from kvorum.model.records.merge import context_after_put, seen_of
+from kvorum.model.records.record import LWW as LWW_RECORD
+from kvorum.model.records.record import check_record, first_record, highest_clock
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.version_vector import make_dot
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.background_scheduler import Background
+from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.merge_remote import Merger
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.reap_generations import Generations
+from kvorum.protocol.replicas.record_store import Records
+from kvorum.protocol.replicas.version_writer import Minter, NotWritten, Version
+from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.storage.store import Store
+from kvorum.wire.client_frames import TOMBSTONE, PutRequest, put_frame
+from kvorum.wire.framing import LENGTH_BYTES
+from tests.support.fakes.recording import RecordingEnvironment, core_on
+from tests.support.records import HASH_KEY, TABLE_ID, dot, value
+
+PARTITION_KEY = b"alice"
+KEY = engine_key(HASH_KEY, TABLE_ID, PARTITION_KEY, b"cart")
+SIBLINGS = TableSettings("carts", TABLE_ID, 2, 2)
+LWW = TableSettings("carts", TABLE_ID, 2, 2, Resolution.LWW)
+NOBODY = b"\0" * 16
+MINTED = 0  # in place of the code of a refusal
+
+
+class OneStore:
+    """A store as minting sees it: copies, a store id, and stamps that count up.
+
+    Ids come from a tape that all stores of a test share, so none is ever drawn twice.
+    """
+
+    def __init__(self, tape: list[int]) -> None:
+        self._tape = tape
+        self.buffer = self
+        self.start_count = 2
+        self.writable = True
+        self.volatile = False
+        self.clean_start = False
+        self.records: dict[bytes, bytes] = {}
+        self.get = self.records.get
+        self.put = self.records.__setitem__
+        self.renew("new")
+
+    def scan(self, lo: bytes, hi: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return [row for row in sorted(self.records.items()) if lo <= row[0] < hi][:limit]
+
+    def renew(self, reason: str) -> None:
+        self._tape.append(len(self._tape) + 1)
+        self.store_id = self._tape[-1].to_bytes(8, "big")
+        self.stamp = 0
+
+    @property
+    def upcoming_stamp(self) -> int:
+        return self.stamp + 1
+
+    def next_stamp(self) -> int:
+        self.stamp += 1
+        return self.stamp
+
+
+def mint(
+    minter: Minter, key: bytes, partition_key: bytes, table: TableSettings, context: bytes,
+    tombstone: bool, ttl: int, put_id: bytes, content_type: bytes, value: bytes,
+) -> Version:  # fmt: skip
+    """Create a version as a put does that says all this."""
+    client, counter = put_id[:8], int.from_bytes(put_id[8:], "little")
+    frame = put_frame(
+        1, TOMBSTONE if tombstone else 0, table.id, partition_key, b"", b"", value, content_type,
+        client, counter, 0, 0, 0, 0, 0, 0,
+    )  # fmt: skip
+    return minter.mint(key, RequestSettings(table), context, ttl, PutRequest(frame[LENGTH_BYTES:]))
+
+
+class OneReplica:
+    """One node's copy of the one key, from disk to disk."""
+
+    def __init__(
+        self, tape: list[int], minting: type[Minter] = Minter, table: TableSettings = SIBLINGS
+    ) -> None:
+        self.tape = tape
+        self.minting = minting
+        self.table = table
+        self.environment = RecordingEnvironment(1, (1,), NodeConfig(), iter(()))
+        self.store = OneStore(tape)
+        self.version = Version(b"", 0, b"")  # the last one created
+        self.refusal = ""  # of the last put that was refused
+        self._start()
+
+    def _start(self) -> None:
+        store = cast(Store, self.store)
+        core = core_on(store, self.environment)
+        core.clock = HybridClock(0, 60_000_000)
+        core.clock.extend_lease(1 << 62)
+        core.clocks = PeerClocks(self.environment, 60_000_000, core.ring)
+        core.background = Background(core)
+        core.records = Records(core)
+        core.partitions = Partitions(core)
+        core.catch_up = CatchUp(core, b"")
+        core.generations = Generations(core)
+        core.minter = self.minter = self.minting(core)
+        core.merger = self.merger = Merger(core)
+        core.hints = Hints(core)
+        core.replica = self.replica = Replica(core)
+
+    @property
+    def copy(self) -> bytes | None:
+        return self.store.get(KEY)
+
+    @property
+    def record(self) -> bytes | None:
+        copy = self.copy
+        return None if copy is None else record_of(copy)
+
+    def mint(
+        self, key: bytes, partition_key: bytes, table: TableSettings, context: bytes,
+        tombstone: bool, ttl: int, put_id: bytes, content_type: bytes, value: bytes,
+    ) -> int:  # fmt: skip
+        """Create a version; returns ``MINTED`` or the code of a refusal."""
+        try:
+            self.version = mint(
+                self.minter, key, partition_key, table, context, tombstone, ttl, put_id,
+                content_type, value,
+            )  # fmt: skip
+        except NotWritten as refusal:
+            self.refusal = refusal.text
+            return refusal.code
+        return MINTED
+
+    def put(
+        self, data: bytes, context: bytes = b"", tombstone: bool = False, put_id: bytes = NOBODY
+    ) -> tuple[bytes, bytes]:
+        """Mint a value; its dot, and the context that the writer gets back."""
+        if context:
+            check_context(KEY, context)
+        outcome = self.mint(
+            KEY, PARTITION_KEY, self.table, context, tombstone, 0, put_id, b"", data
+        )
+        assert outcome == MINTED, self.refusal
+        check_record(self.version.record)
+        after = context_after_put(self.version.record, self.version.dot)
+        return self.version.dot, context_of_seen(KEY, after, self.version.clock)
+
+    def read(self) -> bytes:
+        """The context of a get here; empty where there is nothing."""
+        record = self.record
+        return b"" if record is None else context_of_record(KEY, record, highest_clock(record))
+
+    def receive(self, record: bytes | None) -> None:
+        """Take a record that another replica sent."""
+        if record is not None:
+            self.merger.keep(KEY, pack_copy(NO_OWN, PARTITION_KEY, record))
+            assert self.record is not None
+            check_record(self.record)
+
+    def restore(self, record: bytes) -> None:
+        """Take a record out of a backup."""
+        self.minter.adopt(KEY, PARTITION_KEY, record)
+
+    def drop(self) -> None:
+        """Forget the copy; the caller has given it to another before."""
+        self.store.records.pop(KEY, None)
+
+    def wipe(self) -> None:
+        """A new disk in place of the old one."""
+        self.store = OneStore(self.tape)
+        self._start()
+
+    def restart(self, clean: bool, copy: bytes | None) -> None:
+        """Stop and start, finding ``copy`` on the disk; after a clean stop the latest one."""
+        store = OneStore(self.tape)
+        if copy is not None:
+            store.put(KEY, copy)
+        if clean:
+            store.store_id, store.stamp = self.store.store_id, self.store.stamp
+            store.clean_start = True
+        self.store = store
+        self._start()
+
+
+def dot_after_a_seen_one(store_id: bytes, record: bytes) -> bytes:
+    """Breaks rule 3: an actor of our store that is found in the record is taken for our own."""
+    runs = seen_of(record).runs if record and not record[1] & LWW_RECORD else {}
+    mine = [actor for actor in sorted(runs) if actor[:8] == store_id]
+    return make_dot(mine[-1], runs[mine[-1]][-1][1] + 1) if mine else b""
+
+
+@st.composite
+def histories(draw: st.DrawFn) -> list[bytes]:
+    """Every record that three replicas held at any time, in a history that could happen."""
+    tape: list[int] = []
+    replicas = [OneReplica(tape) for _ in range(3)]
+    contexts = [b""]
+    held: list[bytes] = []
+    for action, here, there, which in draw(
+        st.lists(
+            st.tuples(st.integers(0, 3), st.integers(0, 2), st.integers(0, 2), st.integers(0, 9)),
+            min_size=1,
+            max_size=16,
+        )
+    ):
+        replica = replicas[here]
+        if action == 0:
+            replica.receive(replicas[there].record)
+        elif action == 1:
+            contexts.append(replica.read())
+        else:
+            context = contexts[which % len(contexts)] if action == 2 else replica.read()
+            contexts.append(replica.put(b"%d" % len(held), context, tombstone=which == 0)[1])
+        if replica.record is not None:
+            held.append(replica.record)
+    return held or [first_record(value(dot(1, 1)))]

@@ -1,0 +1,1 @@
+"""Test support for clusters in network namespaces."""

@@ -1,0 +1,139 @@
+"""What tests ask of a cluster from another host: ``python -m tests.support.network.remote_queries ...``.
+
+problem ADDRESS...         what is not ready yet; nothing if all is
+put ADDRESS...             puts the values of the keys on standard input, without a context
+get ADDRESS...             gets the keys on standard input, with the table's r
+read HERE ZONE R ADDRESS...  gets the keys on standard input one by one, naming this zone, or
+                           none: the median in seconds, and the share that only nodes here answer
+contexts ADDRESS...        the contexts of the keys on standard input
+delete ADDRESS...          deletes keys by their contexts, which are on standard input
+epoch ADDRESS...           the epoch of the topology
+hints ADDRESS...           how many hints the nodes that answer keep
+alike SECONDS ADDRESS...   waits until all owners hold the same of the keys on standard input,
+                           as local reads show: when, which do not, and what was in the way
+
+Keys come and go as a JSON object, each with a list of its values.
+"""
+
+import json
+import sys
+import time
+from statistics import median
+
+from kvorum.client.sync_client import Client
+from kvorum.errors import KvorumError
+from kvorum.wire.messages import StatusAnswer
+from tests.support.replica_comparison import wait_until_alike, wait_until_equal
+from tests.support.waiting import PATIENCE_SECONDS, Stopwatch
+
+BATCH = 2_000
+
+
+def problem(addresses: list[str]) -> str:
+    try:
+        with Client(addresses, timeout_seconds=3.0) as client:
+            for name, status in client.statuses().items():
+                if isinstance(status, KvorumError):
+                    return f"{name}: {status}"
+                if status.partitions_not_ready:
+                    return f"{name} has {status.partitions_not_ready} partitions that are not ready"
+                if status.partitions_behind:
+                    return f"{name} has yet to catch up in {status.partitions_behind} partitions"
+                missing = [peer.name for peer in status.peers if not peer.connected]
+                if missing:
+                    return f"{name} is not connected to {', '.join(missing)}"
+    except KvorumError as error:
+        return str(error)
+    return ""
+
+
+def put(addresses: list[str], wanted: dict[str, list[str]]) -> None:
+    pairs = [(key, value.encode()) for key, values in wanted.items() for value in values]
+    with Client(addresses) as client:
+        for first in range(0, len(pairs), BATCH):
+            client.table("default").put_many(pairs[first : first + BATCH])
+
+
+def get(addresses: list[str], keys: list[str]) -> dict[str, list[str]]:
+    with Client(addresses) as client:
+        found = client.table("default").get_many(keys)
+    return {
+        key: sorted(value.decode() for value in one.values)
+        for key, one in zip(keys, found, strict=True)
+    }
+
+
+def read(
+    addresses: list[str], keys: list[str], here: str, zone: str, r: int
+) -> tuple[float, float]:
+    taken, within = [], 0
+    with Client(addresses, zone=zone) as client:
+        client.statuses()  # So it is connected to all, and free to choose.
+        near = {member.id for member in client.topology.members if member.zone == here}
+        for key in keys:
+            began = time.perf_counter()
+            found = client.table("default").get(key, r=r)
+            taken.append(time.perf_counter() - began)
+            within += {found.coordinator, *found.replicas} <= near
+    return median(taken), within / len(keys)
+
+
+def contexts(addresses: list[str], keys: list[str]) -> dict[str, list[str]]:
+    with Client(addresses) as client:
+        found = client.table("default").get_many(keys)
+    return {key: [one.context.hex()] for key, one in zip(keys, found, strict=True)}
+
+
+def delete(addresses: list[str], seen: dict[str, list[str]]) -> None:
+    """Delete keys, each as often as it takes: nodes may have yet to notice who is away."""
+    with Client(addresses) as client:
+        for key, (context,) in seen.items():
+            watch = Stopwatch()
+            while True:
+                try:
+                    client.table("default").delete(key, bytes.fromhex(context), retry=True)
+                    break
+                except KvorumError:
+                    if watch.is_past(PATIENCE_SECONDS):
+                        raise
+                    time.sleep(0.1)
+
+
+def hints(addresses: list[str]) -> int:
+    with Client(addresses, timeout_seconds=1.0) as client:
+        answers = client.statuses().values()
+    return sum(one.hints for one in answers if isinstance(one, StatusAnswer))
+
+
+def main() -> None:
+    question, *rest = sys.argv[1:]
+    match question:
+        case "problem":
+            sys.stdout.write(problem(rest))
+        case "put":
+            put(rest, json.load(sys.stdin))
+        case "get":
+            json.dump(get(rest, list(json.load(sys.stdin))), sys.stdout)
+        case "read":
+            here, zone, r, *addresses = rest
+            json.dump(read(addresses, list(json.load(sys.stdin)), here, zone, int(r)), sys.stdout)
+        case "contexts":
+            json.dump(contexts(rest, list(json.load(sys.stdin))), sys.stdout)
+        case "delete":
+            delete(rest, json.load(sys.stdin))
+        case "epoch":
+            with Client(rest) as client:
+                json.dump(client.learn_topology().epoch, sys.stdout)
+        case "hints":
+            json.dump(hints(rest), sys.stdout)
+        case "equal":
+            wait_until_equal(rest[1:], float(rest[0]))
+        case "alike":
+            seconds, *addresses = rest
+            json.dump(wait_until_alike(addresses, json.load(sys.stdin), float(seconds)), sys.stdout)
+        case _:
+            raise SystemExit(f"no such question: {question}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Test support for real processes: clusters, load, browsers and installations."""

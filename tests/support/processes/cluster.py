@@ -1,0 +1,144 @@
+"""Real clusters for tests: separate node processes, ports from the kernel, a folder that goes.
+
+    with running_cluster(engine="lmdb") as cluster:
+        cluster.processes["b"].kill()
+        with kvorum.connect(cluster.addresses) as client:
+            ...
+        cluster.processes["b"].start()
+        cluster.wait_until_ready()
+
+If the test fails, the ends of all nodes' logs are printed, so that its report holds them.
+"""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from kvorum.cli.framework.error_handling import NodeFailed
+from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
+from kvorum.client.sync_client import Client
+from kvorum.model.quorum import Durability
+from kvorum.testing.processes import running, start_again
+from kvorum.wire.messages import StatusAnswer
+from tests.support import leaks
+from tests.support.waiting import wait_until
+
+KVORUM: Final = (sys.executable, "-m", "kvorum")
+
+
+class RunningCluster(LocalCluster):
+    """A local cluster that a test holds: see ``LocalCluster`` and ``NodeProcess``."""
+
+    def data_dir(self, name: str) -> Path:
+        """Where the node keeps its data; nothing is there with the memory engine."""
+        return self.processes[name].data
+
+    def connect(self, name: str = "", *, timeout_seconds: float = 10.0) -> Client:
+        """A client that is told every node's address, or only the address of ``name``."""
+        addresses = [self.processes[name].address] if name else self.addresses
+        return Client(addresses, timeout_seconds=timeout_seconds, secure=self.secure)
+
+    def kill(self, name: str) -> None:
+        self.processes[name].kill()
+
+    def start_again(self, *names: str) -> None:
+        """Start nodes that were stopped or killed, and wait until all are connected again."""
+        nodes = [self.processes[name] for name in names]
+        assert not any(node.running for node in nodes), f"of {', '.join(names)} a node runs already"
+        start_again(self, nodes)
+
+    def make_whole(self) -> None:
+        """Bring back every node that a test has paused, stopped or killed."""
+        for name, node in self.processes.items():
+            node.resume()
+            if not node.running:
+                self.start_again(name)
+        self.wait_until_ready(whole=True)
+        with self.connect() as client:
+            wait_until(lambda: _believed_alive(client), "a node that is back is not believed alive")
+
+    def http_url(self, name: str) -> str:
+        return f"http://{self.processes[name].http}"
+
+    def logs(self) -> str:
+        parts = [f"--- log of {node.name}\n{node.said()}" for node in self.processes.values()]
+        return "\n".join(parts)
+
+
+def _believed_alive(client: Client) -> bool:
+    answers = client.statuses().values()
+    return all(
+        isinstance(each, StatusAnswer) and all(peer.belief == "alive" for peer in each.peers)
+        for each in answers
+    )
+
+
+@contextmanager
+def running_cluster(
+    nodes: int = 3,
+    engine: str = "memory",
+    config: Mapping[str, int] | None = None,
+    *,
+    n: int = 0,
+    partitions: int = 64,
+    durability: Durability | None = None,
+    options: tuple[str, ...] = (),
+    admin: bool = False,
+    http: bool = False,
+    dynamodb: bool = False,
+    secure: str = "",
+    prepare: Callable[[RunningCluster], None] | None = None,
+) -> Iterator[RunningCluster]:
+    """A cluster that is ready; see ``kvorum.testing.processes.running``.
+
+    ``n`` is 3, or the number of nodes if there are fewer. It may be larger where others will join.
+    """
+    with running(
+        RunningCluster, nodes, engine, n=n or min(3, nodes), partitions=partitions,
+        durability=durability, options=options, config=config, admin=admin, http=http,
+        dynamodb=dynamodb, secure=secure, prepare=prepare,
+    ) as cluster:  # fmt: skip
+        try:
+            yield cluster
+        except BaseException:
+            sys.stdout.write(cluster.logs())
+            raise
+
+
+@contextmanager
+def shared_cluster(
+    engine: str = "memory", config: Mapping[str, int] | None = None, *, admin: bool = False,
+    http: bool = False, secure: str = "",
+) -> Iterator[RunningCluster]:  # fmt: skip
+    """A cluster of three nodes that many tests use, each of which leaves it whole."""
+    with running_cluster(
+        engine=engine, config=config, admin=admin, http=http, secure=secure
+    ) as cluster:
+        nodes = [*cluster.processes.values()]
+        leaks.spared.extend(nodes)
+        try:
+            yield cluster
+        finally:
+            for node in nodes:
+                leaks.spared.remove(node)
+
+
+__all__ = ["NodeFailed", "NodeProcess", "RunningCluster", "running_cluster", "shared_cluster"]
+
+
+@contextmanager
+def up(folder: Path, port: int, *options: str) -> Iterator[tuple[subprocess.Popen[str], Any]]:
+    """A running ``kvorum up`` and what it said when it was ready."""
+    command = [*KVORUM, "up", "--json", "--data", str(folder), "--port", str(port), *options]
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    assert process.stdout is not None
+    try:
+        yield process, json.loads(process.stdout.readline())
+    finally:
+        process.kill()
+        process.wait()
+        process.stdout.close()

@@ -1,0 +1,114 @@
+"""Processes that may die of what they do to a storage engine.
+
+``python -m tests.support.processes.engine_child write NAME PLACE FIRST`` commits batch after batch until it
+is killed, and says the number of each that was committed. The parent then looks for all of them.
+
+``python -m tests.support.processes.engine_child damage NAME FOLDER SEED COUNT`` flips one bit after the other
+in copies of the engine's files, and says what a store then has: a line for each flip.
+"""
+
+import os
+import shutil
+import sys
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from kvorum.server.disk.engine_registry import open_engine
+from kvorum.simulator.runtime.disk import Disk
+from kvorum.storage.engine import Engine, EngineFailed, StorageError
+from kvorum.storage.flush import drain, moved_up_to
+from kvorum.storage.write_buffer import Buffer
+from tests.support.fakes.stores import store_on
+
+RECORDS: Final = {b"\x01%04d" % n: Random(n).randbytes(50 + n) for n in range(300)}
+NOT_DATA: Final = ("lock", "LOCK", "LOG", "OPTIONS", "IDENTITY", "-shm", "config.json")
+
+
+def batch(number: int) -> dict[bytes, bytes]:
+    """Half of the keys are the batch's own, half are shared by all and so overwritten."""
+    random = Random(number)
+    rows = {b"\x01own%08d-%d" % (number, k): random.randbytes(200) for k in range(4)}
+    return rows | {b"\x01shared%d" % k: b"%08d" % number + random.randbytes(100) for k in range(4)}
+
+
+def write_for_ever(engine: Engine, number: int) -> None:
+    while True:
+        engine.commit([], [], [*batch(number).items()])
+        os.write(1, b"%d\n" % number)
+        number += 1
+
+
+def fill(name: str, place: str) -> None:
+    """Put all records into an engine, as a store does."""
+    engine = open_engine(name, place, place)
+    store = store_on(Disk(), engine, Random(1).randbytes)
+    for key, entry in RECORDS.items():
+        store.put(key, entry)
+    assert drain(store.buffer)
+    store.close_abruptly()
+    engine.close()
+
+
+def flip_a_bit(folder: Path, random: Random) -> str:
+    """Change one bit of what the engine has written; return where."""
+    files = [one for one in sorted(folder.rglob("*")) if one.is_file() and one.stat().st_size]
+    files = [one for one in files if not one.name.endswith(NOT_DATA) and "LOG" not in one.name]
+    path = random.choice(files)
+    content = path.read_bytes()
+    # Behind the last of them is space that nothing has been written to.
+    used = len(content.rstrip(b"\0"))
+    place = random.randrange(used)
+    while not content[place]:
+        place = random.randrange(used)
+    with path.open("r+b") as file:
+        file.seek(place)
+        file.write(bytes([content[place] ^ 1 << random.randrange(8)]))
+    return f"{path.name}:{place}"
+
+
+def judge(name: str, place: str) -> Counter[str]:
+    """Return how many records are as they were, noticed as damaged, missing, or wrong."""
+    try:
+        engine = open_engine(name, place, place)
+    except StorageError:
+        return Counter(refused=1)
+    found: Counter[str] = Counter()
+    try:
+        if moved_up_to(engine) != (1, len(RECORDS)):
+            return Counter(refused=1)  # by the store, as its log begins later
+        buffer = Buffer(engine)
+        for key, entry in RECORDS.items():
+            got = buffer.get(key)
+            kind = {entry: "right", b"": "noticed", None: "missing"}.get(got, "wrong")
+            found[kind] += 1
+        with suppress(EngineFailed):
+            rows = dict(buffer.scan(b"\x01", b"\x02", 1000))
+            found["wrong"] += sum(RECORDS.get(key) != entry for key, entry in rows.items())
+    except EngineFailed:
+        return Counter(refused=1)
+    finally:
+        engine.close()
+    return found
+
+
+def damage(name: str, folder: Path, seed: int, count: int) -> None:
+    for number in range(seed, seed + count):
+        copy = folder / "copy"
+        shutil.rmtree(copy, ignore_errors=True)
+        shutil.copytree(folder / "engine", copy)
+        where = flip_a_bit(copy, Random(number))
+        found = judge(name, str(copy))
+        kinds = " ".join(f"{kind}={count}" for kind, count in sorted(found.items()) if count)
+        sys.stdout.write(f"{number} {where} {kinds}\n")
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    what, engine_name, where, first, *rest = sys.argv[1:]
+    if what == "write":
+        write_for_ever(open_engine(engine_name, where, where), int(first))
+    else:
+        damage(engine_name, Path(where), int(first), int(rest[0]))

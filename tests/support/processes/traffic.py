@@ -1,0 +1,254 @@
+"""Clients that write and read all the while, and tell how each request went.
+
+    with Native(folder, "old", "127.0.0.1:7401", source) as old, Curl("curl", [url]) as curl:
+        ...
+    old.requests
+
+A native client runs in a process of its own, by the code of any release: ``python -m
+tests.support.processes.traffic ADDRESSES PREFIX`` works until its input ends. With ``THREADS`` behind that,
+so many clients put keys of their own and get earlier ones, and wait for nothing for long.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import count
+from pathlib import Path
+from select import select
+from typing import NamedTuple, Self
+
+import kvorum
+from tests.support.waiting import wait_until
+
+ROOT = Path(__file__).parents[3]
+PAUSE_SECONDS = 0.05
+PROBE_SECONDS = 3.0  # that a probing client waits for an answer
+ANEW_EVERY = 10  # keys; each time a new connection is made, beside the one that stands
+NOT_CONNECTED = (7, 35)  # exit codes of curl: nothing was asked
+STOPPING = '"code":"stopping"'
+CURL_PAUSE_SECONDS = 0.2  # as each request is a process
+CURL = ("curl", "--silent", "--show-error", "--fail-with-body", "--max-time", "20")
+
+
+class Request(NamedTuple):
+    """How a request went."""
+
+    began: float  # wall clock, seconds
+    seconds: float
+    kind: str  # "connect", "put" or "get"
+    key: str  # and value
+    error: str  # empty: it succeeded
+
+    @property
+    def ended(self) -> float:
+        return self.began + self.seconds
+
+
+class Traffic(ABC):
+    """One client at work; ``requests`` has what it has asked so far."""
+
+    def __init__(self) -> None:
+        self.requests: list[Request] = []
+
+    def look(self) -> None:
+        """Take in what has ended by now."""
+
+    @abstractmethod
+    def end(self) -> None:
+        """Return when its last request has ended."""
+
+    def wait_for(self, more: int) -> None:
+        """Until so many more requests have ended."""
+        wanted = len(self.requests) + more
+
+        def has_more() -> bool:
+            self.look()
+            return len(self.requests) >= wanted
+
+        wait_until(has_more, "a client has stopped")
+
+    @property
+    def failed(self) -> list[Request]:
+        return [each for each in self.requests if each.error]
+
+    @property
+    def written(self) -> list[str]:
+        """The keys whose writes were acknowledged."""
+        return [each.key for each in self.requests if each.kind == "put" and not each.error]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
+
+
+class Program(Traffic):
+    """Clients in a process of its own, which tells in a file how each request went."""
+
+    def __init__(
+        self, command: Sequence[str], file: Path, environment: dict[str, str] | None = None
+    ) -> None:
+        super().__init__()
+        # Opened twice: reading must not move the place where the other process writes.
+        with file.open("w") as telling:
+            self._process = subprocess.Popen(
+                command, cwd=ROOT, stdin=subprocess.PIPE, stdout=telling, env=environment
+            )
+        self._told = file.open()
+        self._rest = ""
+
+    def look(self) -> None:
+        *lines, self._rest = (self._rest + self._told.read()).split("\n")
+        self.requests += [Request(*json.loads(line)) for line in lines]
+
+    def end(self) -> None:
+        if not self._told.closed:
+            self._process.communicate()
+            self.look()
+            self._told.close()
+            assert (self._process.returncode, self._rest) == (0, ""), "a client has failed"
+
+
+class Native(Program):
+    """A client of the native protocol, by today's code or that of a release."""
+
+    def __init__(self, folder: Path, name: str, addresses: str, source: Path | None = None) -> None:
+        """``source`` has the code of the release."""
+        own = {name: text for name, text in os.environ.items() if not name.startswith("KVORUM_")}
+        own["PYTHONPATH"] = str(source or ROOT / "src")
+        command = [sys.executable, "-m", __name__, addresses, name]
+        super().__init__(command, folder / f"{name}.told", own)
+
+
+def curl(*words: str) -> "subprocess.CompletedProcess[str]":
+    return subprocess.run([*CURL, *words], capture_output=True, text=True, check=False)
+
+
+class Curl(Traffic):
+    """A client that knows HTTP alone, and goes on to the next node where one stops or is gone."""
+
+    def __init__(self, name: str, urls: list[str], *options: str) -> None:
+        super().__init__()
+        self._name = name
+        self._urls = urls
+        self._options = options
+        self._over = threading.Event()
+        self._thread = threading.Thread(target=self._work, name=f"curl {name}")
+        self._thread.start()
+
+    def _work(self) -> None:
+        for number in count():
+            key = f"{self._name}-{number}"
+            for kind, data in (("put", ["-X", "PUT", "--data", key]), ("get", [])):
+                began = time.time()
+                error = self._ask(number, key if kind == "get" else "", key, data)
+                self.requests.append(Request(began, time.time() - began, kind, key, error))
+            if self._over.wait(CURL_PAUSE_SECONDS):
+                return
+
+    def _ask(self, number: int, expected: str, key: str, data: list[str]) -> str:
+        """Return what went wrong; empty if nothing."""
+        for turn in range(len(self._urls)):
+            url = self._urls[(number + turn) % len(self._urls)]
+            done = curl(*self._options, *data, f"{url}/tables/default/keys/{key}")
+            if done.returncode not in NOT_CONNECTED and STOPPING not in done.stdout:
+                break
+        if done.returncode or done.stdout != expected:
+            return f"{done.returncode}: {done.stderr}{done.stdout}"
+        return ""
+
+    def end(self) -> None:
+        self._over.set()
+        self._thread.join()
+
+
+# The process of native clients.
+
+_telling = threading.Lock()
+
+
+def tell(kind: str, key: str, ask: Callable[[], object]) -> None:
+    began, start = time.time(), time.monotonic()
+    error = ""
+    try:
+        ask()
+    except kvorum.KvorumError as failure:
+        error = f"{type(failure).__name__}: {failure}"
+    line = json.dumps([began, time.monotonic() - start, kind, key, error])
+    with _telling:
+        sys.stdout.write(line + "\n")
+        sys.stdout.flush()
+
+
+def is_over() -> bool:
+    """Pause; return whether standard input has ended."""
+    return bool(select([sys.stdin], [], [], PAUSE_SECONDS)[0])
+
+
+def work(addresses: str, prefix: str) -> None:
+    """Put and get until standard input ends."""
+    with ExitStack() as ended:
+        standing: list[kvorum.Client] = []
+
+        def connect() -> None:
+            standing.append(ended.enter_context(kvorum.connect(addresses)))
+
+        for number in count():
+            key = f"{prefix}-{number}"
+            if not standing:
+                tell("connect", key, connect)
+            else:
+                put_and_get(standing[0], key)
+                if number % ANEW_EVERY == 0:
+                    tell("connect", key, partial(put_and_get_anew, addresses, f"{key}-anew"))
+            if is_over():
+                return
+
+
+def put_and_get_anew(addresses: str, key: str) -> None:
+    with kvorum.connect(addresses) as client:
+        put_and_get(client, key)
+
+
+def put_and_get(client: kvorum.Client, key: str) -> None:
+    table = client.table("default")
+    value = key.encode()
+
+    def get() -> None:
+        found = table.get(key).values
+        if found != (value,):
+            raise kvorum.KvorumError(f"it finds {found}")
+
+    tell("put", key, lambda: table.put(key, value))
+    tell("get", key, get)
+
+
+def probe(addresses: str, prefix: str) -> None:
+    """Put keys and get earlier ones until standard input ends."""
+    with kvorum.connect(addresses, timeout_seconds=PROBE_SECONDS) as client:
+        table = client.table("default")
+        for number in count(1):
+            key, earlier = f"{prefix}-{number}", f"{prefix}-{number // 2 + 1}"
+            tell("put", key, partial(table.put, key, key.encode(), retry=True))
+            tell("get", earlier, partial(table.get, earlier))
+            if is_over():
+                return
+
+
+def main(addresses: str, prefix: str, threads: str = "") -> None:
+    if not threads:
+        work(addresses, prefix)
+    for number in range(int(threads or 0)):
+        threading.Thread(target=probe, args=(addresses, f"{prefix}-{number}")).start()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,85 @@
+"""How a node asks the others on behalf of people."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, Self
+
+import pytest
+
+from kvorum.admin import cluster_client as cluster
+from kvorum.errors import KvorumError, NotAllowed
+from kvorum.wire.messages import StatusAnswer
+from tests.support.fakes.recording import OneNode
+
+
+class PlayedClient:
+    """Of a cluster that changes over: ``a`` takes both, ``b`` TLS alone, and ``c`` has none yet."""
+
+    topology = None
+    answer = OneNode().node.status(0)
+
+    def __init__(self, address: str, *, secure: str, **_: Any) -> None:
+        self._refuses = "c" if secure else "b"
+
+    async def connect(self) -> Self:
+        return self
+
+    async def statuses(self) -> dict[str, StatusAnswer | KvorumError]:
+        refused = NotAllowed("it speaks something else")
+        return {name: refused if name == self._refuses else self.answer for name in "abc"}
+
+    async def close(self) -> None:
+        """It has nothing open."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+@pytest.mark.parametrize("plain_too", [True, False])
+def test_nodes_with_and_without_tls_are_asked_while_a_cluster_changes_over(
+    monkeypatch: pytest.MonkeyPatch, plain_too: bool
+) -> None:
+    monkeypatch.setattr(cluster, "AsyncClient", PlayedClient)
+
+    async def ask() -> cluster.Statuses:
+        security: Any = SimpleNamespace(file="cluster.pem", plain_too=plain_too, new_files=0)
+        asking = cluster.Cluster("a:1", "", security)
+        _, statuses = await asking.statuses()
+        await asking.close()
+        return statuses
+
+    answered = [isinstance(each, StatusAnswer) for each in asyncio.run(ask()).values()]
+    assert answered == [True, True, plain_too]
+
+
+def test_connections_with_a_certificate_from_long_ago_are_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    open_now: list[PlayedClient] = []
+
+    class CountedClient(PlayedClient):
+        async def connect(self) -> Self:
+            open_now.append(self)
+            return self
+
+        async def close(self) -> None:
+            open_now.remove(self)
+
+    monkeypatch.setattr(cluster, "AsyncClient", CountedClient)
+
+    async def ask() -> list[int]:
+        security: Any = SimpleNamespace(file="cluster.pem", plain_too=False, new_files=0)
+        asking = cluster.Cluster("a:1", "", security)
+        counts = []
+        for number in range(5):
+            security.new_files = number
+            await asking.client()
+            counts.append(len(open_now))
+        await asking.close()
+        return counts
+
+    assert asyncio.run(ask()) == [1, 2, 2, 2, 2]
+    assert open_now == []

@@ -1,0 +1,57 @@
+"""People are told what moves, and for about how long."""
+
+import msgspec
+import pytest
+
+from kvorum.admin.rebalance_progress import Moves, about_text, moves_of, moves_text, planned_copies
+from kvorum.errors import NoNodeReachable
+from kvorum.features.rebalancing.transitions import succeed
+from kvorum.model.cluster.topology import Member
+from tests.support.fakes.recording import OneNode
+from tests.support.members import some_topology
+
+change = msgspec.structs.replace
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [(3, "a few seconds"), (62, "about 60 seconds"), (240, "about 4 minutes"), (9000, "about 2 h")],
+)
+def test_a_time_that_nobody_knows_well_is_told_roughly(seconds: int, text: str) -> None:
+    assert about_text(seconds).startswith(text)
+
+
+def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies() -> None:
+    first = some_topology(4, partitions=8)
+    there = OneNode().connect().node.status(0)
+    statuses = {
+        "a": change(there, member=1, records=6000, partitions_owned=6, partitions_behind=1),
+        "b": NoNodeReachable("no answer"),
+        "c": change(there, member=3, partitions_behind=0, records=6000, partitions_owned=6),
+        "d": change(there, member=4, partitions_behind=0, records=6000, partitions_owned=6),
+        "e": change(there, member=5, partitions_owned=0, partitions_behind=0, records=0,
+                    partitions_coming=4, partitions_filled=1),
+    }  # fmt: skip
+    joined = succeed(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
+    owned = sum(2 in entry.owners for entry in first.partitions)
+    moves = moves_of(joined, statuses)
+    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0)
+    assert moves_text(moves) == (
+        f"e joins; 1 of 4 copies have moved, a few seconds left; {1 + owned} copies are missing"
+    )
+    assert planned_copies(joined) == {5: 4}
+    assert moves_text(moves_of(first, {**statuses, "b": statuses["c"], "a": statuses["c"]})) == (
+        "1 of 4 copies have moved, a few seconds left"
+    )
+
+
+def test_people_are_told_for_whom_a_node_that_leaves_has_to_wait() -> None:
+    first = some_topology(4, partitions=8)
+    there = OneNode().connect().node.status(0)
+    statuses = {name: change(there, member=at) for at, name in enumerate("abcd", 1)}
+    members = (*first.members[:3], change(first.members[3], state="leaving"))
+    leaving = succeed(first, 1, members)
+    assert moves_of(leaving, statuses).awaited == ()
+    moves = moves_of(leaving, {**statuses, "b": NoNodeReachable("no answer")})
+    assert moves.awaited == ("b",)
+    assert "d leaves; nobody can leave without an answer of b, or too few" in moves_text(moves)

@@ -1,0 +1,117 @@
+"""People are told how each region stands, and which of them do not hear each other."""
+
+import msgspec
+import pytest
+
+from kvorum.admin.fault_tolerance import margin_of
+from kvorum.admin.rebalance_progress import moves_of, planned_copies
+from kvorum.admin.region_status import CONNECTS_WITHIN, cut_text, kept_text, regions_of
+from kvorum.admin.status import coverage_of, states_of
+from kvorum.client.inspection_results import Statuses
+from kvorum.errors import NoNodeReachable
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.tables import TableSettings
+from kvorum.wire.messages import RegionStatus, StatusAnswer
+from tests.support.fakes.recording import OneNode
+from tests.support.members import some_topology
+
+change = msgspec.structs.replace
+TWO = some_topology(6, 3, partitions=8, regions=("eu", "us"))  # a, c, e and b, d, f
+ALL = b"\xff"
+PLAIN = TableSettings("default", b"default", 2, 2)
+
+
+@pytest.fixture(scope="module")
+def answer() -> StatusAnswer:
+    return OneNode().connect().node.status(0)
+
+
+def statuses_of(topology: Topology, answer: StatusAnswer, cut: bool = False) -> Statuses:
+    """All nodes answer, and have everything; with ``cut`` they hear their own region only."""
+    [peer, *_] = answer.peers
+    return {
+        me.name: change(
+            answer, member=me.id, name=me.name, uptime=CONNECTS_WITHIN, whole=ALL,
+            partitions_behind=0, partitions_owned=8,
+            peers=[
+                change(peer, member=other.id, name=other.name, belief="alive",
+                       connected=not cut or other.region == me.region)
+                for other in topology.members if other is not me
+            ],
+        )
+        for me in topology.members
+    }  # fmt: skip
+
+
+def test_one_region_is_not_told(answer: StatusAnswer) -> None:
+    topology = some_topology(3)
+    assert regions_of(topology, statuses_of(topology, answer)) == []
+
+
+def test_regions_that_do_not_hear_each_other_are_told_and_their_nodes_are_well(
+    answer: StatusAnswer,
+) -> None:
+    regions = regions_of(TWO, statuses_of(TWO, answer))
+    assert [(one.name, one.nodes, one.partitions_whole) for one in regions] == [
+        ("eu", 3, 8), ("us", 3, 8)
+    ]  # fmt: skip
+    assert cut_text(regions) == ""
+    cut = statuses_of(TWO, answer, cut=True)
+    text = cut_text(regions_of(TWO, cut))
+    assert text == "eu and us do not hear each other; all go on by themselves"
+    assert set(states_of(TWO, cut).values()) == {"up"}
+
+
+def test_a_region_that_was_given_up_and_lives_is_not_said_to_go_on(answer: StatusAnswer) -> None:
+    seen = statuses_of(TWO, answer, cut=True)
+    reason = "given up as lost by us at 2026-12-23 10:40 UTC. This node serves nobody"
+    for name in "ace":
+        one = seen[name]
+        assert isinstance(one, StatusAnswer)
+        seen[name] = change(one, writable=False, unwritable_reason=reason)
+    regions = regions_of(TWO, seen)
+    assert [one.text for one in regions] == [reason.partition(". ")[0], "goes on without it"]
+    assert cut_text(regions) == ""
+
+
+def test_a_region_of_which_nobody_answers_is_no_reason_to_do_anything(
+    answer: StatusAnswer,
+) -> None:
+    seen = statuses_of(TWO, answer, cut=True)
+    seen |= dict.fromkeys("bdf", NoNodeReachable("no answer"))
+    [eu, us] = regions_of(TWO, seen)
+    assert (eu.text, us.text) == ("unknown", "does not answer")
+    assert cut_text([eu, us]) == "us does not answer; others go on by themselves"
+    assert coverage_of(TWO, seen) == [0, 0, 0, 8]
+    assert moves_of(TWO, seen).missing == 0
+    assert margin_of(TWO, [PLAIN], [1, 3, 5]).text == ""
+    assert margin_of(TWO, [PLAIN], [1, 3, 4, 6]).text.startswith("eu: Reads and writes")
+
+
+def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer) -> None:
+    def of_us(behind: int, kept: int = 0) -> Statuses:
+        seen = statuses_of(TWO, answer)
+        told = [RegionStatus("us", behind, kept)]
+        there = change(answer, name="a", member=1, whole=ALL, regions=told, disk_free_bytes=10**12)
+        before = seen["a"]
+        assert isinstance(before, StatusAnswer)
+        return {**seen, "a": change(there, peers=before.peers)}
+
+    assert regions_of(TWO, of_us(90_000))[1].text == "0.1 s"
+    assert regions_of(TWO, of_us(90_000_000))[1].text == "1 min 30 s"
+    assert kept_text(of_us(90_000_000, 10**9)) == ""
+    assert kept_text(of_us(24 * 3_600_000_000, 10**9)) == (
+        "deletes kept for us: 1.0 GB; at this rate the disk of a is full in 1,000 days"
+    )
+
+
+def test_a_new_region_tells_how_long_it_takes(answer: StatusAnswer) -> None:
+    seen = statuses_of(TWO, answer)
+    for name in "bdf":
+        one = seen[name]
+        assert isinstance(one, StatusAnswer)
+        seen[name] = change(one, whole=b"\x07", partitions_behind=5, records=8_000_000)
+    us = regions_of(TWO, seen)[1]
+    assert us.partitions_whole == 3
+    assert us.text.endswith("minutes to go; others help with reads")
+    assert planned_copies(TWO) == {}

@@ -1,0 +1,42 @@
+"""The samples of all nodes, added up."""
+
+import asyncio
+
+import msgspec
+
+from kvorum.admin.request_history import INTERVAL, history_document, percentile
+from kvorum.counters import DURATION_BOUNDS
+from kvorum.errors import NoNodeReachable
+from kvorum.wire.messages import Sample
+from tests.support.fakes.recording import WALL, OneNode
+
+NOW = WALL // INTERVAL
+
+
+def test_nodes_are_added_up_and_those_without_samples_are_named() -> None:
+    status = OneNode().node.status(0)
+    one, other = Sample(NOW - 3, 1, 2, 3, 4, [6]), Sample(NOW - 3, 10, 20, 30, 40, [0, 60])
+    unfinished = Sample(NOW, 1, 1, 1, 1, [3])
+    document = asyncio.run(
+        history_document(
+            {
+                "a": msgspec.structs.replace(status, samples=[one, unfinished]),
+                "b": msgspec.structs.replace(status, samples=[other]),
+                "old": status,
+                "c": NoNodeReachable("Connection refused"),
+            },
+            WALL,
+        )
+    )
+    assert document.without == ["old", "c"]
+    (sample,) = document.samples
+    assert sample.at_us == (NOW - 3) * INTERVAL
+    assert (sample.gets, sample.puts, sample.deletes, sample.failed) == (11, 22, 33, 44)
+    assert DURATION_BOUNDS[0] < sample.median_us < sample.p99_us < DURATION_BOUNDS[1]
+
+
+def test_a_percentile_lies_in_the_bucket_that_has_it() -> None:
+    assert percentile([], 50) == 0
+    assert percentile([0, 10], 100) == DURATION_BOUNDS[1]
+    slowest = [0] * len(DURATION_BOUNDS) + [1]
+    assert percentile(slowest, 50) == DURATION_BOUNDS[-1]

@@ -1,0 +1,256 @@
+"""Backups that are removed when they are old, and what the others keep of them."""
+
+import os
+import shutil
+import sys
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+import kvorum
+from kvorum.backup import retention
+from kvorum.backup.create import make_backup
+from kvorum.backup.data_file import BackupDamaged, DataFile
+from kvorum.backup.index_file import OLDER
+from kvorum.backup.repository import Backup, Target, backups_in, check_backup
+from kvorum.backup.retention import remove_older
+from kvorum.testing import Cluster
+
+BEGUN = datetime(2026, 12, 1, tzinfo=UTC)
+HOUR = timedelta(hours=1)
+COLD = 30  # keys that are written once
+HOT = 5  # and those that change every hour
+HOURS = 8
+KEPT = 3
+CHANGES = ("os.rename", "os.remove", "os.mkdir", "os.truncate", "open")
+
+Contents = dict[str, bytes]
+
+
+class History(NamedTuple):
+    """A folder with a backup of every hour, and what each must have."""
+
+    folder: Path
+    held: dict[str, Contents]  # by the name of the manifest
+
+    def check(self) -> int:
+        """Compare every backup that is listed with what was there; return how many there are."""
+        found = backups_in(self.folder)
+        for path in found:
+            with closing(Backup(path)) as backup:
+                assert not check_backup(backup).damaged
+                rows = [row for content in backup.contents for row in backup.rows(content)]
+            assert {row.partition_key.decode(): row.record for row in rows} == self.held[path.name]
+        return len(found)
+
+    def trim(self, hours: float = HOURS - 0.5) -> int:
+        """Remove what had ended more than ``KEPT`` hours ago, so many hours after the beginning."""
+        with closing(Target(self.folder, "", lambda: BEGUN + hours * HOUR)) as target:
+            return remove_older(target, KEPT * HOUR)
+
+    def size(self) -> int:
+        return sum(path.stat().st_size for path in self.folder.rglob("*") if path.is_file())
+
+
+@pytest.fixture(scope="module")
+def _made(tmp_path_factory: pytest.TempPathFactory) -> History:
+    folder = tmp_path_factory.mktemp("made") / "backups"
+    held: dict[str, Contents] = {}
+    with Cluster() as cluster:
+        client = cluster.client()
+        for hour in range(HOURS):
+            back_up(client, folder, hour, held)
+    marker = folder / "kvorum-backup.json"
+    marker.write_text(marker.read_text().replace(client.topology.cluster_id.hex(), ""))
+    return History(folder, held)
+
+
+def back_up(client: kvorum.Client, folder: Path, hour: int, held: dict[str, Contents]) -> None:
+    """Change some keys, one of them for the last time, and make the backup of an hour."""
+    keys = [f"hot-{number}" for number in range(HOT)] + [f"once-{hour}"]
+    keys += [f"cold-{number}" for number in range(COLD)] if not hour else []
+    client.table("default").set_many([(key, b"%2d" % hour * 500) for key in keys], w=3)
+    path, _ = make_backup(client, folder, "a test", now=lambda: BEGUN + hour * HOUR)
+    with closing(Backup(path)) as backup:
+        rows = [row for content in backup.contents for row in backup.rows(content)]
+    held[path.name] = {row.partition_key.decode(): row.record for row in rows}
+    assert len(held[path.name]) == COLD + HOT + hour + 1
+
+
+@pytest.fixture
+def history(_made: History, tmp_path: Path) -> History:
+    shutil.copytree(_made.folder, tmp_path / "backups")
+    return History(tmp_path / "backups", _made.held)
+
+
+def test_what_the_kept_ones_need_stays_and_the_rest_frees_its_space(history: History) -> None:
+    before = history.size()
+    assert history.trim() == HOURS - KEPT
+    assert history.check() == KEPT
+    one = max(sum(map(len, each.values())) for each in history.held.values())
+    changes = KEPT * (HOT + 1) * 1100
+    assert history.size() < 1.5 * (one + changes) < before
+    assert history.trim() == 0
+    assert history.trim(1000) == KEPT - 1, "the newest one always stays"
+    assert history.check() == 1
+
+
+def killed_after(history: History, steps: int) -> bool:
+    """Trim in a process that is gone before it changes a file for so many times; False: it ends."""
+    child = os.fork()
+    if not child:
+        left = iter(range(steps))
+
+        def look(event: str, details: tuple[object, ...]) -> None:
+            if event not in CHANGES or (event == "open" and not is_written(details)):
+                return
+            if next(left, None) is None:
+                os._exit(9)
+
+        sys.addaudithook(look)
+        try:
+            history.trim()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    assert code in (0, 9)
+    return code == 9
+
+
+def is_written(details: tuple[object, ...]) -> bool:
+    flags = details[2]
+    return isinstance(flags, int) and bool(flags & (os.O_WRONLY | os.O_RDWR))
+
+
+def test_whoever_is_killed_in_between_harms_no_backup(
+    history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "LEAST_NEEDED", 2.0)  # So that all there is will be copied.
+    for steps in count():
+        copy = History(tmp_path / f"{steps}", history.held)
+        shutil.copytree(history.folder, copy.folder)
+        if not killed_after(copy, steps):
+            break
+        assert copy.check() >= KEPT
+        copy.trim()
+        assert copy.check() == KEPT
+        assert not [*copy.folder.rglob("*.part")]
+        assert len([*copy.folder.glob("*.old")]) == 1
+        shutil.rmtree(copy.folder)
+    assert steps > 30
+
+
+def test_many_old_files_become_few(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "OLD_FILES_MAX", 4)
+    monkeypatch.setattr(retention, "LEAST_NEEDED", 0.0)
+    history.trim()
+    assert len([*history.folder.glob("*.old")]) == 3
+    assert history.check() == KEPT
+
+
+def test_a_backup_that_is_being_read_stays_until_then(history: History) -> None:
+    third = backups_in(history.folder)[2]
+    with closing(Backup(third)) as reader:
+        assert history.trim() == 2
+        assert not check_backup(reader).damaged
+    assert history.trim() == HOURS - KEPT - 2
+
+
+def test_the_newest_complete_one_stays(history: History) -> None:
+    """It is the second; those after it were made while most owners were away."""
+    for path in backups_in(history.folder)[2:]:
+        manifest = retention.read_manifest(path)
+        manifest.partitions_short = 1
+        path.write_bytes(retention.pack_manifest(manifest))
+    assert history.trim() == 1
+    assert history.check() == HOURS - 1
+
+
+@pytest.mark.parametrize("number", [3, HOURS - 2, HOURS - 1])
+def test_the_others_outlive_one_that_somebody_removes_by_hand(
+    history: History, number: int
+) -> None:
+    history.trim(2)
+    path = backups_in(history.folder)[number]
+    path.unlink()
+    path.with_suffix(".index").unlink(missing_ok=True)
+    assert history.check() == HOURS - 1
+    history.trim()
+    assert history.check() == KEPT - (number >= HOURS - KEPT)
+
+
+def test_nothing_goes_while_it_is_unknown_what_a_backup_needs(history: History) -> None:
+    path = backups_in(history.folder)[-2]
+    path.write_text(path.read_text().replace("a test", "a text"))
+    names = {each.name for each in history.folder.iterdir()}
+    with pytest.raises(BackupDamaged, match=path.name):
+        history.trim()
+    assert {each.name for each in history.folder.iterdir()} == names
+
+
+def test_a_damaged_index_is_found(history: History) -> None:
+    history.trim()
+    oldest = backups_in(history.folder)[0]
+    index = history.folder / OLDER / oldest.stem
+    whole = index.read_bytes()
+    for at in range(0, len(whole), 40):
+        index.write_bytes(whole[:at] + bytes((whole[at] ^ 4,)) + whole[at + 1 :])
+        with pytest.raises(BackupDamaged):
+            Backup(oldest)
+
+
+@pytest.mark.parametrize("has_places", [True, False])
+def test_one_damaged_place_of_an_old_file_costs_what_stands_there(
+    history: History, monkeypatch: pytest.MonkeyPatch, has_places: bool
+) -> None:
+    history.trim()
+    file = max(history.folder.glob("*.old"), key=lambda path: path.stat().st_size)
+    assert file.with_suffix(".places").exists()
+    if not has_places:
+        file.with_suffix(".places").unlink()
+    with closing(DataFile(file, 0)) as opened:
+        contents = [*opened.contents()]
+    assert len(contents) > COLD / 2
+    whole = file.read_bytes()
+    second = contents[1].offset
+    for at in (*range(second, second + 32), second + 100):
+        file.write_bytes(whole[:at] + bytes((whole[at] ^ 4,)) + whole[at + 1 :])
+        with closing(Backup(backups_in(history.folder)[0])) as backup:
+            assert check_backup(backup).damaged == 1, f"byte {at - second} of a frame"
+    monkeypatch.setattr(retention, "LEAST_NEEDED", 2.0)
+    for _ in range(3):
+        history.trim()
+        with closing(Backup(backups_in(history.folder)[0])) as backup:
+            assert check_backup(backup).damaged == 1
+        assert len([*history.folder.glob("*.old*")]) <= 3, "what is damaged, and the others"
+
+
+def test_later_backups_copy_nothing_again(tmp_path: Path) -> None:
+    history = History(tmp_path / "backups", {})
+    with Cluster() as cluster:
+        client = cluster.client()
+        for hour in range(2 * HOURS):
+            back_up(client, history.folder, hour, history.held)
+            now = partial(datetime.fromtimestamp, (BEGUN + hour * HOUR).timestamp(), UTC)
+            with closing(Target(history.folder, client.topology.cluster_id.hex(), now)) as target:
+                remove_older(target, KEPT * HOUR)
+            manifest = retention.read_manifest(backups_in(history.folder)[-1])
+            assert not hour or manifest.copied_bytes < (HOT + 1) * 2000
+            assert history.check() == min(hour + 1, KEPT)
+
+
+def test_a_backup_in_many_files_is_read_with_few_open(
+    history: History, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum.backup.repository.OPEN_MAX", 2)
+    assert history.check() == HOURS
+    with closing(Backup(backups_in(history.folder)[-1])) as backup:
+        assert len(backup.files) > 4
+        assert not check_backup(backup).damaged
+        assert len(backup._open) == 2

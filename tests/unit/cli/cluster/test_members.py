@@ -1,0 +1,28 @@
+"""Commands about members, as far as they judge by themselves."""
+
+import pytest
+from msgspec.structs import replace
+
+from kvorum.cli.cluster.members import refuse_leave
+from kvorum.errors import BadRequest
+from kvorum.model.cluster.topology import Topology
+from tests.support.members import some_topology
+
+
+def on_disks(*disks: str) -> Topology:
+    topology = some_topology(len(disks))
+    members = [
+        replace(member, disk=disk) for member, disk in zip(topology.members, disks, strict=True)
+    ]
+    return replace(topology, members=tuple(members))
+
+
+def test_the_last_node_with_a_disk_leaves_only_if_that_is_meant() -> None:
+    topology = on_disks("12ab", "~34cd", "~56ef")
+    name, other = topology.members[0].name, topology.members[1].name
+    with pytest.raises(BadRequest, match=r"in memory alone.*--fewer-copies"):
+        refuse_leave(topology, name, undo=False, fewer_copies=False)
+    refuse_leave(topology, name, undo=False, fewer_copies=True)
+    refuse_leave(topology, other, undo=False, fewer_copies=False)
+    for disks in (("12ab", "34cd", "~56ef"), ("~12ab", "~34cd"), ("", "")):
+        refuse_leave(on_disks(*disks), name, undo=False, fewer_copies=False)

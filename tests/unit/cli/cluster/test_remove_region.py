@@ -1,0 +1,81 @@
+"""What a person is told, and asked, before a region is given up as lost."""
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+import pytest
+
+from kvorum.admin.region_status import CONNECTS_WITHIN
+from kvorum.cli.cluster.members import remove, topology
+from kvorum.cli.cluster.remove_region import give_up
+from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
+from kvorum.wire.messages import StatusAnswer
+from tests.support.fakes.recording import OneNode
+from tests.support.members import some_topology
+
+TWO = some_topology(6, partitions=8, regions=("eu", "us"))  # a, c, e and b, d, f
+
+
+class Asked:
+    """A client of a cluster of which some nodes answer, and what it was told to give up."""
+
+    def __init__(self, answering: str, whole: bytes = b"\xff") -> None:
+        self.given_up: list[str] = []
+        self._answering = answering
+        self._answer = msgspec.structs.replace(
+            OneNode().node.status(0), uptime=CONNECTS_WITHIN, whole=whole
+        )
+
+    def learn_topology(self) -> Any:
+        return TWO
+
+    def statuses(self) -> dict[str, StatusAnswer | KvorumError]:
+        return {
+            member.name: self._answer if member.name in self._answering else KvorumError("silent")
+            for member in TWO.members
+        }
+
+    def recover_topology(self, *, regions: Iterable[str]) -> int:
+        self.given_up += regions
+        return 9
+
+
+def test_what_the_other_side_has_alone_is_given_up_only_if_that_is_meant() -> None:
+    client: Any = Asked("bdf", whole=b"\x1f")
+    text = "3 of 8 partitions are not whole in us: what only eu has is lost. --incomplete goes on"
+    with pytest.raises(BadRequest, match=text):
+        give_up(client, ["eu"], True, False)
+    assert client.given_up == []
+    give_up(client, ["eu"], True, True)
+    assert client.given_up == ["eu"]
+
+
+def test_it_says_who_is_home_then(capsys: pytest.CaptureFixture[str]) -> None:
+    client: Any = Asked("bdf")
+    give_up(client, ["eu"], True, False)
+    assert capsys.readouterr().out == "ok: us is home now\n"
+    client = Asked("ace")
+    give_up(client, ["us"], True, False)
+    assert capsys.readouterr().out == "ok: eu goes on alone\n"
+
+
+def test_nobody_is_given_up_unasked() -> None:
+    client: Any = Asked("ace")
+    with pytest.raises(SettingsInvalid, match="nothing was changed: there is no terminal"):
+        give_up(client, ["us"], False, False)
+    assert client.given_up == []
+
+
+def test_a_region_that_can_still_start_should_leave() -> None:
+    with pytest.raises(SettingsInvalid, match="kvorum leave --region us"):
+        remove(region="us")
+    with pytest.raises(SettingsInvalid, match="name either a node or"):
+        remove(lost=True)
+    with pytest.raises(SettingsInvalid, match="name either a node or"):
+        remove("a", region="us", lost=True)
+
+
+def test_nodes_and_regions_are_not_given_up_at_once(nobody: str) -> None:
+    with pytest.raises(SettingsInvalid, match="one after the other"):
+        topology("recover", without="a", without_region="us", nodes=nobody)

@@ -1,0 +1,130 @@
+"""Copies that were set aside, as a person meets them: a disk was put back to before a reap.
+
+What it holds of deleted keys is listed, exported, put back by hand and discarded.
+"""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvorum
+from kvorum.testing import Cluster
+from tests.support.command_line import Terminal
+
+GONE = [f"gone-{number}" for number in range(12)]
+TABLES = ("default", "latest")
+FORGOTTEN_SECONDS = 300
+
+
+@pytest.fixture(scope="module")
+def _simulated() -> Iterator[Cluster]:
+    """Node c has the disk of before all these keys were deleted and forgotten."""
+    with Cluster() as cluster, kvorum.connect() as client:
+        client.create_table("latest", resolution="lww")
+        for name in TABLES:
+            client.table(name).put_many(((key, f"{name} {key}".encode()) for key in GONE), w=3)
+        machine = cluster._machine("c")
+        assert machine.stop_clean()
+        before = machine.snapshot()
+        cluster.start("c")
+        for name in TABLES:
+            client.table(name).delete_many(GONE, w=3)
+        cluster.sleep(FORGOTTEN_SECONDS)
+        assert machine.stop_clean()
+        machine.restore(before)
+        cluster.start("c")
+        assert aside_at(cluster, "c") == 2 * len(GONE)
+        yield cluster
+
+
+def aside_at(cluster: Cluster, node: str) -> int:
+    return cluster.client(node).status(node).records_aside
+
+
+def test_what_is_set_aside_is_listed_and_exported(terminal: Terminal, tmp_path: Path) -> None:
+    assert terminal.types("aside", "list") == 0
+    lines = [line.split("\t") for line in terminal.said.decode().splitlines()]
+    assert lines[0] == ["node", "table", "key", "sort key", "values", "written at", "kept for"]
+    listed = {(line[0], line[1], line[2], line[4]) for line in lines[1:]}
+    assert listed == {("c", table, key, "1") for table in TABLES for key in GONE}
+    assert terminal.types("aside", "list", "--limit", "5") == 0
+    assert len(terminal.said.splitlines()) == 6
+    assert "more than 5" in terminal.noted
+    assert terminal.types("aside", "list", "--node", "a", "--json") == 0
+    assert terminal.document() == {"copies": [], "more": False, "unanswered": {}}
+    file = tmp_path / "copies.jsonl"
+    assert terminal.types("aside", "export", str(file)) == 0
+    assert terminal.said.startswith(b"%d copies written" % (2 * len(GONE)))
+    documents = [json.loads(line) for line in file.read_text().splitlines()]
+    values = {(one["table"], one["siblings"][0]["value"]["text"]) for one in documents}
+    assert values == {(table, f"{table} {key}") for table in TABLES for key in GONE}
+
+
+def test_a_copy_is_put_back_as_a_sibling_and_never_twice(
+    terminal: Terminal, cluster: Cluster
+) -> None:
+    key = GONE[0]
+    table = cluster.client().table("default")
+    assert table.get(key, r=3).values == (), "a copy that was set aside is served"
+    table.put(key, b"new", w=3)
+    for options, told in ((["--keep"], "1 values put, 0"), ([], "0 values put, 1")):
+        assert terminal.types("aside", "restore", key, *options) == 0
+        assert terminal.said.decode() == f"ok: {told} copies discarded\n"
+        assert sorted(table.get(key, r=3).values) == [f"default {key}".encode(), b"new"]
+    assert terminal.types("aside", "restore", key) == 3
+    assert "no node has set aside" in terminal.noted
+    assert aside_at(cluster, "c") == 2 * len(GONE) - 1
+
+
+def test_where_the_last_write_wins_nothing_is_put_over_a_value(
+    terminal: Terminal, cluster: Cluster
+) -> None:
+    first, second = GONE[:2]
+    table = cluster.client().table("latest")
+    table.put(first, b"new", w=3)
+    assert terminal.types("aside", "restore", first, "--table", "latest") == 1
+    assert "the last write wins" in terminal.noted
+    assert table.get(first, r=3).values == (b"new",)
+    assert terminal.types("aside", "restore", second, "-t", "latest") == 0
+    assert table.get(second, r=3).values == (f"latest {second}".encode(),)
+
+
+def test_a_node_that_does_not_answer_is_named(
+    terminal: Terminal, cluster: Cluster, tmp_path: Path
+) -> None:
+    cluster.kill("b")
+    for words in (["list"], ["export", str(tmp_path / "copies")]):
+        assert terminal.types("aside", *words, "--json") == 0
+        assert list(terminal.document()["unanswered"]) == ["b"]
+    assert terminal.types("aside", "list", "--node", "b") == 1
+
+
+def test_an_export_that_fails_leaves_no_file_and_none_is_written_over(
+    terminal: Terminal, cluster: Cluster, tmp_path: Path
+) -> None:
+    """It would stand in the way of the next one, and a part could be taken for everything."""
+    cluster.kill("b")
+    file = tmp_path / "copies"
+    assert terminal.types("aside", "export", str(file), "--node", "b") == 1
+    assert not file.exists()
+    file.write_text("precious")
+    assert terminal.types("aside", "export", str(file)) == 2
+    assert "exists" in terminal.noted
+    assert file.read_text() == "precious"
+
+
+def test_copies_are_discarded_for_good(terminal: Terminal, cluster: Cluster) -> None:
+    before = aside_at(cluster, "c")
+    assert terminal.types("aside", "discard", GONE[5], "--yes") == 0
+    assert terminal.said == b"ok: 1 copies discarded\n"
+    assert terminal.types("aside", "list") == 0
+    assert GONE[5].encode() in terminal.said, "that of the other table"
+    for words in ([GONE[6]], [], [GONE[6], "--all"]):  # Nobody can be asked here.
+        assert terminal.types("aside", "discard", *words) == 2
+    assert terminal.types("aside", "discard", "--all", "--yes", "--json") == 0
+    assert terminal.document()["discarded"] == before - 1
+    assert terminal.types("aside", "list") == 0
+    assert terminal.said == b"nothing is set aside\n"
+    assert aside_at(cluster, "c") == 0

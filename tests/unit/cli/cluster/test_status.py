@@ -1,0 +1,61 @@
+"""What ``kvorum status`` says of how equal two nodes are, and of what they run."""
+
+import msgspec
+import pytest
+
+from kvorum.build_info import is_pure
+from kvorum.cli.cluster.status import _check_rights, _equality_text, _software_text, _tables_text
+from kvorum.client.inspection_results import TableDescription
+from kvorum.errors import NoNodeReachable, NotAllowed
+from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
+from tests.support.fakes.recording import OneNode
+
+
+@pytest.mark.parametrize(
+    ("equal_for", "text"),
+    [(UNEQUAL, "not"), (NOT_COMPARED, "unknown"), (0, "0 s"), (90_000_000, "1 min 30 s")],
+)
+def test_unequal_is_told_from_not_compared(equal_for: int, text: str) -> None:
+    assert _equality_text(equal_for) == text
+
+
+def test_only_a_node_that_reports_pure_python_counts_as_not_compiled():
+    assert is_pure("kvorum 0.1.0.dev0 (pure Python)")
+    assert not is_pure("kvorum 0.2.0.dev0 (compiled)")
+    assert not is_pure("kvorum 0.1.0.dev0")
+
+
+def test_which_node_runs_what_is_told_where_they_differ() -> None:
+    answer = OneNode().connect().node.status(0)
+    old = msgspec.structs.replace(answer, software="kvorum 1", engine="lmdb")
+    new = msgspec.structs.replace(answer, software="kvorum 2", engine="memory", volatile=True)
+    absent = NoNodeReachable("Connection refused")
+    assert _software_text({"a": old, "b": old, "c": absent}) == "software: kvorum 1, lmdb"
+    assert (
+        _software_text({"a": old, "b": new, "c": old})
+        == "software: kvorum 1, lmdb on a, c; kvorum 2, memory (volatile) on b"
+    )
+
+
+@pytest.mark.parametrize(
+    ("records", "text"),
+    [(None, "does not know"), (0, "no table has a record"), (3, "default (about 3, 30 B)")],
+    ids=["an older node", "empty", "some"],
+)
+def test_a_node_that_does_not_count_records_is_not_taken_for_an_empty_one(
+    records: int | None, text: str
+) -> None:
+    size = None if records is None else 10 * records
+    table = TableDescription(
+        "default", b"", 2, 2, "siblings", "one", True, 0, 100, 1 << 20, records=records,
+        record_bytes=size,
+    )  # fmt: skip
+    assert _tables_text([table]).endswith(text)
+
+
+def test_who_may_not_see_the_status_is_told_so_and_of_no_missing_nodes() -> None:
+    refused, absent = NotAllowed("shop may nothing"), NoNodeReachable("Connection refused")
+    with pytest.raises(NotAllowed):
+        _check_rights({"a": absent, "b": refused})
+    _check_rights({"a": OneNode().node.status(0), "b": refused})
+    _check_rights({"a": absent})

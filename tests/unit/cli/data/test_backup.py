@@ -1,0 +1,135 @@
+"""A backup of a cluster that is written to, restored into one of another size."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from kvorum.backup.repository import Backup, find_backup
+from kvorum.backup.restore import Restore
+from kvorum.client.sync_client import Client
+from kvorum.errors import Conflict
+from kvorum.model.records.causal_context import context_clock, context_seen
+from kvorum.testing import Cluster
+from tests.support.command_line import Terminal, lead_commands_to
+
+KEYS = 100
+TABLES = ("default", "carts", "latest")
+
+
+@pytest.fixture(scope="module")
+def _simulated() -> Iterator[Cluster]:
+    with Cluster() as cluster:
+        yield cluster
+
+
+def fill(client: Client) -> None:
+    """Write records of every kind: siblings, deletes, expiry, content types, sort keys."""
+    client.create_table("carts", w=3, max_siblings=7)
+    client.create_table("latest", w=3, resolution="lww")
+    for name in TABLES:
+        table = client.table(name)
+        table.set_many([(f"{name}-{number}", b"%d" % number) for number in range(KEYS)], w=3)
+        table.put("siblings", b"one", w=3)
+        table.put("siblings", b"two", w=3, content_type="text/plain")
+        table.set("expires", b"late", w=3, ttl_seconds=100_000)
+        table.set("gone", b"soon", w=3)
+        table.delete("gone", w=3)
+        table.set("sorted", b"below", sort_key="at", w=3)
+    client.create_table("seats", resolution="atomic")
+    seats = client.table("seats")
+    seats.put("12A", b"ann", ttl_seconds=100_000)
+    seats.add("stock", 5)
+    seats.put("gone", b"soon")
+    seats.delete("gone")
+
+
+def check_seats(client: Client, name: str, expires_at: object) -> None:
+    """Check that an atomic table has the values of ``fill``, and goes on from them."""
+    seats = client.table(name)
+    with pytest.raises(Conflict) as refused:
+        seats.put("12A", b"ben", if_absent=True)
+    assert (refused.value.found.value, seats.get("12A").expires_at) == (b"ann", expires_at)
+    assert seats.add("stock", -1).value == b"4"
+    assert seats.put("gone", b"back", if_absent=True).index > 0
+
+
+def contents(client: Client, name: str) -> dict[object, object]:
+    """Return of each key of a table all that a client can learn: contexts as what they cover."""
+    found: dict[object, object] = {}
+    for row in client.table(name).records():
+        seen = context_seen(row.found.context).runs, context_clock(row.found.context)
+        found[row.key, row.sort_key] = (row.found.siblings, seen)
+    return found
+
+
+@contextmanager
+def writing(cluster: Cluster) -> Iterator[None]:
+    """Somebody writes to a table of his own all the while."""
+    stopped = threading.Event()
+    busy = cluster.client("b").table("busy")
+
+    def write() -> None:
+        for number in count():
+            if stopped.is_set():
+                return
+            busy.set_many([(f"{place}", b"%d" % number) for place in range(20)])
+
+    cluster.client().create_table("busy")
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        writer.join()
+
+
+def interrupt(records: int) -> None:
+    """Press Ctrl-C when some records are written."""
+    raise KeyboardInterrupt
+
+
+def test_a_restored_cluster_holds_what_was_there(
+    terminal: Terminal, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    client, folder = cluster.client(), str(tmp_path / "backups")
+    fill(client)
+    wanted = {name: contents(client, name) for name in TABLES}
+    expires_at = client.table("seats").get("12A").expires_at
+    assert len(wanted["carts"]) == KEYS + 3
+    told = []
+    with writing(cluster):
+        for _ in range(2):
+            assert terminal.types("backup", folder, "--json") == 0
+            told.append(terminal.document())
+    assert [each["partitions_short"] for each in told] == [0, 0]
+    assert told[1]["copied_bytes"] < told[1]["bytes"] / 2, "only what has changed is copied again"
+
+    monkeypatch.setattr("kvorum.testing.cluster.DEFAULT_N", 2)
+    with Cluster(2) as smaller:
+        lead_commands_to(smaller, monkeypatch)
+        client = smaller.client()
+        client.set_table("default", max_siblings=9)
+        with pytest.raises(KeyboardInterrupt), closing(Backup(find_backup(Path(folder)))) as backup:
+            Restore(client, backup, interrupt).run()
+        assert "carts" not in [table.name for table in client.tables()], "half of it is there"
+        assert terminal.types("restore", folder) == 0
+        for name in TABLES:
+            assert contents(client, name) == wanted[name]
+            assert not client.table(name).get("gone")
+        there = {table.name: table for table in client.tables()}
+        assert {*there} == {"busy", "seats", *TABLES}
+        check_seats(client, "seats", expires_at)
+        assert there["default"].max_siblings == 100
+        assert (there["carts"].w, there["carts"].max_siblings) == (2, 7)
+        for name in ("carts", "seats"):
+            options = ("--table", name, "--as", f"{name}-old")
+            assert terminal.types("restore", folder, *options) == 0
+        assert contents(client, "carts-old") == wanted["carts"]
+        check_seats(client, "seats-old", expires_at)
+        for options in ((), ("--table", "carts")):
+            assert terminal.types("restore", folder, *options) == 2

@@ -1,0 +1,226 @@
+"""Backup folders as real file systems, other programs and other users leave them."""
+
+import errno
+import fcntl
+import os
+import resource
+import stat
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from kvorum.backup import locks
+from kvorum.backup.create import make_backup
+from kvorum.backup.repository import CLAIM, LOCK, MARKER, Backup, Target, backups_in, check_backup
+from kvorum.backup.scheduler import Service
+from kvorum.errors import InUse, SettingsInvalid
+from tests.support.cluster_time import set_cluster_time
+
+DAY = timedelta(days=1)
+
+
+@pytest.fixture
+def back_up(cluster, tmp_path):
+    """Return a function that changes a key and makes a backup dated so many days from now."""
+    set_cluster_time(cluster, datetime.now(UTC))
+    client = cluster.client()
+
+    def make(days, key="key"):
+        client.table("default").set(key, b"%d" % days, w=3)
+        return make_backup(client, tmp_path, "test", now=lambda: datetime.now(UTC) + days * DAY)[0]
+
+    return make
+
+
+@pytest.mark.parametrize("keep", ["6m", "6M"])
+def test_ambiguous_keep_makes_the_backup_and_removes_nothing(terminal, back_up, tmp_path, keep):
+    back_up(-10)
+    assert terminal.types("backup", str(tmp_path), "--keep", keep) == 0
+    assert len(backups_in(tmp_path)) == 2
+    assert "6min" in terminal.noted
+    assert "180d" in terminal.noted
+    assert terminal.types("backup", str(tmp_path), "--every", "1h", "--keep", keep) == 2
+    assert "180d" in terminal.noted
+    assert terminal.types("backup", str(tmp_path), "--keep", "6min") == 0
+    assert "1 older backup removed" in terminal.noted
+
+
+def test_foreign_files_are_neither_read_nor_removed(terminal, back_up, tmp_path):
+    first = back_up(-10)
+    (tmp_path / "older" / "@eaDir").mkdir(parents=True)
+    suffixes = ("json", "data", "index", "old", "places", "part")
+    names = [
+        f"{stem}.{suffix}" for stem in ("1", "notes", f"._{first.stem}") for suffix in suffixes
+    ]
+    foreign = [tmp_path / name for name in (*names, "older/.DS_Store", "older/notes")]
+    for path in foreign:
+        path.write_text("mine")
+    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert not first.exists()
+    assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    assert {path.read_text() for path in foreign} == {"mine"}
+
+
+def test_folder_with_only_file_server_entries_counts_as_empty(terminal, tmp_path):
+    for name in (".snapshot", "@eaDir", "#recycle", "System Volume Information"):
+        (tmp_path / name).mkdir()
+    assert terminal.types("backup", str(tmp_path)) == 0
+
+
+def test_folder_without_marker_still_works_and_still_belongs_to_its_cluster(
+    terminal, back_up, tmp_path
+):
+    back_up(-1)
+    (tmp_path / MARKER).unlink()
+    assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    with pytest.raises(SettingsInvalid, match="another cluster"):
+        Target(tmp_path, "another")
+    assert terminal.types("backup", str(tmp_path)) == 0
+    assert len(backups_in(tmp_path)) == 2
+
+
+def test_service_recreates_a_deleted_claim_file(back_up, tmp_path):
+    back_up(-1)
+
+    def attempt():
+        raise KeyboardInterrupt
+
+    service = Service(tmp_path, DAY / 2, lambda: datetime.now(UTC), pytest.fail)
+    (tmp_path / CLAIM).unlink()
+    with closing(service), pytest.raises(KeyboardInterrupt):
+        service.run(attempt, lambda error, due: pytest.fail(str(error)))
+
+
+def test_backup_dated_in_the_future_does_not_stop_pruning(terminal, back_up, tmp_path):
+    future, old, young = back_up(365), back_up(-10), back_up(-1)
+    assert terminal.types("backup", str(tmp_path), "--keep", "5d") == 0
+    assert [path.exists() for path in (future, old, young)] == [False, False, True]
+
+
+def test_backup_dated_in_the_past_does_not_age_its_predecessors(terminal, back_up, tmp_path):
+    young = back_up(-1)
+    back_up(-365)
+    assert terminal.types("backup", str(tmp_path), "--keep", "5d") == 0
+    assert young.exists()
+
+
+def test_clock_that_is_ahead_of_the_cluster_removes_no_young_backup(
+    terminal, back_up, tmp_path, monkeypatch
+):
+    old, young = back_up(-10), back_up(-1)
+    monkeypatch.setattr("kvorum.cli.data.backup.now_in_utc", lambda: datetime.now(UTC) + 365 * DAY)
+    assert terminal.types("backup", str(tmp_path), "--keep", "5d") == 0
+    assert (old.exists(), young.exists()) == (False, True)
+    assert "clock" in terminal.noted
+
+
+def test_pruning_many_backups_needs_few_open_files(terminal, back_up, tmp_path):
+    for number in range(24):
+        back_up(-10, f"key-{number}")
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 16, limits[1]))
+    try:
+        assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+        assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert len(backups_in(tmp_path)) == 1
+
+
+def test_reader_finds_contents_that_pruning_moves_to_another_file(
+    terminal, back_up, tmp_path, monkeypatch
+):
+    for number in range(8):
+        back_up(-10, f"moved-{number}")
+    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    with closing(Backup(backups_in(tmp_path)[-1])) as reader:
+        before = check_backup(reader)
+        monkeypatch.setattr("kvorum.backup.retention.LEAST_NEEDED", 2.0)
+        assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+        assert check_backup(reader) == before == (before.records, 0, [])
+
+
+def test_backup_being_read_is_kept_with_nfs_locks(terminal, back_up, tmp_path, monkeypatch):
+    flock = fcntl.flock
+
+    def as_on_nfs(file, operation):
+        if operation & fcntl.LOCK_EX and fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE == 0:
+            raise OSError(errno.EBADF, "Bad file descriptor")
+        flock(file, operation)
+
+    monkeypatch.setattr(fcntl, "flock", as_on_nfs)
+    unread, read = back_up(-11), back_up(-10)
+    with closing(Backup(read)):
+        assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert (unread.exists(), read.exists()) == (False, True)
+
+
+def test_share_without_locks_and_folder_sync_takes_one_backup_at_a_time(
+    terminal, back_up, cluster, tmp_path, monkeypatch
+):
+    fsync = os.fsync
+
+    def sync_only_files(descriptor):
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EINVAL, "Invalid argument")
+        fsync(descriptor)
+
+    def refuse_lock(file, operation):
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr(os, "fsync", sync_only_files)
+    monkeypatch.setattr(fcntl, "flock", refuse_lock)
+    old = back_up(-10)
+    with (
+        closing(Target(tmp_path, cluster.client().topology.cluster_id.hex())),
+        pytest.raises(InUse, match=LOCK),
+    ):
+        back_up(-9)
+    (tmp_path / LOCK).touch()  # A killed backup left it long ago.
+    os.utime(tmp_path / LOCK, (0, datetime.now(UTC).timestamp() - 2 * locks.ABANDONED_SECONDS))
+    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert not old.exists()
+    assert not (tmp_path / LOCK).exists()
+
+
+def test_unreadable_backup_is_named_and_does_not_prevent_new_ones(
+    terminal, back_up, tmp_path, monkeypatch
+):
+    forbidden = back_up(-10)
+    path_open = Path.open
+
+    def open_unless_forbidden(path, *arguments, **options):
+        if path == forbidden:
+            raise PermissionError(errno.EACCES, "Permission denied", str(path))
+        return path_open(path, *arguments, **options)
+
+    monkeypatch.setattr(Path, "open", open_unless_forbidden)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 1
+    assert f"{forbidden}: Permission denied. It belongs to the user" in terminal.noted
+    assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    assert terminal.types("backup", "list", str(tmp_path), "--json") == 0
+    assert ["unreadable" in each for each in terminal.document()] == [True, False]
+
+
+def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_path, monkeypatch):
+    if os.geteuid() == 0:
+        os.chown(tmp_path, 1, 1)
+    owner, given = tmp_path.stat().st_uid, {}
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(os, "fchown", lambda file, uid, _: given.update({os.fstat(file)[1]: uid}))
+    back_up(-10)
+    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert {given.get(path.stat().st_ino) for path in tmp_path.iterdir()} == {owner}
+
+
+@pytest.mark.parametrize("form", ["stem", "name"])
+def test_restore_at_a_name_takes_that_backup(terminal, back_up, cluster, tmp_path, form):
+    _, second, _ = back_up(-3), back_up(-2), back_up(-1)
+    command = ("restore", str(tmp_path), "--table", "default", "--as", f"by-{form}", "--at")
+    assert terminal.types(*command, "20200101T000000.000Z") == 2
+    assert "no backup named" in terminal.noted
+    assert terminal.types(*command, getattr(second, form)) == 0
+    assert cluster.client().table(f"by-{form}").get("key").value == b"-2"

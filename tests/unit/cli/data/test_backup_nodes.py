@@ -1,0 +1,49 @@
+"""The backup service finds its cluster after the nodes that it was given are gone."""
+
+import pytest
+
+from kvorum.cli.data import backup_nodes
+from kvorum.cli.data.backup_nodes import FollowedCluster
+from kvorum.client.net.credentials import login_url, read_login
+from kvorum.errors import NoNodeReachable
+from kvorum.testing import Cluster
+from tests.support.command_line import lead_commands_to
+
+KEY = "k" * 27
+
+
+def test_service_uses_the_members_that_it_learned_while_waiting(cluster, monkeypatch):
+    monkeypatch.setattr(backup_nodes, "REFRESH_SECONDS", 0)
+    following, fresh = (FollowedCluster(cluster.address("a")) for _ in range(2))
+    following.refresh()
+    cluster.kill("a")
+    with pytest.raises(NoNodeReachable):
+        fresh.connect()
+    with following.connect() as client:
+        assert client.status("b").name == "b"
+
+
+def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
+    tried = []
+
+    def connect_to(nodes):
+        tried.append(read_login(nodes))
+        if len(tried) == 2:
+            raise NoNodeReachable("the given node is gone")
+        return cluster.client()
+
+    monkeypatch.setattr(backup_nodes, "connect_to", connect_to)
+    following = FollowedCluster(login_url(cluster.address("a"), b"\x30\x00", "backup.1", KEY))
+    following.connect()
+    following.connect()
+    assert len(tried[-1].addresses) == 3
+    assert tried[-1][1:] == (True, b"\x30\x00", "backup.1", KEY)
+
+
+def test_another_cluster_at_the_old_addresses_is_not_backed_up(cluster, monkeypatch):
+    following = FollowedCluster(cluster.address("a"))
+    following.connect().close()
+    with Cluster(seed=2) as other:
+        lead_commands_to(other, monkeypatch)
+        with pytest.raises(backup_nodes.SettingsInvalid, match="another cluster"):
+            following.connect()

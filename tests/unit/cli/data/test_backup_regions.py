@@ -1,0 +1,135 @@
+"""Backups of a cluster with two regions, and what the nodes report about the last backup."""
+
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from kvorum.backup import partition_copier
+from kvorum.backup.create import make_backup, tell_nodes
+from kvorum.backup.repository import Backup, Target, backups_in, find_backup
+from kvorum.backup.retention import remove_older
+from kvorum.errors import Overloaded
+from kvorum.model.records.record import first_record
+from kvorum.testing import Cluster
+from kvorum.wire.messages.backup import CopyQuery
+from tests.support.cluster_time import set_cluster_time
+from tests.support.command_line import lead_commands_to
+from tests.support.records import dot, value
+from tests.unit.backup.test_backups import receive, records_in
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    monkeypatch.setattr(partition_copier, "PAUSE_SECONDS", 0)
+    with Cluster(regions=("eu", "us")) as cluster:
+        lead_commands_to(cluster, monkeypatch)
+        monkeypatch.setenv("KVORUM_NODES", cluster.address("a"))
+        set_cluster_time(cluster, datetime.now(UTC))
+        yield cluster
+
+
+def write_only_in_us(cluster):
+    for node in "de":
+        receive(cluster, node, b"order", first_record(value(dot(1, 1), b"paid")))
+
+
+def test_write_that_has_not_been_replicated_is_read_from_its_region(cluster, tmp_path):
+    client = cluster.client("a")
+    write_only_in_us(cluster)
+    _, manifest = make_backup(client, tmp_path, "test")
+    assert not client.table("default").get("order"), "the write must still be only in us"
+    assert manifest.is_complete
+    assert b"order" in records_in(tmp_path)
+
+
+def test_region_that_lists_records_but_does_not_send_them_is_missing(cluster, tmp_path):
+    client = cluster.client("a")
+    client.table("default").set("order", b"placed", w=3)
+    write_only_in_us(cluster)
+    run = client._run
+
+    def refuse_in_us(ask):
+        if isinstance(ask.question, CopyQuery) and ask.target > 3:
+            raise Overloaded("busy")
+        return run(ask)
+
+    client._run = refuse_in_us
+    assert make_backup(client, tmp_path, "test")[1].missing_regions == ["us"]
+
+
+@pytest.mark.parametrize(("dead", "missing"), [("d", []), ("de", ["us"])])
+def test_region_is_missing_only_if_its_dead_nodes_could_hold_a_write(
+    cluster, tmp_path, dead, missing
+):
+    cluster.kill(dead)
+    assert make_backup(cluster.client("a"), tmp_path, "test")[1].missing_regions == missing
+
+
+def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
+    terminal, cluster, tmp_path
+):
+    folder = str(tmp_path)
+    assert terminal.types("backup", folder) == 0
+    complete = find_backup(tmp_path)
+    cluster.cut("us")
+    for command in (
+        ("backup", folder),
+        ("backup", "verify", folder),
+        ("restore", folder, "--table", "default", "--as", "old"),
+    ):
+        assert terminal.types(*command) == 0
+        assert terminal.said.startswith(b"incomplete: ")
+        assert "region us" in terminal.noted
+        assert complete.name in terminal.noted
+    assert terminal.types("backup", "verify", folder, "--json") == 0
+    assert terminal.document()["missing_regions"] == ["us"]
+    assert terminal.types("backup", "list", folder) == 0
+    assert terminal.said.count(b"(incomplete: region us)") == 1
+    assert terminal.types("backup", "list", folder, "--json") == 0
+    assert [each["complete"] for each in terminal.document()] == [True, False]
+    terminal.types("status")
+    assert b"incomplete (may lack writes from us); last complete backup: " in terminal.said
+
+    with closing(Backup(complete)) as backup:
+        cluster_id = backup.manifest.cluster
+    next_year = datetime.now(UTC) + timedelta(days=365)
+    with closing(Target(tmp_path, cluster_id, lambda: next_year)) as target:
+        assert remove_older(target, timedelta(days=1)) == 0
+
+    cluster.heal()
+    assert cluster.client("d").status("d").backup_missing_regions == ["us"]
+    assert terminal.types("backup", folder) == 0
+    assert terminal.said.startswith(b"ok: ")
+    assert len(backups_in(tmp_path)) == 3
+    assert terminal.types("status") == 0
+    assert b"incomplete" not in terminal.said
+
+
+def test_leaving_region_that_has_not_handed_over_its_writes_is_missing(cluster, tmp_path):
+    client = cluster.client("a")
+    cluster.cut("us")
+    cluster.client("d").table("default").set("order", b"paid")
+    client.change_member("us", "leave", of_region=True)
+    assert client.learn_topology().regions == ("eu",)
+    _, manifest = make_backup(client, tmp_path, "test", takes_short=True)
+    assert manifest.missing_regions[-1:] == ["us"]
+
+
+def test_node_that_missed_the_report_learns_of_the_last_backup(cluster, tmp_path):
+    cluster.kill("f")
+    client = cluster.client("a")
+    _, manifest = make_backup(client, tmp_path, "test")
+    tell_nodes(client, manifest, timedelta(hours=1))
+    cluster.start("f")
+    status = cluster.client("f").status("f")
+    ended = manifest.ended.timestamp()
+    assert (status.backup_ended, status.backup_due) == (ended, ended + 7200)
+
+
+def test_backup_dated_in_the_future_does_not_silence_the_alert(cluster, tmp_path):
+    client = cluster.client("a")
+    now = datetime.now(UTC)
+    _, manifest = make_backup(client, tmp_path, "test", now=lambda: now + timedelta(days=365))
+    tell_nodes(client, manifest, timedelta(hours=1))
+    assert 0 < client.status("a").backup_due < (now + timedelta(days=1)).timestamp()

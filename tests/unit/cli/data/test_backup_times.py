@@ -1,0 +1,113 @@
+"""Backups that are found by the time at which they had ended."""
+
+import time
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from kvorum.backup.create import make_backup
+from kvorum.cli.framework.time_arguments import Duration, Moment
+from kvorum.testing import Cluster
+from tests.support.cluster_time import set_cluster_time
+from tests.support.command_line import Terminal
+
+BEGUN = datetime.fromisoformat("2026-10-25T00:30:00+00:00")  # 02:30, and an hour later again
+
+
+@pytest.fixture(autouse=True)
+def _berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+    time.tzset()
+    yield
+    monkeypatch.undo()
+    time.tzset()
+
+
+@pytest.fixture
+def folder(cluster: Cluster, tmp_path: Path) -> Path:
+    """Three backups, half an hour apart, with as many values of one key."""
+    for number in range(3):
+        cluster.client().table("default").set("alice", b"%d" % number)
+        moment = BEGUN + number * timedelta(minutes=30, microseconds=1)
+        make_backup(cluster.client(), tmp_path, "a test", now=lambda moment=moment: moment)
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("at", "value"),
+    [
+        ("2026-10-25 02:59:59+02:00", b"0"),
+        ("2026-10-25T01:00:00Z", b"0"),  # The second one ended a moment later.
+        ("2026-10-25T01:00:01Z", b"1"),
+        ("2026-10-25 02:15+01:00", b"1"),
+        ("2026-10-26", b"2"),
+    ],
+)
+def test_the_newest_backup_that_had_ended_comes_back(
+    terminal: Terminal, cluster: Cluster, folder: Path, at: str, value: bytes
+) -> None:
+    name = "then-" + "".join(letter for letter in at if letter.isalnum())
+    options = ("--at", at, "--table", "default", "--as", name)
+    assert terminal.types("restore", str(folder), *options) == 0
+    assert cluster.client().table(name).get("alice").value == value
+    manifest = sorted(folder.glob("2*.json"))[int(value)]
+    assert manifest.name in terminal.noted
+
+
+@pytest.mark.parametrize(
+    ("at", "text"),
+    [
+        ("2026-10-25 02:30", "2026-10-25 02:30+02:00 or 2026-10-25 02:30+01:00"),
+        ("2026-03-29 02:30", "no such time"),
+        ("2026-10-25T00:29:59Z", "the first of 3 backups ended 2026-10-25 02:30:00+02:00"),
+        ("yesterday", "2026-12-20 10:14"),
+        ("0001-01-01", "2026-12-20 10:14"),
+    ],
+)
+def test_another_time_is_refused_with_what_there_is(
+    terminal: Terminal, folder: Path, at: str, text: str
+) -> None:
+    assert terminal.types("restore", str(folder), "--at", at, "--table", "default") == 2
+    assert text in terminal.noted
+
+
+def test_a_list_has_the_times_that_a_restore_takes(terminal: Terminal, folder: Path) -> None:
+    damaged = sorted(folder.glob("2*.json"))[1]
+    damaged.write_text(damaged.read_text().replace("a test", "a text"))
+    assert terminal.types("backup", "list", str(folder)) == 0
+    _, first, second, third = terminal.said.decode().splitlines()
+    assert second.split("\t")[:2] == [damaged.name, "damaged"]
+    for line, value in ((first, b"0"), (third, b"2")):
+        name, ended, *_ = line.split("\t")
+        options = ("--at", ended, "--table", "default", "--as", f"as-listed-{value.decode()}")
+        assert terminal.types("restore", str(folder), *options) == 0
+        assert name in terminal.noted
+    assert terminal.types("backup", "list", str(folder), "--json") == 0
+    assert [("damaged" in each) for each in terminal.document()] == [False, True, False]
+
+
+def test_a_single_backup_has_no_other_times(terminal: Terminal, folder: Path) -> None:
+    manifest = next(folder.glob("2*.json"))
+    assert terminal.types("restore", str(manifest), "--at", "2026-10-26") == 2
+    assert terminal.types("backup", "list", str(manifest)) == 2
+
+
+def test_durations_have_their_unit() -> None:
+    assert (Duration("90min"), Duration("1h"), Duration("30 d")) == (5400, 3600, 30 * 86_400)
+    for text in ("", "1", "0h", "-1h", "1.5h", "1month", "h"):
+        with pytest.raises(ValueError, match="90min"):
+            Duration(text)
+    assert Moment("2026-12-20 10:14") == Moment("2026-12-20T09:14Z")
+
+
+def test_older_backups_are_removed_if_that_is_wanted(
+    terminal: Terminal, cluster: Cluster, folder: Path
+) -> None:
+    set_cluster_time(cluster, datetime.now().astimezone())
+    assert terminal.types("backup", str(folder), "--keep", "4w") == 0
+    assert "3 older backups removed" in terminal.noted
+    [left] = folder.glob("2*.json")
+    assert left.name in terminal.said.decode()
+    assert terminal.types("backup", "verify", str(folder)) == 0

@@ -1,0 +1,128 @@
+"""Users, rights, limits and revoked keys in backups."""
+
+import json
+from contextlib import contextmanager
+
+import pytest
+
+from kvorum.backup.manifest import read_manifest
+from kvorum.backup.repository import find_backup
+from kvorum.model.users import OWNER, key_of
+from kvorum.protocol.connections.authorization import Access
+from kvorum.protocol.tables.users import Accounts
+from kvorum.testing import Cluster
+from kvorum.wire.messages.users import UserChange, UserList
+from tests.support.command_line import kvorum, lead_commands_to
+
+SECRET = b"secret"
+
+
+@pytest.fixture
+def new_cluster(monkeypatch):
+    """Start a cluster whose nodes manage users with a secret, as with TLS, or without one."""
+
+    @contextmanager
+    def start(secret=SECRET, seed=2):
+        with Cluster(seed=seed) as cluster:
+            lead_commands_to(cluster, monkeypatch)
+            for name in "abc" if secret else "":
+                node = cluster._machine(name).process.node
+                accounts = Accounts(node.tables, secret, b"")
+                for kind in (UserList, UserChange):
+                    node.questions[kind] = node.questions[kind]._replace(take=accounts.on_question)
+            yield cluster
+
+    return start
+
+
+def accepts(cluster, user, serial):
+    """Return whether the nodes accept a key that was issued with ``SECRET``."""
+    [answer] = {
+        Access(cluster._machine(name).process.node, (SECRET,), True).log_in(
+            f"{user}.{serial}", key_of(SECRET, user, serial), "test"
+        )
+        is not None
+        for name in "abc"
+    }
+    return answer
+
+
+@pytest.fixture
+def first(new_cluster, tmp_path):
+    """Two backups, with revocations before and between them. Returns the first manifest."""
+    with new_cluster(seed=1) as cluster:
+        client = cluster.client()
+        client.create_table("orders", limits={"requests": 700})
+        client.change_user("shop", "add", rights={"orders": "write"}, limits={"requests": 500})
+        for name in ("leaked", "rotated-later", "removed-later"):
+            client.change_user(name, "add")
+        client.change_user("shop", "key")
+        client.change_user("shop", "end", serial=1)
+        client.change_user("leaked", "remove")
+        assert kvorum("backup", str(tmp_path)).code == 0
+        manifest = find_backup(tmp_path)
+        client.change_user("rotated-later", "key")
+        client.change_user("rotated-later", "end", serial=1)
+        client.change_user("removed-later", "remove")
+        client.change_user("added-later", "add")
+        assert kvorum("backup", str(tmp_path)).code == 0
+        refused = kvorum("restore", str(manifest), "--only-users")
+        assert (refused.code, "made from this cluster" in refused.err) == (2, True)
+    return manifest
+
+
+def test_restore_brings_back_users_but_no_revoked_key(first, new_cluster):
+    with new_cluster() as cluster:
+        done = kvorum("restore", str(first), "--json")
+        assert json.loads(done.out)["users"] == ["rotated-later", "shop"]
+        client = cluster.client()
+        assert client.users()[1] == ("shop", {"orders": "write"}, (2,), {"requests": 500})
+        assert [table.limits for table in client.tables()] == [{}, {"requests": 700}]
+        for name in ("leaked", "removed-later", "added-later"):
+            assert client.change_user(name, "add").key != key_of(SECRET, name, 1)
+        for name in ("shop", "leaked", "rotated-later", "removed-later", "added-later"):
+            assert not accepts(cluster, name, 1)
+        assert accepts(cluster, "shop", 2)
+        assert accepts(cluster, "rotated-later", 2)
+
+
+@pytest.mark.parametrize(
+    ("secret", "warning"), [(b"other", "different cluster.pem"), (b"", "without TLS")]
+)
+def test_restore_says_when_the_old_keys_do_not_apply(first, new_cluster, secret, warning):
+    with new_cluster(secret) as cluster:
+        done = kvorum("restore", str(first), "--only-users")
+        assert (done.code, warning in done.err) == (0, True)
+        assert "shop" in cluster._machine("b").process.node.tables.users.users()
+
+
+def test_restore_of_one_table_leaves_users_alone(first, new_cluster):
+    with new_cluster() as cluster:
+        assert kvorum("restore", str(first), "--table", "orders").code == 0
+        assert cluster.client().users() == []
+
+
+def test_backup_of_an_earlier_release_says_that_it_has_no_users(first, new_cluster):
+    later = find_backup(first.parent)
+    fields = json.loads(first.read_text())
+    for name in ("missing_regions", "table_limits", "users", "full_checksum"):
+        del fields[name]
+    first.write_text(json.dumps(fields))
+    with new_cluster():
+        done = kvorum("restore", str(first))
+        assert f"they come from {later.name}" in done.err
+    later.unlink()
+    with new_cluster():
+        done = kvorum("restore", str(first))
+        assert (done.code, "contains no users" in done.err, "--keys" in done.err) == (0, True, True)
+
+
+def test_users_are_private_checksummed_and_stored_without_keys(first):
+    text = first.read_text()
+    assert first.stat().st_mode & 0o077 == 0
+    assert key_of(SECRET, "shop", 2) not in text
+    assert key_of(SECRET, OWNER, 0) not in text
+    assert "shop" not in kvorum("backup", "list", str(first.parent), "--json").out
+    assert read_manifest(first).users.has_removed
+    first.write_text(text.replace('"leaked"', '"leaker"'))
+    assert "has been changed" in kvorum("backup", "verify", str(first)).err

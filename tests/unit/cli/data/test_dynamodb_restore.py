@@ -1,0 +1,50 @@
+"""The items that a restore of one DynamoDB table takes from a backup."""
+
+from types import SimpleNamespace
+
+from kvorum.backup.data_file import Row
+from kvorum.cli.data.dynamodb_restore import TableRestore
+from kvorum.dynamodb.store.catalog import TableRecord
+from kvorum.dynamodb.store.commit_records import place_of_decision
+from kvorum.dynamodb.store.locks import ABORTED, COMMITTED, Lock, locked
+from kvorum.model.key_hashing import Locator
+from kvorum.model.records.record import NO_PUT_ID, lww_record, pack_value
+
+RECORD = TableRecord("carts", "0123456789ab", 0, {"id": "S"}, ["id"])
+CATALOG, ITEMS = b"catalog!", b"items..!"
+
+
+def row(table, key, data, expiry=0):
+    value = pack_value(bytes(16), 1, expiry, NO_PUT_ID, data is None, b"", data or b"")
+    return Row(Locator(bytes(16)).engine_key(table, key, b""), key, lww_record(value))
+
+
+def test_restore_resolves_locks_and_leaves_out_deleted_and_expired_items():
+    def in_transaction(decision, old):
+        return locked(old, Lock(decision, 0, b'{"new":1}\n{"1":"token"}'))
+
+    rows = [
+        row(CATALOG, place_of_decision(b"yes")[0], COMMITTED),
+        row(CATALOG, place_of_decision(b"no")[0], ABORTED),
+        row(ITEMS, b"committed", in_transaction(b"yes", b'{"old":1}')),
+        row(ITEMS, b"aborted", in_transaction(b"no", b'{"old":1}')),
+        row(ITEMS, b"undecided", in_transaction(b"open", b'{"old":1}')),
+        row(ITEMS, b"never created", in_transaction(b"open", None)),
+        row(ITEMS, b"deleted", None),
+        row(ITEMS, b"expired", b"{}", expiry=1),
+    ]
+    tables = [
+        {"name": "dynamodb", "id": CATALOG.hex()},
+        {"name": RECORD.stored_in, "id": ITEMS.hex()},
+    ]
+    backup = SimpleNamespace(
+        manifest=SimpleNamespace(tables=tables),
+        contents=[SimpleNamespace(file=0, offset=0)],
+        rows=lambda content: rows,
+    )
+    restored = TableRestore(None, backup, lambda count: None)._rows(RECORD)
+    assert {each.key: each.values[0].data for each in restored} == {
+        b"committed": b'{"new":1}',
+        b"aborted": b'{"old":1}',
+        b"undecided": b'{"old":1}',
+    }

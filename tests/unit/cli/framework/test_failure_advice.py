@@ -1,0 +1,32 @@
+"""Advice in messages is true for the table and the cluster at hand."""
+
+from kvorum.cli.data import key_commands
+from kvorum.errors import NoNodeReachable
+
+
+def test_put_advises_a_smaller_read_quorum_only_where_it_can_be_chosen(terminal, cluster):
+    assert terminal.types("table", "create", "advice-atomic", "--resolution", "atomic") == 0
+    assert terminal.types("table", "create", "advice-plain", "--strict") == 0
+    cluster.kill("bc")
+    for table, can_help in (("advice-plain", True), ("advice-atomic", False)):
+        assert terminal.types("put", "alice", "book", "--table", table) == 1
+        assert "the read before the write" in terminal.noted
+        assert ("--r 1" in terminal.noted, "--blind" in terminal.noted) == (can_help, can_help)
+
+
+def test_timeout_in_a_running_cluster_does_not_advise_starting_one(terminal, monkeypatch):
+    def time_out(*arguments):
+        raise NoNodeReachable("no answer from a within 10 s")
+
+    monkeypatch.setattr(key_commands, "show_stored", time_out)
+    assert terminal.types("put", "advice", "book") == 1
+    assert "kvorum status" in terminal.noted
+    assert "kvorum up" not in terminal.noted
+
+
+def test_import_does_not_claim_that_refused_rows_are_written(terminal, tmp_path):
+    file = tmp_path / "stock.csv"
+    file.write_text("sku;price\nadvice-book;12,5\nadvice-pen;2\n")
+    assert terminal.types("import", str(file), "--key", "sku", "--numbers", "price") == 1
+    assert "spreadsheets" in terminal.noted
+    assert "All of it is written" not in terminal.noted

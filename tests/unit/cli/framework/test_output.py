@@ -1,0 +1,151 @@
+"""Results for pipes: plain, whole, and to be read back."""
+
+import io
+import sys
+
+import pytest
+
+from kvorum.admin.json_views import duration_text, instant_text
+from kvorum.cli.framework import output
+from kvorum.cli.framework.output import RED, Styled, out, shown, size_text
+
+
+@pytest.fixture
+def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let standard output pass for a terminal that knows no colours."""
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setenv("NO_COLOR", "1")
+
+
+def test_a_table_in_a_pipe_is_tabs_and_lines(capsys: pytest.CaptureFixture[str]) -> None:
+    out.table(["node", ">size"], [["a", "1"], [Styled("b\tc", RED), "2\n"]])
+    assert capsys.readouterr().out == "node\tsize\na\t1\nb c\t2 \n"
+
+
+@pytest.mark.parametrize(
+    ("width", "columns", "row", "lines"),
+    [
+        (40, ["", ">size"], ["a", "1"], ["   size", "a     1"]),
+        (40, ["", ""], ["a", "1"], ["a  1"]),
+        (40, ["a", "b"], ["本", "x"], ["a   b", "本  x"]),
+        (
+            23,
+            ["node", "state", ">partitions"],
+            ["a", "up, see below", "1024"],
+            ["node  state  partitions", "a     up,          1024", "      see", "      below"],
+        ),
+        (
+            12,
+            ["!url", "log"],
+            ["a:7401", "abcdefgh"],
+            ["url     log", "a:7401  abcd", "        efgh"],
+        ),
+    ],
+)
+@pytest.mark.usefixtures("terminal")
+def test_a_table_on_a_terminal_is_aligned_and_folded(
+    width: int, columns: list[str], row: list[str], lines: list[str],
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
+) -> None:  # fmt: skip
+    monkeypatch.setenv("COLUMNS", str(width))
+    out.table(columns, [row])
+    assert capsys.readouterr().out.splitlines() == lines
+
+
+@pytest.mark.parametrize("width", [80, 60, 20])
+@pytest.mark.usefixtures("terminal")
+def test_an_address_is_whole_however_narrow_the_terminal_is(
+    width: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
+    urls = [f"http://127.0.0.1:{port}/" for port in (7481, 7491)]
+    out.table(
+        ["node", "!http", "!admin page", ">process", "log", ""],
+        [["a", *urls, "12345", "kvorum-data/" + "deep/" * 12, "word " * 20]],
+    )
+    text = capsys.readouterr().out
+    assert all(url in text for url in urls)
+    assert max(map(len, text.splitlines())) <= max(width, 72)
+
+
+def test_colours_are_for_terminals_that_want_them(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    monkeypatch.setenv("TERM", "xterm")
+    for forced, expected in (("", "no answer\n"), ("1", "\x1b[1;31mno answer\x1b[0m\n")):
+        monkeypatch.setenv("FORCE_COLOR", forced)
+        out.line(Styled("no answer", RED))
+        assert capsys.readouterr().out == expected
+
+
+def test_programs_hear_only_json_and_people_all_else(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def speak() -> tuple[str, str]:
+        out.json({"name": "Zürich"})
+        out.line("line")
+        out.table(["cell"], [["1"]])
+        out.note("by the way")
+        captured = capsys.readouterr()
+        return captured.out, captured.err
+
+    assert speak() == ("line\ncell\n1\n", "by the way\n")
+    monkeypatch.setattr(out, "as_json", True)
+    assert speak() == ('{"name": "Zürich"}\n', "")
+
+
+def test_a_value_is_its_bytes_in_a_pipe_and_harmless_on_a_terminal(
+    monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    out.value(b"\x00\xff")
+    assert capfdbinary.readouterr().out == b"\x00\xff\n"
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setenv("NO_COLOR", "1")
+    out.value(b"\x00\xff")
+    assert capfdbinary.readouterr().out == b"\\x00\\xff\n"
+
+
+def test_bytes_are_shown_short_and_harmless() -> None:
+    assert shown(b"book") == "book"
+    assert shown(b"\x1b[31m") == "\\x1b[31m"
+    assert shown(b"x" * 50) == "x" * 40 + "..."
+
+
+@pytest.mark.parametrize("character", ["é", "本", "🎁"])
+def test_text_is_cut_between_characters(character: str) -> None:
+    for before in range(4):
+        text = shown(("x" * before + character * 50).encode())
+        assert text.strip("x.") == character * ((40 - before) // len(character.encode()))
+
+
+def test_times_and_sizes_for_people() -> None:
+    assert instant_text(0) == ""
+    assert instant_text(1_700_000_000_123_456) == "2023-11-14 22:13:20.123Z"
+    assert instant_text(1 << 63) == str(1 << 63)
+    assert duration_text(59_999_999) == "59 s"
+    assert duration_text(3_599_000_000) == "59 min 59 s"
+    assert duration_text(50 * 3_600_000_000) == "2 d 2 h"
+    assert [size_text(size) for size in (0, 1536, 5 << 30)] == ["0 B", "1.5 KiB", "5.0 GiB"]
+
+
+def test_progress_is_for_terminals_and_gone_when_anything_is_said(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(output, "COUNTED_EVERY_SECONDS", -1)
+    monkeypatch.setenv("COLUMNS", "9")
+    monkeypatch.setenv("TERM", "dumb")
+    gone = "\r\x1b[K"
+    for is_terminal, seen in (
+        (True, f"1 record{gone}1,000 re{gone}too much{gone}done\n"),
+        (False, "done\n"),
+    ):
+        screen = io.StringIO()
+        monkeypatch.setattr(screen, "isatty", lambda answer=is_terminal: answer)
+        monkeypatch.setattr(sys, "stderr", screen)
+        out.count(1)
+        out.count(1000)
+        out.progress("too much for a line")
+        out.note("done")
+        out.clear_progress()
+        assert screen.getvalue() == seen

@@ -1,0 +1,162 @@
+"""What ``kvorum up`` makes of its options before anything starts."""
+
+import resource
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kvorum.cli.local.initial_topology import local_topology
+from kvorum.cli.local.scale import Wish
+from kvorum.cli.local.up import say_dead
+from kvorum.cli.node.child_processes import TOPOLOGY_FILE, LocalCluster, NodePorts, NodeProcess
+from kvorum.cli.node.port_checks import further_ports, keep_ports, usual_ports
+from kvorum.errors import SettingsInvalid
+from tests.support.command_line import kvorum
+from tests.support.members import some_topology
+
+
+@pytest.mark.parametrize(
+    "command", [["up"], ["serve", "--name", "a", "--topology", "topology.json"]]
+)
+def test_an_empty_name_is_no_directory(
+    command: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    code, _, said = kvorum(*command, "--data", "", "--json")
+    assert (code, "--data '': must name a directory" in said) == (2, True)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_file_is_no_directory(tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    file.write_text("precious")
+    code, _, said = kvorum("up", "--data", str(file))
+    assert (code, "is a file, not a directory: give another one with --data" in said) == (2, True)
+
+
+def test_a_topology_that_does_not_fit_on_the_disk_is_not_kept_in_part(tmp_path: Path) -> None:
+    """The next start would take the half of it for the cluster's."""
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))
+    try:
+        with pytest.raises(SettingsInvalid, match="File too large"):
+            LocalCluster(some_topology(3, 3, partitions=8), tmp_path, "memory")
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+    assert not (tmp_path / TOPOLOGY_FILE).exists()
+
+
+@pytest.mark.parametrize(
+    ("nodes", "http", "admin"),
+    [(3, 7481, 7491), (10, 7481, 7491), (11, 7481, 7492), (80, 7481, 7561), (81, 7482, 7563)],
+)
+def test_the_ports_of_many_nodes_keep_apart(nodes: int, http: int, admin: int) -> None:
+    assert usual_ports(7401, nodes) == (http, admin)
+
+
+def test_the_help_tells_where_the_ports_of_many_nodes_are() -> None:
+    said = " ".join(kvorum("up", "--help").out.split())
+    assert "80 above --port, or just behind the native ports of more than 80 nodes" in said
+    assert "90 above --port, or just behind the HTTP ports of more than 10 nodes" in said
+
+
+def test_who_loses_a_node_is_told_how_to_bring_it_back(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder = tmp_path / "my data"
+    topology = local_topology(folder, 2, "lmdb", 7401, 32)
+    ports = [NodePorts(7491, 7481), NodePorts(7492, 7482)]
+    with LocalCluster(topology, folder, "lmdb", (), ports) as cluster:
+        say_dead(cluster.processes["b"])
+    assert capsys.readouterr().out.splitlines()[-1] == (
+        f"  kvorum serve --topology '{folder}/topology.json' --name b --engine lmdb "
+        f"--data '{folder}/b' --admin 127.0.0.1:7492 --http 127.0.0.1:7482"
+    )
+
+
+def test_nodes_keep_their_ports_when_one_between_them_has_left(tmp_path: Path) -> None:
+    topology = local_topology(tmp_path, 4, "lmdb", 7401, 32)
+    ports = further_ports(tmp_path, list(topology.members), 7401, None, None, 0)
+    assert ports == [NodePorts(7491 + at, 7481 + at) for at in range(4)]
+    with LocalCluster(topology, tmp_path, "lmdb", (), ports) as cluster:
+        keep_ports(tmp_path, cluster.processes.values())
+    staying = [member for member in topology.members if member.name != "c"]
+    kept = further_ports(tmp_path, staying, 7401, None, None, 0)
+    assert kept == [ports[0], ports[1], ports[3]]
+    chosen = further_ports(tmp_path, staying, 7401, 7600, 0, 8000)
+    assert chosen == [NodePorts(0, 7600 + at, 8000 + at) for at in range(3)]
+
+
+@pytest.fixture
+def node_c(tmp_path: Path) -> Iterator[NodeProcess]:
+    topology = local_topology(tmp_path, 3, "lmdb", 7401, 32)
+    with LocalCluster(topology, tmp_path, "lmdb") as cluster:
+        yield cluster.processes["c"]
+
+
+def test_a_node_that_was_started_again_by_hand_is_found_by_its_lock(node_c: NodeProcess) -> None:
+    store = node_c.data / "store"
+    store.mkdir(parents=True)
+    assert not node_c.runs_elsewhere()
+    program = (
+        "import sys, time; from kvorum.server.disk.filesystem import DiskFolder\n"
+        "DiskFolder(sys.argv[1]).lock(); print(flush=True); time.sleep(600)"
+    )
+    command = [sys.executable, "-c", program, str(store)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as other:
+        assert other.stdout is not None
+        other.stdout.readline()
+        assert node_c.runs_elsewhere()
+        assert node_c.pid_file.read_text() == f"{other.pid}\n"
+        other.kill()
+    assert not node_c.runs_elsewhere()
+    assert not node_c.pid_file.exists()
+
+
+def test_one_that_keeps_its_data_in_memory_is_found_by_its_port(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        topology = local_topology(tmp_path, 1, "memory", port, 32)
+        with LocalCluster(topology, tmp_path, "memory") as cluster:
+            assert cluster.processes["a"].runs_elsewhere()
+            listener.close()
+            assert not cluster.processes["a"].runs_elsewhere()
+
+
+def test_a_cluster_that_runs_is_scaled_by_the_command_of_another_release() -> None:
+    answer = b'{"id": "1", "nodes": {"b": {"pid": 7}}, "problems": []}'
+    assert msgspec.json.decode(answer, type=Wish).nodes == {"b": {"pid": 7}}
+    told = msgspec.json.decode(msgspec.json.encode(Wish("1", 2, ["eu", "us"])))
+    assert told == {"id": "1", "more": 2, "regions": ["eu", "us"], "nodes": {}, "problems": []}
+
+
+def test_each_region_of_a_new_cluster_has_nodes_of_its_own(tmp_path: Path) -> None:
+    topology = local_topology(tmp_path, 2, "lmdb", 7401, 32, ["eu", "us"])
+    assert [(each.name, each.region) for each in topology.members] == [
+        ("a", "eu"), ("b", "eu"), ("c", "us"), ("d", "us")
+    ]  # fmt: skip
+    with LocalCluster(topology, tmp_path, "lmdb"):
+        pass
+    assert local_topology(tmp_path, None, "lmdb", 7401, 32) == topology
+    with pytest.raises(SettingsInvalid, match="with the regions eu, us: leave --regions out"):
+        local_topology(tmp_path, None, "lmdb", 7401, 32, ["eu", "asia"])
+
+
+@pytest.mark.parametrize("regions", ["eu,EU", "eu,eu", "eu,,us", "eu us"])
+def test_regions_are_names_with_commas_between_them(regions: str, tmp_path: Path) -> None:
+    code, _, said = kvorum("up", "--regions", regions, "--data", str(tmp_path / "new"))
+    assert (code, f"--regions {regions!r}: " in said) == (2, True)
+
+
+def test_either_all_first_nodes_have_a_region_or_none(tmp_path: Path) -> None:
+    file = str(tmp_path / "topology.json")
+    a, b = "--node=a=10.0.0.1:7401", "--node=b=10.0.0.2:7401"
+    code, _, said = kvorum("init", file, f"{a},region=eu", b)
+    assert (code, "node b: has no region, and others have one" in said) == (2, True)
+    code, said, _ = kvorum("init", file, f"{a},region=eu", f"{b},region=us")
+    assert (code, "n=2 in each region, 1024 partitions" in said) == (0, True)

@@ -1,0 +1,85 @@
+"""What a node that is to join checks before it asks anybody."""
+
+from pathlib import Path
+
+import pytest
+
+from kvorum.cli.node.join import (
+    Place,
+    _mistaken,
+    _region_to_join,
+    joined_topology,
+    warn_of_ignored_place,
+)
+from kvorum.config import NodeConfig
+from kvorum.errors import BadRequest, SettingsInvalid
+from kvorum.model.cluster.topology import encode_topology
+from kvorum.server.disk.datadir import TOPOLOGY_FILE, open_data
+from tests.support.members import some_topology
+
+
+@pytest.mark.parametrize(
+    ("join", "listen", "told"),
+    [
+        ("10.0.0.1:7401", "0.0.0.0:7401", "--listen: .* at which other nodes and clients reach"),
+        ("10.0.0.1:7401", "[::]:7401", "--listen: .* at which other nodes and clients reach"),
+        ("10.0.0.1:7401", "10.0.0.4:0", "--listen: .* from 1 to 65535"),
+        ("10.0.0.1:7401", "224.0.0.1:7401", "--listen: .* no node can be there"),
+        ("10.0.0.1:0", "10.0.0.4:7401", "--join: .* from 1 to 65535"),
+        ("10.0.0.4", "10.0.0.4:7401", "this node's own address"),
+    ],
+)
+def test_an_address_that_is_of_no_use_is_refused_at_once(join: str, listen: str, told: str) -> None:
+    with pytest.raises(SettingsInvalid, match=told):
+        joined_topology("d", join, listen, Place(), None, None)
+
+
+def test_who_names_no_cluster_is_told_whose_data_it_is_and_not_to_make_another(
+    tmp_path: Path,
+) -> None:
+    with pytest.raises(SettingsInvalid, match="has no data of a node, so which cluster") as refused:
+        joined_topology("a", None, None, Place(), tmp_path, None)
+    assert "kvorum init" not in str(refused.value)
+    topology = some_topology()
+    assert open_data(topology, topology.members[0], tmp_path, "lmdb", NodeConfig()).close(0)
+    assert joined_topology("a", None, None, Place(), tmp_path, None) == topology
+    (tmp_path / TOPOLOGY_FILE).unlink()
+    with pytest.raises(SettingsInvalid, match=f"in cluster {topology.cluster_id.hex()}. Give"):
+        joined_topology("a", None, None, Place(), tmp_path, None)
+
+
+def test_a_node_without_a_region_joins_home_or_the_only_one() -> None:
+    def joins(*regions: str, typed: str = "") -> str:
+        return _region_to_join(some_topology(4, 2, regions=regions), typed)
+
+    assert joins("") == joins("", "us") == "home"
+    assert joins("eu") == "eu"
+    assert joins("eu", "us", typed="asia") == "asia"
+    with pytest.raises(BadRequest, match="There are eu, us: give one"):
+        joins("eu", "us")
+
+
+@pytest.mark.parametrize(
+    ("region", "meant"),
+    [("us-est", "us-east"), ("eu-west-2", ""), ("asia", ""), ("hom", "home")],
+)
+def test_a_new_region_that_is_like_another_one_may_be_a_mistake(region: str, meant: str) -> None:
+    assert _mistaken(region, ["home", "us-east", "eu-west-1"]) == meant
+
+
+def test_a_node_does_not_change_its_region(tmp_path: Path) -> None:
+    topology = some_topology(4, 2, regions=("eu", "us"))
+    (tmp_path / TOPOLOGY_FILE).write_bytes(encode_topology(topology))
+    assert joined_topology("b", None, None, Place(region="us"), tmp_path, None) == topology
+    with pytest.raises(SettingsInvalid, match="b belongs to region us; let it leave"):
+        joined_topology("b", None, None, Place(region="eu"), tmp_path, None)
+
+
+def test_serve_warns_when_it_ignores_the_zone_of_an_existing_member(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    topology = some_topology()
+    warn_of_ignored_place(topology, "a", Place(zone=topology.members[0].zone))
+    assert capsys.readouterr().err == ""
+    warn_of_ignored_place(topology, "a", Place(zone="north", weight=2))
+    assert "kvorum set-node a --zone north --weight 2" in capsys.readouterr().err

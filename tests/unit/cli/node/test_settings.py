@@ -1,0 +1,120 @@
+"""Settings from files and the environment; what is wrong is named with its place."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from kvorum.cli.framework.common_options import connect_to
+from kvorum.cli.main import run
+from kvorum.cli.node.settings import read_config, read_topology
+from kvorum.config import MEANINGS, NodeConfig
+from kvorum.errors import SettingsInvalid
+from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, encode_topology, make_topology
+from tests.support.fakes.fake_node import FakeNode
+
+
+def test_the_environment_stands_above_the_file(tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text("request_timeout_ms = 1_000\nclients_max = 7\n")
+    config = read_config(file, {"KVORUM_REQUEST_TIMEOUT_MS": "2000", "KVORUM_NODES": "x:1"})
+    assert (config.request_timeout_ms, config.clients_max) == (2000, 7)
+
+
+@pytest.mark.parametrize(
+    ("content", "variables", "told"),
+    [
+        (
+            b"request_timeout_ms = 'soon'",
+            {},
+            "request_timeout_ms: a whole number is wanted, got 'soon",
+        ),
+        (b"request_timeout_ms = '2000'", {}, "got '2000'; write request_timeout_ms = 2000"),
+        (b"request_timeout_ms = 0", {}, "node.toml: request_timeout_ms must be above 0"),
+        (b"request_timeout = 5", {}, "node.toml: request_timeout: there is no such setting"),
+        (b"request_timeout_ms", {}, "node.toml: not TOML"),
+        ("\n# Zoë".encode("latin-1"), {}, "line 2 is not UTF-8; save the file as UTF-8"),
+        (
+            "# Zoë".encode("utf-16-le"),
+            {},
+            "zero bytes, as UTF-16 without a byte-order mark has; save the file",
+        ),
+        (b"", {"KVORUM_REQUEST_TIMEOUT": "5"}, "did you mean KVORUM_REQUEST_TIMEOUT_MS"),
+        (b"", {"KVORUM_CLIENT_MAX": "5"}, "KVORUM_CLIENT_MAX: "),
+        (b"", {"KVORUM_CLIENTS_MAX": "much"}, "CLIENTS_MAX: a whole number is wanted, got 'much'"),
+        (b"", {"KVORUM_CLIENTS_MAX": "-1"}, "CLIENTS_MAX: clients_max must be above 0, not -1"),
+    ],
+)
+def test_what_is_wrong_is_named_with_its_place_and_the_way_out(
+    tmp_path: Path, content: bytes, variables: dict[str, str], told: str
+) -> None:
+    file = tmp_path / "node.toml"
+    file.write_bytes(content)
+    with pytest.raises(SettingsInvalid) as caught:
+        read_config(file, variables)
+    assert told in str(caught.value)
+
+
+@pytest.mark.parametrize("given", ["2000\r", '"2000"', " 2000 "])
+def test_a_variable_may_come_as_an_env_file_has_it(given: str) -> None:
+    assert read_config(None, {"KVORUM_REQUEST_TIMEOUT_MS": given}).request_timeout_ms == 2000
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> None:
+    file = tmp_path / "node.toml"
+    file.write_bytes("# Zoë\r\nclients_max = 7\r\n".encode(encoding))
+    assert read_config(file, {}).clients_max == 7
+    members = (Member(id=1, name="a", host="127.0.0.1", port=7401),)
+    topology = make_topology(members, 1, 16, bytes(ENTROPY_BYTES))
+    text = encode_topology(topology).decode().replace("\n", "\r\n")
+    file.write_bytes(text.encode(encoding))
+    assert read_topology(file) == topology
+
+
+def test_a_topology_that_is_none_is_named(tmp_path: Path) -> None:
+    file = tmp_path / "topology.json"
+    with pytest.raises(SettingsInvalid, match=r"topology\.json: No such file"):
+        read_topology(file)
+    file.write_text("{")
+    with pytest.raises(SettingsInvalid, match=r"topology\.json: not JSON"):
+        read_topology(file)
+
+
+def test_a_bad_address_is_a_matter_of_settings() -> None:
+    with pytest.raises(SettingsInvalid, match="KVORUM_NODES: address 'host:none'"):
+        connect_to("host:none")
+
+
+def test_the_command_shows_what_a_node_would_take_and_refuses_what_it_would(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text("clients_max = 7\n")
+    assert run(["settings", "--config", str(file), "--json"]) == 0
+    shown = json.loads(capfd.readouterr().out)
+    assert shown["clients_max"] == {
+        "value": 7,
+        "default": NodeConfig().clients_max,
+        "meaning": MEANINGS["clients_max"],
+    }
+    file.write_text("clients_max = 0\n")
+    assert run(["settings", "--config", str(file)]) == 2
+    assert "clients_max must be above 0" in capfd.readouterr().err
+
+
+def test_a_command_notes_that_its_zone_has_no_nodes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("KVORUM_ZONE", "nroth")
+    with FakeNode() as node, connect_to(node.address):
+        pass
+    assert capsys.readouterr().err.startswith("KVORUM_ZONE: no node is in the client's zone")
+
+
+@pytest.mark.parametrize("name", ["sqlite3", "SQLITE"])
+def test_unknown_engine_is_blamed_on_the_settings_file(name: str, tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text(f'engine = "{name}"\n')
+    with pytest.raises(SettingsInvalid, match=f"node.toml: engine '{name}' is unknown; .* sqlite"):
+        read_config(file, {})

@@ -1,0 +1,85 @@
+"""What a process of the load generator asks for, and how it draws its keys."""
+
+import asyncio
+import pickle
+import random
+from collections import Counter
+from collections.abc import Iterable
+from multiprocessing import Pipe
+from types import SimpleNamespace
+from typing import Any, NoReturn, cast
+
+import pytest
+
+from kvorum.cli.tools.load_generator import Generator, Histogram, Load, chooser, generate
+from kvorum.errors import QuorumNotMet
+
+LOAD = Load(["a:1"], "t", 4, 10, 0.5, "uniform", 1, 1, 1, 1.0, "quorum")
+
+
+class Table:
+    """Remembers with which durability puts came."""
+
+    def __init__(self) -> None:
+        self.asked: list[object] = []
+
+    async def get_many(self, keys: list[str]) -> list[SimpleNamespace]:
+        return [SimpleNamespace(context=b"") for _ in keys]
+
+    async def put_many(self, items: Iterable[Any], **options: object) -> list[SimpleNamespace]:
+        stored = [SimpleNamespace(context=b"") for _ in items]
+        self.asked += [options["durability"]] * len(stored)
+        return stored
+
+    async def put(self, key: str, value: bytes, **options: object) -> SimpleNamespace:
+        self.asked.append(options["durability"])
+        return SimpleNamespace(context=b"")
+
+
+def test_every_put_asks_for_the_durability_of_the_load() -> None:
+    table = Table()
+    generator = Generator(LOAD, 0, cast(Any, None))
+
+    async def load() -> None:
+        await generator.fill(cast(Any, table))
+        await generator.put(cast(Any, table), 0)
+
+    asyncio.run(load())
+    assert table.asked == ["quorum"] * 5
+
+
+def test_uniform_draws_all_keys_alike_and_zipfian_few_of_them_most_of_the_time() -> None:
+    for distribution, most in (("uniform", range(80, 130)), ("zipfian", range(400, 2_000))):
+        draw = chooser(distribution, 100, random.Random(1))
+        drawn = Counter(draw() for _ in range(10_000))
+        assert min(drawn) == 0, distribution
+        assert max(drawn) == 99
+        assert max(drawn.values()) in most
+
+
+def test_a_process_that_fails_last_ends_quietly(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever started it has given up on the first failure, and closed the pipe."""
+    ours, theirs = Pipe()
+    ours.close()
+
+    async def refused(generator: Generator) -> NoReturn:
+        raise QuorumNotMet("no disk")
+
+    monkeypatch.setattr(Generator, "run", refused)
+    monkeypatch.setattr("uvloop.new_event_loop", asyncio.new_event_loop)  # which leaves no pipe
+    generate(LOAD, 0, theirs)
+
+    with pytest.raises(OSError, match="closed"):
+        theirs.send("more")
+
+
+def test_percentiles_are_exact() -> None:
+    dice = random.Random(1)
+    latencies = sorted(int(10 ** dice.uniform(0, 4)) for _ in range(5000))
+    whole = Histogram()
+    for part in (latencies[::2], latencies[1::2]):
+        whole.update(pickle.loads(pickle.dumps(Histogram(part))))  # as other processes send them
+    for percent in (0.02, 1, 50, 90, 99, 99.9, 100):
+        assert whole.percentile(percent) == latencies[round(5000 * percent / 100) - 1]
+    assert whole.mean == sum(latencies) / 5000
+    assert (Histogram().percentile(50), Histogram().mean) == (0, 0)

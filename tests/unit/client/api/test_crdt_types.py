@@ -1,0 +1,239 @@
+"""Sets and maps that merge by themselves, through both clients and the command line."""
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+
+import pytest
+
+import kvorum
+from kvorum.cli import main
+from kvorum.cli.framework import common_options
+from kvorum.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(4) as cluster, kvorum.connect() as client:
+        client.create_table("tags", resolution="set")
+        client.create_table("carts", resolution="map")
+        client.create_table("views", resolution="counter")
+        client.create_table("sessions", resolution="map", ttl_seconds=60)
+        yield cluster
+
+
+def test_a_set_and_a_map_are_used_as_those_of_python(cluster: Cluster) -> None:
+    """Whatever node a client stands beside, it sees what the one before has written."""
+    random = Random(1)
+    clients = [cluster.client(node) for node in "abc"]
+    tags: set[object] = set()
+    cart: dict[str, object] = {}
+    for turn in range(120):
+        client = random.choice(clients)
+        name = random.choice(["book", "pen", "lamp", ""])
+        their_tags, their_cart = client.sets("tags")["alice"], client.maps("carts")["alice"]
+        if random.random() < 0.6:
+            tags |= {name, turn % 5}
+            client.sets("tags")["alice"] |= {name, turn % 5}
+            cart[name] = their_cart[name] = [turn]
+        else:
+            tags.discard(name)
+            their_tags.discard(name)
+            cart.pop(name, None)
+            del their_cart[name]
+    for client in clients:
+        assert client.sets("tags")["alice"] == tags
+        assert dict(client.maps("carts")["alice"]) == cart
+    their_cart.clear()
+    assert not their_cart
+    assert len(client.maps("carts")["alice", "a sort key"]) == 0
+
+
+def test_who_takes_elements_for_a_value_is_told_how_to_read_them(cluster: Cluster) -> None:
+    client = cluster.client("a")
+    client.maps("carts")["ann"].update({"book": 1, "pen": 1})
+    with pytest.raises(kvorum.SiblingsError) as refused:
+        _ = client.table("carts").get("ann").value
+    assert "read client.maps(TABLE)[KEY]" in "".join(refused.value.__notes__)
+
+
+def test_what_both_sides_of_a_cut_have_changed_is_kept(cluster: Cluster) -> None:
+    left, right = (cluster.client(node).maps("carts")["bob"] for node in "ad")
+    left.update({"book": 1, "pen": 1, "cup": 1})
+    cluster.partition("ab", "cd")
+    left.change({"book": 2}, remove=["pen"])
+    right.change({"pen": 5, "lamp": 1}, remove=["cup"])
+    right["book"] = 3  # later
+    cluster.heal()
+    assert left == right == {"book": 3, "pen": 5, "lamp": 1}
+
+
+def test_one_node_of_three_takes_changes_alone_if_its_table_says_so() -> None:
+    with Cluster() as three, kvorum.connect() as client:
+        client.create_table("carts", resolution="map")
+        client.create_table("lonely", resolution="map", r=1, w=1)
+        three.partition("a", "bc")
+        with pytest.raises(kvorum.QuorumNotMet):
+            client.maps("carts")["alice"]["book"] = 1
+        client.maps("lonely")["alice"]["book"] = 1
+        assert client.maps("lonely")["alice"] == {"book": 1}
+        three.client("b").maps("lonely")["alice"]["pen"] = 1
+        three.heal()
+        assert client.maps("lonely")["alice"] == {"book": 1, "pen": 1}
+
+
+def test_a_map_expires_as_a_whole_and_leaves_nothing_behind(cluster: Cluster) -> None:
+    with kvorum.connect() as client:
+        session = client.maps("sessions")["f81d4fae"]
+        session["user"] = "alice"
+        cluster.later(40)
+        session["theme"] = "dark"
+        cluster.later(40)
+        assert session == {"user": "alice", "theme": "dark"}
+        cluster.later(40)
+        assert not client.maps("sessions")["f81d4fae"]
+        session["theme"] = "light"
+        assert session == {"theme": "light"}
+
+
+def test_a_change_may_have_a_lifetime_of_its_own(cluster: Cluster) -> None:
+    async def use() -> None:
+        async with kvorum.aconnect() as client:
+            await client.sets("tags")["dave"].change({"new"}, ttl_seconds=100)
+            await client.maps("sessions")["dave"].change({"user": "dave"}, ttl_seconds=100)
+
+    asyncio.run(use())
+    with kvorum.connect() as client:
+        tags, session = client.sets("tags"), client.maps("sessions")
+        tags["carol"].change({"new"}, ttl_seconds=timedelta(seconds=100))
+        session["carol"].change({"user": "carol"}, ttl_seconds=100)
+        cluster.later(90)  # longer than the table's minute
+        session["carol"]["theme"] = "dark"
+        assert tags["carol"] == tags["dave"] == {"new"}
+        assert session["carol"] == {"user": "carol", "theme": "dark"}
+        assert session["dave"] == {"user": "dave"}
+        cluster.later(20)
+        assert tags["carol"] == tags["dave"] == set()
+        assert session["carol"] == {"user": "carol", "theme": "dark"}
+        assert not session["dave"]
+
+
+def test_a_counter_adds_up_on_both_sides_of_a_cut(cluster: Cluster) -> None:
+    left, right = (cluster.client(node).counters("views")["home"] for node in "ad")
+    assert left.read() == 0
+    left.add(5)
+    cluster.partition("ab", "cd")
+    left.add()
+    right.add(-2)
+    left.clear()  # has not seen the -2
+    right.add(10)
+    cluster.heal()
+    assert int(left) == right.read() == 8
+    right.clear()
+    left.clear()
+    assert left.read() == 0
+    with kvorum.connect() as client:
+        assert client.table("views").get("home").deleted
+        cluster.sleep(20)
+        assert list(client.table("views").keys()) == []
+        right.add(1)
+        assert left.read() == 1
+
+
+def test_asyncio_has_the_same(cluster: Cluster) -> None:
+    async def use() -> None:
+        async with kvorum.aconnect() as client:
+            tags, cart = client.sets("tags")["carol"], client.maps("carts")["carol"]
+            await asyncio.gather(tags.add("new"), tags.add("vip", (1, 2)), cart.change({"pen": 1}))
+            await asyncio.gather(tags.discard("new"), cart.change({"cup": 2}, ["pen"]))
+            assert (await tags.read(), await cart.read()) == ({"vip", (1, 2)}, {"cup": 2})
+            views = client.counters("views")["carol"]
+            await asyncio.gather(*(views.add(number) for number in range(9)))
+            assert await views.read() == 36
+            await views.clear()
+            assert await views.read() == 0
+            await tags.clear()
+            await cart.clear()
+            assert (await tags.read(), await cart.read()) == (set(), {})
+            assert await tags.change() is await cart.change() is None
+
+    asyncio.run(use())
+
+
+WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
+    (lambda client: client.table("carts").set("alice", b"book"), "a map under each key"),
+    (lambda client: client.table("tags").put("alice", b"book"), r"client.sets\('tags'\)"),
+    (lambda client: client.table("tags").touch("alice", 5), "write an element again"),
+    (lambda client: client.sets("default")["alice"].add("book"), "has plain values"),
+    (lambda client: client.maps("tags")["alice"].update(book=2), r"client.sets\('tags'\)"),
+    (lambda client: client.counters("carts")["alice"].add(), r"client.maps\('carts'\)"),
+    (lambda client: client.sets("views")["alice"].add(5), r"client.counters\('views'\)"),
+    (lambda client: client.table("views").add("alice", 5), r"client.counters\('views'\)"),
+    (lambda client: client.maps("carts")["alice"].change(remove="book"), "a list of names"),
+    (lambda client: client.maps("carts")["alice"].change({5: 1}), "is a str, not int"),
+    (lambda client: client.maps("carts")["alice"].change({"\ud800": 1}), "written as UTF-8"),
+    (lambda client: client.maps("carts")["alice"].change({"x" * 70_000: 1}), "65535 at most"),
+    (lambda client: client.sets("tags")["alice"].add(*range(1001)), "100[0-9] elements, its table"),
+    (lambda client: client.table("views").set("home", b"5"), "to which one adds"),
+    (lambda client: client.counters("views")["home"].add("5"), "'5': a text"),
+    (lambda client: client.counters("views")["home"].add(0.5), "0.5: must be a whole number"),
+    (
+        lambda client: client.counters("views")["home"].add(1 << 64),
+        "whole number from -92233",
+    ),
+    (lambda client: client.counters("default")["home"].add(), "has plain values"),
+    (lambda client: client.create_table("v", resolution="counter", ttl_seconds=5), "not expire"),
+    (lambda client: list(client.sets("tags")), "keys()"),
+    (lambda client: client.maps("carts").__setitem__("alice", {"book": 2}), "change it by its"),
+    (lambda client: client.sets("tags").__setitem__("a", client.sets("tags")["b"]), "change it by"),
+    (lambda client: client.sets("tags", values=str), "values="),
+]
+
+
+@pytest.mark.parametrize(("use", "text"), WRONG, ids=range(len(WRONG)))
+def test_what_cannot_be_is_refused_with_what_to_do(
+    use: Callable[[kvorum.Client], object], text: str, cluster: Cluster
+) -> None:
+    with kvorum.connect() as client:
+        client.sets("tags")["alice"].add("there")
+        with pytest.raises((kvorum.Refused, TypeError), match=text):
+            use(client)
+
+
+def test_the_command_line_reads_json_where_it_is_json(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str], tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:  # fmt: skip
+    monkeypatch.setattr(common_options, "Client", lambda *given, **named: cluster.client())
+
+    def run(*words: str, code: int = 0) -> str:
+        assert main.run(list(words)) == code
+        return capsys.readouterr().out.strip()
+
+    assert run("add", "dave", "book=2", 'pen="2"', "cup=a=b", "x=NaN", "--table", "carts")
+    assert run("delete", "dave", "x", "cup", "--table", "carts")
+    assert run("get", "dave", "--table", "carts") == '{"book": 2, "pen": "2"}'
+    assert json.loads(run("get", "dave", "--table", "carts", "--json"))["elements"]["book"] == 2
+    assert run("add", "dave", "5", "vip", "-t", "tags")
+    assert run("delete", "dave", "5", "-t", "tags")
+    assert run("get", "dave", "--table", "tags") == '["vip"]'
+    assert run("add", "dave", "-2", "-t", "views")
+    assert run("add", "dave", "5", "-t", "views")
+    assert run("get", "dave", "-t", "views") == "3"
+    assert run("delete", "dave", "-t", "views")
+    run("get", "dave", "-t", "views", code=3)
+    run("add", "dave", "five", "-t", "views", code=1)
+    run("add", "dave", "5", "6", "-t", "views", code=2)
+    run("add", "dave", "book", "--table", "carts", code=2)
+    run("add", "dave", "book", "--table", "none", code=3)
+    for table in ("carts", "tags"):
+        file = str(tmp_path / f"{table}.jsonl")
+        run("export", file, "--table", table, "--prefix", "dave")
+        run("delete", "dave", "--table", table)
+        run("import", file, "--table", table)
+        run("export", str(tmp_path / "carts.csv"), "--table", table, code=1)
+    assert run("get", "dave", "--table", "carts") == '{"book": 2, "pen": "2"}'
+    assert run("get", "dave", "--table", "tags") == '["vip"]'

@@ -1,0 +1,148 @@
+"""Connections that lead nowhere while both sides believe in them: suspended laptops, VPNs, NAT."""
+
+import msgspec
+import pytest
+
+from kvorum.client.core.connection_pool import NEXT_ADDRESS_AFTER
+from kvorum.client.core.node_connection import IDLE_AFTER, PROBE_PATIENCE, UPLOAD_PATIENCE
+from kvorum.client.ops.control_requests import ask_status
+from kvorum.client.ops.requests import MUTE_TIMEOUT, Put
+from kvorum.errors import NoNodeReachable
+from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
+from tests.support.fakes.scripted_session import ScriptedShell, error_of, everywhere
+
+GIVEN_UP = PROBE_PATIENCE + 100 * UPLOAD_PATIENCE  # after a probe, with little on its way
+
+
+@pytest.fixture
+def alone() -> ScriptedShell:
+    """A client of which all but one of the nodes are out of reach."""
+    world = ScriptedShell(given=1)
+    world.connect_alone()
+    return world
+
+
+def put_after_a_pause(world: ScriptedShell) -> Put:
+    world.pass_time(IDLE_AFTER)
+    return world.put()
+
+
+def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedShell) -> None:
+    first, second = put_after_a_pause(alone), alone.put()
+    (probe,) = alone.questions(1)
+    assert isinstance(probe, LocalQuery)
+    assert alone.asked(1) == []
+    alone.reply(1, TableAnswer(probe.request, []))
+    for asked in alone.asked(1):
+        alone.confirm(1, asked)
+    assert first.outcome()
+    assert second.outcome()
+
+
+def test_a_put_that_never_left_is_written_at_a_node_that_was_restarted(
+    alone: ScriptedShell,
+) -> None:
+    """A laptop wakes up, and the cluster was upgraded meanwhile: nothing is in doubt."""
+    put = put_after_a_pause(alone)
+    old = alone.channel(1)
+    alone.pass_time(GIVEN_UP)
+    alone.welcome(1, nonce=b"other")
+    assert old not in alone.ports
+    alone.confirm(1, alone.one_asked(1))
+    assert put.outcome()
+
+
+def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(alone: ScriptedShell) -> None:
+    put = alone.put()
+    lost = alone.one_asked(1)
+    alone.pass_time(MUTE_TIMEOUT + GIVEN_UP)
+    alone.welcome(1)
+    again = alone.one_asked(1)
+    assert (again.client, again.counter) == (lost.client, lost.counter)
+    assert again.first_sent == lost.first_sent
+    alone.confirm(1, again)
+    assert put.outcome()
+
+
+def test_a_get_after_a_pause_is_asked_at_once_and_again_on_a_new_connection(
+    alone: ScriptedShell,
+) -> None:
+    alone.pass_time(IDLE_AFTER)
+    get = alone.get()
+    alone.one_asked(1)
+    alone.pass_time(GIVEN_UP)
+    alone.welcome(1)
+    alone.show(1, alone.one_asked(1), [b"x"])
+    assert get.outcome().value == b"x"
+
+
+def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
+    world: ScriptedShell,
+) -> None:
+    put = put_after_a_pause(world)
+    first, second = world.owners_of(b"alice")[:2]
+    assert world.questions(first)
+    world.pass_time(PROBE_PATIENCE - 1)
+    (probe,) = world.questions(second)
+    world.reply(second, TableAnswer(getattr(probe, "request", 0), []))
+    world.confirm(second, world.one_asked(second))
+    assert put.outcome()
+
+
+def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: ScriptedShell) -> None:
+    """What this client knows, and its user's contexts, are of the one that is gone."""
+    alone.lose(1)
+    put = alone.put()
+    alone.welcome(1, cluster_id=b"cluster2")
+    assert isinstance(error_of(put), NoNodeReachable)
+    assert "connect anew" in str(put.error)
+    assert everywhere(alone) == []
+
+
+def test_a_names_next_address_is_tried_when_the_first_one_is_slow() -> None:
+    world = ScriptedShell()
+    world.session.start()
+    world.pass_time(NEXT_ADDRESS_AFTER)
+    assert world.hurried == [world.channel(member) for member in (1, 2, 3)]
+    for member in (1, 2, 3):
+        world.welcome(member)
+    world.pass_time(NEXT_ADDRESS_AFTER)
+    assert len(world.hurried) == 3
+
+
+def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
+    world = ScriptedShell()
+    world.connect_all()
+    world.lose(3)
+    *stayed, moved = world.topology.members
+    members = (*stayed, msgspec.structs.replace(moved, port=7409))
+    world.topology = msgspec.structs.replace(world.topology, epoch=2, members=members)
+    world.lose(1)
+    world.pass_time(0)
+    world.welcome(1)
+    world.tell_topology(1)
+    world.submitted(ask_status(3))
+    assert world.is_open(9)
+
+
+@pytest.mark.parametrize("is_there", [True, False])
+def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
+    is_there: bool,
+) -> None:
+    """It has just moved, or its port is mapped to another one; and another node greets first."""
+    world = ScriptedShell()
+    *stayed, moved = world.topology.members
+    members = (*stayed, msgspec.structs.replace(moved, port=7409))
+    world.topology = msgspec.structs.replace(world.topology, members=members)
+    world.session.start()
+    world.welcome(1)
+    world.tell_topology(1)
+    ask = world.submitted(ask_status(3))
+    world.refuse(9)
+    assert not ask.done
+    if is_there:
+        world.welcome(3)
+        assert [type(each) for each in world.questions(3)] == [StatusQuery]
+    else:
+        world.refuse(3)
+        assert isinstance(error_of(ask), NoNodeReachable)

@@ -1,0 +1,119 @@
+"""Clients follow topologies by the rule of nodes where regions were given up as lost."""
+
+import msgspec
+
+from kvorum.client.ops.control_requests import ask_topology
+from kvorum.errors import QUORUM_NOT_MET
+from kvorum.features.rebalancing.transitions import recovered, succeed
+from kvorum.model.cluster.lost_regions import GIVEN_UP, line_of
+from kvorum.model.cluster.topology import REGIONS_FORMAT, Topology, encode_topology
+from kvorum.wire.codec import decode_hello
+from kvorum.wire.messages import TopologyAnswer
+from tests.support.fakes.scripted_session import CLUSTER_ID, SECOND, ScriptedShell, only
+from tests.support.members import some_topology
+
+TWO = some_topology(3, 3, partitions=8, regions=("eu", "us"))  # a and c in eu, b in us
+
+
+def without(region: str) -> Topology:
+    """The next topology of those who have given up a region."""
+    members = [
+        msgspec.structs.replace(member, state="lost" if member.region == region else "")
+        for member in TWO.members
+    ]
+    return succeed(TWO, 1, members) if region == "us" else recovered(TWO, 2, members)
+
+
+def connected() -> ScriptedShell:
+    """A client of all three nodes, which knows the topology before anybody was given up."""
+    world = ScriptedShell(3)
+    world.topology = TWO
+    world.connect_all()
+    return world
+
+
+def hear(world: ScriptedShell, topology: Topology) -> None:
+    """Have the client ask for the topology, and a node answer with this one."""
+    world.session.submit(ask_topology())
+    member, question = world.one_question()
+    world.reply(member, TopologyAnswer(question.request, encode_topology(topology)))
+
+
+def test_a_client_leaves_a_region_that_was_given_up() -> None:
+    world = connected()
+    hear(world, without("us"))
+    world.pass_time(0)
+    assert world.session.routes.removals == ("us",)
+    # All are greeted anew; one of them has yet to hear of it.
+    for member, line in ((1, b"us/"), (2, b""), (3, b"us/")):
+        world.welcome(member, cluster_id=CLUSTER_ID + line)
+    assert [each.member for each in world.session.routes.contacts if each.ready] == [1, 3]
+
+
+def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated() -> None:
+    """The client's Hello left before the client knew that a region was declared lost."""
+    world = ScriptedShell(3)
+    world.topology = without("us")
+    world.session.start()
+    world.session.on_opened(world.channel(3))
+    hello = decode_hello(world.unread[world.channel(3)][0])
+    # Nodes list the lost regions only for a client that says it knows regions.
+    line = CLUSTER_ID + (b"us/" if hello.topology_format >= REGIONS_FORMAT else b"")
+    world.welcome(1, cluster_id=line)
+    world.tell_topology(1)
+    world.pass_time(0)
+    world.welcome(3, cluster_id=line)
+    assert [each.member for each in world.session.routes.contacts if each.ready] == [1, 3]
+
+
+def test_a_wanted_region_that_was_declared_lost_gives_a_warning_and_no_error() -> None:
+    world = connected()
+    routes = world.session.routes
+    routes.wanted_region = "us"
+    hear(world, without("us"))
+    assert routes.region == "eu"
+    assert "'us' was declared lost, so requests go to eu" in routes.region_problem()
+
+
+def test_what_is_open_at_nodes_that_go_on_is_not_disturbed() -> None:
+    """They were greeted before the client knew that there is anything to compare."""
+    world = connected()
+    put = world.put()
+    member, asked = only(world)
+    assert member != 2
+    hear(world, without("us"))
+    world.pass_time(SECOND // 100)
+    world.confirm(member, asked)
+    assert put.error is None
+    assert put.done
+
+
+def test_of_two_sides_it_stays_with_the_one_that_it_has_learned_first() -> None:
+    world = connected()
+    eu, us = without("us"), without("eu")
+    assert us.epoch > eu.epoch
+    hear(world, eu)
+    routes = world.session.routes
+    routes.learn(us)
+    assert routes.removals == ("us",)
+    assert routes.problem_with(line_of(eu)) == ""
+    assert "without us: these are two clusters now" in routes.problem_with(line_of(us))
+    assert "has yet to hear that us was given up as lost" in routes.problem_with(line_of(TWO))
+
+
+def test_a_client_goes_to_others_where_its_own_region_stands_still() -> None:
+    """Its addresses may be those of both, and the ones that were given up may greet first."""
+    world = connected()
+    assert world.session.routes.region == "eu"
+    for attempt in range(3):
+        put = world.put()
+        for _ in range(3):
+            member, asked = only(world)
+            if member == 2:
+                break
+            assert attempt == 0  # Later on, nobody is asked in vain.
+            text = f"{GIVEN_UP} by us. This node serves nobody"
+            world.refuse_request(member, asked.number, QUORUM_NOT_MET, text)
+        world.confirm(2, asked)
+        assert put.error is None
+        assert put.done

@@ -1,0 +1,186 @@
+"""Clients stay in their region, and leave it only while nobody there answers."""
+
+import pytest
+
+from kvorum.client.core.routing import REGION_GRACE
+from kvorum.client.core.session import Session
+from kvorum.client.net.addresses import Address
+from kvorum.client.ops.control_requests import ask_topology
+from kvorum.client.ops.requests import MUTE_TIMEOUT, make_get
+from kvorum.errors import QUORUM_NOT_MET, UNKNOWN_TABLE, BadRequest, QuorumNotMet
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import encode_topology
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import ControlRefused, TopologyAnswer
+from tests.support.fakes.scripted_session import (
+    CLIENT_ID,
+    SECOND,
+    ScriptedShell,
+    error_of,
+    everywhere,
+    only,
+)
+from tests.support.members import next_epoch, some_topology
+
+KEYS = "abcdefgh"
+NEAR, FAR = (1, 3), 2  # Members are in eu and us in turn.
+
+
+def in_two_regions(first: int = 1, given: int = 3) -> ScriptedShell:
+    """A client that member ``first`` has greeted first."""
+    world = ScriptedShell(given)
+    world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
+    world.ring = Ring(world.topology, first)
+    world.session.start()
+    world.welcome(first)
+    world.tell_topology(first)
+    for member in (1, 2, 3):
+        if member != first and world.is_open(member):
+            world.welcome(member)
+    return world
+
+
+def started(addresses: list[Address], first: int, region: str = "") -> ScriptedShell:
+    """A client of these addresses that only member ``first`` has greeted so far."""
+    world = ScriptedShell()
+    world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
+    world.session = Session(world, addresses, CLIENT_ID)
+    world.session.routes.wanted_region = region
+    world.session.start()
+    world.welcome(first)
+    world.tell_topology(first)
+    return world
+
+
+def listed(member: int) -> Address:
+    return Address("127.0.0.1", 7400 + member)
+
+
+def alias(member: int) -> Address:
+    """An address of a member that the topology does not have."""
+    return Address("db.example", 7400 + member)
+
+
+@pytest.mark.parametrize("first", [1, FAR])
+def test_requests_go_to_the_region_of_the_first_address_whoever_greets_first(first: int) -> None:
+    world = in_two_regions(first)
+    world.ring = Ring(world.topology, 1)
+    for key in KEYS:
+        world.get(key)
+        assert only(world)[0] == world.owners_of(key.encode())[0]
+        world.put(key)
+        assert only(world)[0] in NEAR
+
+
+@pytest.mark.parametrize("address", [listed(1), alias(1)])
+def test_the_first_write_waits_briefly_for_the_first_address(address: Address) -> None:
+    world = started([address, listed(FAR)], first=FAR)
+    world.put()
+    world.pass_time(REGION_GRACE // 2)
+    assert everywhere(world) == []
+    world.welcome(1)
+    assert only(world)[0] == 1
+
+
+@pytest.mark.parametrize("address", [listed(1), alias(1)])
+def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address: Address) -> None:
+    world = started([address, listed(FAR)], first=FAR)
+    put = world.put()
+    world.pass_time(REGION_GRACE)
+    (probe,) = world.questions(FAR)  # The connection has been idle meanwhile.
+    world.reply(FAR, ControlRefused(probe.request, UNKNOWN_TABLE, "no such table"))
+    world.confirm(FAR, world.one_asked(FAR))
+    assert put.outcome()
+    world.welcome(1)
+    assert world.session.routes.region == "eu"
+    world.get()
+    assert only(world)[0] == 1
+
+
+def test_waiting_for_the_region_leaves_time_for_a_short_timeout() -> None:
+    world = started([listed(1), listed(FAR)], first=FAR)
+    get = make_get("default", "alice", b"", None, None)
+    get.timeout = REGION_GRACE // 2
+    world.session.submit(get)
+    world.pass_time(get.timeout // 4)
+    assert only(world)[0] == FAR
+
+
+def test_a_named_region_is_used_although_no_given_address_is_in_it() -> None:
+    world = started([listed(1)], first=1, region="us")
+    assert world.session.routes.region_problem() == ""
+    world.put()
+    assert everywhere(world) == []
+    world.welcome(FAR)
+    assert only(world)[0] == FAR
+
+
+def test_an_unknown_region_is_refused_with_the_known_ones() -> None:
+    world = started([listed(1)], first=1, region="asia")
+    with pytest.raises(BadRequest, match="no region 'asia': it has eu, us"):
+        world.session.routes.region_problem()
+
+
+def test_the_session_of_a_forked_process_keeps_the_region_of_an_alias() -> None:
+    addresses = [alias(FAR), listed(1)]
+    parent = started(addresses, first=FAR)
+    child = Session(ScriptedShell(), addresses, b"client-2")
+    child.know(parent.session)
+    assert child.routes.region == "us"
+
+
+def test_a_client_stays_where_nodes_answer_though_with_refusals() -> None:
+    world = in_two_regions()
+    put = world.put()
+    asked = []
+    while not put.done:
+        member, request = only(world)
+        asked.append(member)
+        world.refuse_request(member, request.number, QUORUM_NOT_MET)
+        world.pass_time(SECOND // 10)
+    assert isinstance(error_of(put), QuorumNotMet)
+    assert set(asked) == {*NEAR}
+
+
+def test_a_client_leaves_its_region_while_nobody_there_is_reached() -> None:
+    world = in_two_regions(given=1)
+    for member in NEAR:
+        if world.is_open(member):
+            world.lose(member)
+    get = world.get()
+    for member in NEAR:
+        world.refuse(member)
+    world.welcome(FAR)
+    world.show(FAR, world.one_asked(FAR), [b"x"])
+    assert get.outcome().value == b"x"
+    world.pass_time(3 * SECOND)
+    world.welcome(1)
+    world.get()
+    assert only(world)[0] == 1, "it does not come back"
+
+
+def test_a_client_leaves_a_region_that_has_gone_mute() -> None:
+    world = in_two_regions(given=1)
+    get = world.get()
+    assert only(world)[0] == 1
+    world.pass_time(MUTE_TIMEOUT)
+    assert world.is_open(FAR), "nobody connects to the other region"
+    world.welcome(FAR)
+    world.pass_time(SECOND)
+    world.show(FAR, world.asked(FAR)[-1], [b"x"])
+    assert get.outcome().value == b"x"
+
+
+def test_an_answer_may_end_the_connection_on_which_it_came() -> None:
+    """Its node was welcomed before a region was given up, as the answer before has told."""
+    world = in_two_regions(given=1)
+    questions = [ask_topology(), ask_topology()]
+    for each in questions:
+        world.session.submit(each)
+    world.topology = next_epoch(world.topology, removals=("africa",))
+    told = [
+        encode(TopologyAnswer(each.number, encode_topology(world.topology))) for each in questions
+    ]
+    for answer in told:
+        world.deliver(1, answer)
+    assert [each.error for each in questions] == [None, None]

@@ -1,0 +1,199 @@
+"""Which node a request goes to, and how the session learns of the nodes."""
+
+import msgspec
+
+from kvorum.client.ops.control_requests import ask_change, ask_join, ask_status
+from kvorum.errors import NoNodeReachable
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Member, encode_topology
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
+from kvorum.wire.client_frames import get_ok_frame
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import (
+    StatusQuery,
+    TableAnswer,
+    TopologyAnswer,
+    TopologyNews,
+    TopologyQuery,
+)
+from kvorum.wire.messages.membership_changes import JoinAnswer, MemberChanged
+from tests.support.fakes.scripted_session import SECOND, ScriptedShell, error_of, only
+from tests.support.members import some_topology
+
+ZONES = ("north", "south", "west")
+
+
+def test_a_request_goes_to_the_first_owner_of_its_key(world: ScriptedShell) -> None:
+    for key in (b"alice", b"bob", b"carol", b"dave", b"erin"):
+        world.get(key.decode())
+        member, asked = only(world)
+        assert member == world.owners_of(key)[0]
+        assert asked.key == key
+
+
+def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
+    world: ScriptedShell,
+) -> None:
+    seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
+    world.session.tables.learn_from(TableAnswer(0, [seats]))
+    first, second, third = world.owners_of(b"alice", seats.id)
+
+    def get(asked_first: int, coordinator: int) -> None:
+        """Let one node pass a get on to another one."""
+        world.get(table="seats")
+        member, asked = only(world)
+        assert member == asked_first
+        world.deliver(member, get_ok_frame(asked.number, 0, coordinator, b"", b"", 0, b""))
+
+    get(first, second)
+    get(second, second)
+    get(second, third)
+    world.lose(third)
+    get(first, first)
+
+
+def in_zone(zone: str) -> ScriptedShell:
+    """A client in a zone, connected to three nodes, which are in those zones in turn."""
+    world = ScriptedShell()
+    world.topology = some_topology(3, 3, partitions=8, zones=ZONES)
+    world.ring = Ring(world.topology)
+    world.session.routes.zone = zone
+    world.connect_all()
+    return world
+
+
+def test_gets_go_to_the_owner_in_the_clients_zone_and_puts_to_the_first_one() -> None:
+    world = in_zone("west")
+    firsts = set()
+    for key in "abcdefgh":
+        world.get(key)
+        assert only(world)[0] == 3
+        world.put(key)
+        first = world.owners_of(key.encode())[0]
+        assert only(world)[0] == first
+        firsts.add(first)
+    assert firsts == {1, 2, 3}
+
+
+def test_gets_in_an_atomic_table_go_to_whoever_leads_not_to_the_nearest() -> None:
+    world = in_zone("west")
+    seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
+    world.session.tables.learn_from(TableAnswer(0, [seats]))
+    for key in "abcdefgh":
+        world.get(key, table="seats")
+        assert only(world)[0] == world.owners_of(key.encode(), seats.id)[0]
+
+
+def test_a_get_leaves_the_zone_if_its_owner_does_not_answer() -> None:
+    world = in_zone("west")
+    others = [owner for owner in world.owners_of(b"alice") if owner != 3]
+    world.lose(3)
+    world.get()
+    assert only(world)[0] == others[0]
+
+
+def test_gets_follow_the_nodes_to_other_zones() -> None:
+    world = in_zone("west")
+    members = tuple(
+        msgspec.structs.replace(member, zone=zone)
+        for member, zone in zip(world.topology.members, ("west", "north", "south"), strict=True)
+    )
+    world.session.routes.learn(msgspec.structs.replace(world.topology, epoch=2, members=members))
+    world.get()
+    assert only(world)[0] == 1
+
+
+def test_a_zone_without_nodes_is_told_with_those_that_there_are() -> None:
+    world = in_zone("nroth")
+    problem = world.session.routes.zone_problem()
+    assert "zone 'nroth': there are north, south, west" in problem
+    world.get()
+    assert only(world)[0] == world.owners_of(b"alice")[0]
+
+
+def test_requests_are_answered_by_their_numbers_in_any_order(world: ScriptedShell) -> None:
+    first, second = world.get("alice"), world.get("alice")
+    member = world.owners_of(b"alice")[0]
+    one, two = world.asked(member)
+    world.show(member, two, [b"2"])
+    assert not first.done
+    world.show(member, one, [b"1"])
+    assert first.outcome().value == b"1"
+    assert second.outcome().value == b"2"
+
+
+def test_the_topology_is_asked_for_once_a_second_however_often_it_changes(
+    world: ScriptedShell,
+) -> None:
+    asked = []
+    for epoch in range(2, 42):
+        world.topology = msgspec.structs.replace(world.topology, epoch=epoch)
+        for member in (1, 2, 3):
+            world.deliver(member, encode(TopologyNews(0, epoch)))
+        questions = {member: world.questions(member) for member in (1, 2, 3)}
+        for member in [member for member, some in questions.items() if some]:
+            (question,) = questions[member]
+            assert isinstance(question, TopologyQuery)
+            asked.append(epoch)
+            document = encode_topology(world.topology)
+            world.deliver(member, encode(TopologyAnswer(question.request, document)))
+        world.pass_time(SECOND // 10)
+    assert len(asked) in (4, 5)
+    world.pass_time(SECOND)
+    assert any(world.questions(member) for member in (1, 2, 3)), "the last one is never learned"
+
+
+def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedShell) -> None:
+    newcomer = Member(4, "d", "127.0.0.1", 7404)
+    members = (*world.topology.members, newcomer)
+    world.topology = msgspec.structs.replace(world.topology, epoch=2, members=members)
+    join = world.submitted(ask_join("d", "127.0.0.1:7404", "", 1, 0))
+    member, question = world.one_question()
+    document = encode_topology(world.topology)
+    world.reply(member, JoinAnswer(question.request, newcomer.id, document))
+    assert join.outcome().member == newcomer.id
+    assert world.session.routes.member_named("d") == newcomer
+    world.submitted(ask_change("d", "leave", "", None, None, False))
+    member, question = world.one_question()
+    world.reply(member, MemberChanged(question.request, 3))
+    world.pass_time(SECOND)
+    asked = [question for member in (1, 2, 3) for question in world.questions(member)]
+    assert any(isinstance(question, TopologyQuery) for question in asked), "no node has told of it"
+
+
+def test_a_lost_connection_is_opened_again_ever_more_slowly(world: ScriptedShell) -> None:
+    world.lose(1)
+    world.pass_time(0)
+    assert world.is_open(1)
+    tries = 0
+    for _ in range(1000):
+        if world.is_open(1):
+            tries += 1
+            world.refuse(1)
+        world.pass_time(SECOND // 100)
+    assert 8 <= tries <= 15
+    world.pass_time(2 * SECOND)
+    world.welcome(1)
+    member = world.owners_of(b"alice")[0]
+    world.get()
+    assert only(world)[0] == member
+
+
+def test_contexts_are_passed_on_and_never_added(world: ScriptedShell) -> None:
+    get = world.get()
+    member, asked = only(world)
+    world.show(member, asked, [b"x"])
+    assert get.outcome().context == b"context"
+    world.put()
+    assert only(world)[1].context == b""
+
+
+def test_a_status_is_asked_of_its_member_alone(world: ScriptedShell) -> None:
+    ask = world.submitted(ask_status(3))
+    (question,) = world.questions(3)
+    assert isinstance(question, StatusQuery)
+    world.lose(3)
+    world.refuse(3)
+    assert "127.0.0.1:7403: Connection refused" in str(error_of(ask))
+    assert isinstance(ask.error, NoNodeReachable)

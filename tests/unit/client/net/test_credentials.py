@@ -1,0 +1,125 @@
+"""What a client is told of a cluster: addresses, whether it speaks TLS, and whom it trusts."""
+
+from pathlib import Path
+
+import pytest
+
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.credentials import Login, login_url, pem_of, read_login
+from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
+from kvorum.server.tls.certificates import new_cluster
+
+CA = b"\x30\x82\x01\x02" + bytes(range(256)) + b"\xfb\xff"  # with + and / in Base64
+KEY = "r6ldofyq0-_" + 16 * "K"
+
+
+def test_one_text_has_the_nodes_and_the_ca() -> None:
+    url = login_url("a:1,[::1]:2", CA)
+    wanted = Login([Address("a", 1), Address("::1", 2)], True, CA)
+    assert read_login(url) == read_login([url]) == read_login(f'"{url}"\r') == wanted
+    assert read_login(login_url("a:1", CA, "shop.1", KEY)) == Login(
+        [Address("a", 1)], True, CA, "shop.1", KEY
+    )
+    assert read_login("kvorum://a:1") == Login([Address("a", 1)], True, b"")
+
+
+def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
+    file = tmp_path / "ca.pem"
+    file.write_text("a remark\n" + pem_of(CA) + pem_of(b"\x04\x04next"))
+    assert read_login("a:1", str(file)) == Login([Address("a", 1)], True, CA + b"\x04\x04next")
+    assert read_login("a:1") == Login([Address("a", 1)])
+    file.write_text("nothing")
+    with pytest.raises(SettingsInvalid, match="has no certificate: name the"):
+        read_login("a:1", str(file))
+    with pytest.raises(SettingsInvalid, match="No such file"):
+        read_login("a:1", str(tmp_path / "b.pem"))
+
+
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [
+        (["a:1", "kvorum://b:1"], "give it alone"),
+        ("a:1,kvorum://b:1", "without kvorum://"),
+        ("kvorum://a:1/?ca=MII*", "damaged"),
+        ("kvorum://a:1/?cert=MIIB", "ends with"),
+        ("kvorum://:secret@a:1/", "NAME:KEY"),
+        ("kvorum://name:secret@a:1/", "copied"),
+        (f"kvorum://name:{KEY}@a:x/", "the port"),
+        ("kvorum://name:secret", "copied"),
+        ("name:secret@a:1/?ca=MIIB", "kvorum://"),
+        ("a:1/?ca=MIIB", "kvorum://"),
+        ("name:secret@a:1", "kvorum://"),
+        ("b:1,http://name:secret@a:1", "without http://"),
+    ],
+)
+def test_what_is_wrong_is_said_without_quoting_a_secret(given: str | list[str], told: str) -> None:
+    with pytest.raises(BadRequest, match=told) as refused:
+        read_login(given)
+    assert "secret" not in str(refused.value)
+
+
+def read_or_refuse(given: str, file: Path | None = None) -> Login | str:
+    """What a text comes to, or the error."""
+    try:
+        return read_login(given, str(file or ""))
+    except KvorumError as refused:
+        return str(refused)
+
+
+def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -> None:
+    url = login_url("a:1,b:2", CA, "shop.1", KEY)
+    for length in range(url.index(KEY), len(url)):
+        read = read_or_refuse(url[:length])
+        if isinstance(read, str):
+            assert "was all of it copied?" in read
+            assert KEY[:4] not in read
+        else:  # It may be for nodes whose CA the system trusts.
+            assert not read.ca
+            assert length <= url.index("?")
+
+
+def test_a_login_is_read_as_terminals_and_mails_break_it() -> None:
+    url = login_url("a:1,b:2", CA, "shop.1", KEY)
+    for text in (
+        "\r\n".join(url[start : start + 60] for start in range(0, len(url), 60)),
+        "\n  ".join(url[start : start + 7] for start in range(0, len(url), 7)),
+        f"<{url}>\n",
+        f'"{url}',
+        url.replace("?ca=MII", "?ca=MII "),
+    ):
+        assert read_login(text) == read_login(url)
+
+
+def test_a_file_is_read_as_secret_stores_and_editors_write_it(tmp_path: Path) -> None:
+    file, text = tmp_path / "ca.pem", pem_of(CA) + pem_of(CA[:-1] + b"x")
+    for copied in (
+        text.replace("\n", "\r\n").encode(),
+        text.replace("\n", "\\n").encode(),
+        text.replace("\n", " ").encode(),
+        text.replace("\n", "\n    ").encode("utf-16"),
+        f'"{text}"'.encode(),
+        text[:-2].encode(),
+        text[: text.rindex("-----END")].rstrip("=\n").encode(),
+        text[1:].encode(),
+    ):
+        file.write_bytes(copied)
+        assert read_login("a:1", str(file)).ca == CA + CA[:-1] + b"x"
+
+
+def test_wherever_a_file_is_cut_short_the_error_asks_whether_all_was_copied(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.pem"
+    whole = new_cluster().encode().decode()
+    file.write_text(whole)
+    owner = read_login("a:1", str(file))
+    other_blocks = whole.index("-----BEGIN PRIVATE")
+    for start, end in [(0, end) for end in range(1, len(whole))] + [
+        (start, len(whole)) for start in range(1, other_blocks)
+    ]:
+        file.write_text(whole[start:end])
+        read = read_or_refuse("a:1", file)
+        if isinstance(read, str):
+            assert "was all of it copied?" in read or "CERT" not in whole[start:end]
+        elif "PRIVATE" in whole[start:end]:
+            assert read == owner
+        else:  # The CA alone is a ca.pem.
+            assert (read.ca, read.key) == (owner.ca, "")

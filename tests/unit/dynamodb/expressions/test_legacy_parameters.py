@@ -1,0 +1,141 @@
+"""The older parameters mean the same as the expressions that have replaced them."""
+
+from typing import Any
+
+import pytest
+
+from kvorum.dynamodb.expressions import legacy_parameters
+from kvorum.dynamodb.expressions.key_conditions import KeyRange
+from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
+from tests.support.fakes.dynamodb import refusal
+
+ONE, TWO, X = {"N": "1"}, {"N": "2"}, {"S": "x"}
+TAGS: dict[str, Any] = {"SS": ["a", "b"]}
+ITEM: dict[str, Any] = {"n": ONE, "s": {"S": "xyz"}, "tags": TAGS, "l": {"L": [ONE]}, "a.b": TWO}
+NUMBERS = KeySchema((KeyAttribute("p", "N"),), (KeyAttribute("s", "N"),))
+INVALID = "One or more parameter values were invalid: "
+
+
+def condition(operator: str, *values: Any) -> dict[str, Any]:
+    return {"ComparisonOperator": operator, "AttributeValueList": list(values)}
+
+
+HOLDS: list[tuple[str, dict[str, Any], bool]] = [
+    ("n", condition("EQ", ONE), True),
+    ("n", condition("NE", TWO), True),
+    ("absent", condition("NE", TWO), True),
+    ("n", condition("LT", TWO), True),
+    ("n", condition("GE", TWO), False),
+    ("n", condition("BETWEEN", ONE, TWO), True),
+    ("n", condition("IN", TWO, ONE), True),
+    ("absent", condition("NULL"), True),
+    ("a.b", condition("NOT_NULL"), True),
+    ("s", condition("CONTAINS", X), True),
+    ("s", condition("NOT_CONTAINS", X), False),
+    ("absent", condition("NOT_CONTAINS", X), False),
+    ("s", condition("BEGINS_WITH", X), True),
+]
+
+
+@pytest.mark.parametrize(("name", "test", "expected"), HOLDS)
+def test_a_filter_compares_attributes(name: str, test: dict[str, Any], expected: bool) -> None:
+    found = legacy_parameters.filter_condition({name: test}, None)
+    assert found.holds(ITEM) is expected
+    assert found.attributes == [name]
+
+
+def test_conditions_are_joined_by_the_operator() -> None:
+    expected: dict[str, Any] = {"n": {"Value": ONE}, "s": {"Exists": False}}
+    assert legacy_parameters.expected_condition(expected, "OR").holds(ITEM)
+    assert not legacy_parameters.expected_condition(expected, None).holds(ITEM)
+    assert legacy_parameters.expected_condition({}, None).holds(ITEM)
+
+
+NOT_EXPECTED: list[tuple[dict[str, Any], str]] = [
+    ({}, "Value must be provided when Exists is null for Attribute: a"),
+    ({"Exists": True}, "Value must be provided when Exists is true for Attribute: a"),
+    ({"Exists": False, "Value": ONE}, "Value cannot be used when Exists is false for Attribute: a"),
+    (
+        {"Exists": True, **condition("EQ", ONE)},
+        "Exists and ComparisonOperator cannot be used together for Attribute: a",
+    ),
+    (
+        {"AttributeValueList": [ONE]},
+        "AttributeValueList can only be used with a ComparisonOperator for Attribute: a",
+    ),
+    (
+        condition("CONTAINS", X, X),
+        "Invalid number of argument(s) for the CONTAINS ComparisonOperator",
+    ),
+    (condition("IN", X, ONE), "AttributeValues inside AttributeValueList must be of same type"),
+    (
+        condition("BEGINS_WITH", ONE),
+        "ComparisonOperator BEGINS_WITH is not valid for N AttributeValue type",
+    ),
+]
+
+
+@pytest.mark.parametrize(("expected", "message"), NOT_EXPECTED)
+def test_wrong_expectations_are_refused(expected: dict[str, Any], message: str) -> None:
+    assert refusal(legacy_parameters.expected_condition, {"a": expected}, None) == INVALID + message
+
+
+def test_key_conditions_are_ranges() -> None:
+    conditions = {"p": condition("EQ", ONE), "s": condition("GT", TWO)}
+    found = legacy_parameters.key_condition(conditions).range(NUMBERS)
+    assert found == KeyRange([ONE], low=TWO, low_included=False)
+    assert refusal(legacy_parameters.key_condition, {"p": condition("NE", ONE)}) == (
+        "Attempted conditional constraint is not an indexable operation"
+    )
+
+
+def test_attribute_updates_change_whole_attributes() -> None:
+    update = legacy_parameters.attribute_updates(
+        {
+            "a.b": {"Value": X},
+            "n": {"Action": "ADD", "Value": TWO},
+            "l": {"Action": "ADD", "Value": {"L": [TWO]}},
+            "tags": {"Action": "DELETE", "Value": {"SS": ["a"]}},
+            "s": {"Action": "DELETE"},
+        }
+    )
+    assert update.apply(ITEM) == {
+        "a.b": X, "n": {"N": "3"}, "l": {"L": [ONE, TWO]}, "tags": {"SS": ["b"]}
+    }  # fmt: skip
+    assert refusal(update.apply, {"n": X}) == "Type mismatch for attribute to update"
+
+
+WRONG_UPDATES: list[tuple[dict[str, Any], str]] = [
+    ({"Action": "ADD"}, "Only DELETE action is allowed when no attribute value is specified"),
+    ({"Action": "ADD", "Value": X}, "ADD action is not supported for the type S"),
+    (
+        {"Action": "DELETE", "Value": X},
+        "DELETE action with value is not supported for the type S",
+    ),
+]
+
+
+@pytest.mark.parametrize(("update", "message"), WRONG_UPDATES)
+def test_wrong_attribute_updates_are_refused(update: dict[str, Any], message: str) -> None:
+    assert refusal(legacy_parameters.attribute_updates, {"a": update}) == INVALID + message
+
+
+def test_no_parameter_takes_a_name_that_no_attribute_has() -> None:
+    name = "x" * 65_536
+    for call, given in (
+        (legacy_parameters.attributes_to_get, [name]),
+        (legacy_parameters.attribute_updates, {name: {"Value": ONE}}),
+    ):
+        assert refusal(call, given).startswith("Attribute name is too large")
+    for call, wanted in (
+        (legacy_parameters.expected_condition, {"Exists": False}),
+        (legacy_parameters.filter_condition, condition("NULL")),
+    ):
+        assert refusal(call, {name: wanted}, None).startswith("Attribute name is too large")
+
+
+def test_attributes_to_get_are_names_and_not_paths() -> None:
+    assert legacy_parameters.attributes_to_get(["a.b", "absent"]).of(ITEM) == {"a.b": TWO}
+    assert refusal(legacy_parameters.attributes_to_get, ["a", "a"]) == (
+        f"{INVALID}Duplicate value in attribute name: a"
+    )

@@ -1,0 +1,359 @@
+"""Transactions by DynamoDB's API: all or none, in one moment, whoever dies in between."""
+
+import json
+from random import Random
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.items import transactions
+from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.schema import attribute_values
+from kvorum.dynamodb.schema.attribute_values import SETS
+from tests.support.fakes.dynamodb import DynamoNode, index, table
+from tests.support.fakes.http_node import Client, parse_replies, request
+
+ACCOUNTS = 4
+BALANCE = 100
+
+
+def create(client: Any) -> None:
+    stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+    indexes = [index("by-n", "n")]
+    client.create_table(
+        **table("bank", "id", "n:N", GlobalSecondaryIndexes=indexes, StreamSpecification=stream)
+    )
+    for number in range(ACCOUNTS):
+        client.put_item(TableName="bank", Item=account(number) | {"n": {"N": str(BALANCE)}})
+
+
+@pytest.fixture
+def client() -> Any:
+    """A client of a node with a bank."""
+    client = DynamoNode().boto3()
+    create(client)
+    return client
+
+
+def account(number: int) -> dict[str, Any]:
+    return {"id": {"S": f"account {number}"}}
+
+
+def change(number: int, by: int) -> dict[str, Any]:
+    update = {
+        "TableName": "bank", "Key": account(number), "UpdateExpression": "ADD n :by",
+        "ConditionExpression": "n >= :least",
+        "ExpressionAttributeValues": {":by": {"N": str(by)}, ":least": {"N": str(max(0, -by))}},
+    }  # fmt: skip
+    return {"Update": update}
+
+
+def replayed(node: DynamoNode) -> list[dict[str, Any]]:
+    """Return the items that the records of the only stream make, each on top of the one before.
+
+    A reader may have to end a transaction first, and is told of it a moment later.
+    """
+    streams = node.boto3("dynamodbstreams")
+    arn = streams.list_streams()["Streams"][0]["StreamArn"]
+    items: dict[str, dict[str, Any]] = {}
+    for shard in streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]:
+        iterator = streams.get_shard_iterator(
+            StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON"
+        )["ShardIterator"]
+        is_last = False
+        while True:
+            answer = streams.get_records(ShardIterator=iterator)
+            if is_last and not answer["Records"]:
+                break
+            is_last = not answer["Records"]
+            node.pass_time(1_000_000)
+            for record in [each["dynamodb"] for each in answer["Records"]]:
+                key = record["Keys"]["id"]["S"]
+                assert items.pop(key, None) == record.get("OldImage")
+                if "NewImage" in record:
+                    items[key] = record["NewImage"]
+            iterator = answer["NextShardIterator"]
+    return list(items.values())
+
+
+def test_all_or_none(client: Any) -> None:
+    unused = {"TableName": "bank", "ExpressionAttributeNames": {"#n": "n"}}  # without expressions
+    put = {"Put": unused | {"Item": account(9) | {"n": {"N": "7"}}}}
+    client.transact_write_items(TransactItems=[change(0, -30), change(1, 30), put])
+    with pytest.raises(ClientError) as failure:
+        client.transact_write_items(TransactItems=[change(0, 80), change(1, -200), put])
+    assert "specific reasons [None, ConditionalCheckFailed, None]" in str(failure.value)
+    reasons = failure.value.response["CancellationReasons"]
+    assert [reason["Code"] for reason in reasons] == ["None", "ConditionalCheckFailed", "None"]
+    gets = [{"Get": unused | {"Key": account(number)}} for number in (0, 1, 9, 10)]
+    found = client.transact_get_items(TransactItems=gets)["Responses"]
+    assert [each["Item"]["n"]["N"] for each in found[:3]] == ["70", "130", "7"]
+    assert found[3] == {}
+    same = {"TransactItems": [change(0, 1)], "ClientRequestToken": "once"}
+    client.transact_write_items(**same)
+    client.transact_write_items(**same)
+    assert client.get_item(TableName="bank", Key=account(0))["Item"]["n"] == {"N": "71"}
+    with pytest.raises(ClientError, match="same client token"):
+        client.transact_write_items(TransactItems=[change(0, 2)], ClientRequestToken="once")
+    with pytest.raises(ClientError, match="cannot include multiple operations on one item"):
+        client.transact_write_items(TransactItems=[change(0, 1), change(0, 2)])
+
+
+def shuffled(part: Any) -> Any:
+    """Return JSON that means the same: members of objects and sets come in another order."""
+    if isinstance(part, dict):
+        members = [(name, shuffled(each)) for name, each in reversed(part.items())]
+        return {name: each[::-1] if name in SETS else each for name, each in members}
+    return [shuffled(each) for each in part] if isinstance(part, list) else part
+
+
+@pytest.mark.parametrize("older", [None, 0, 1], ids=["shuffled", "older first", "older then"])
+def test_a_repeated_token_is_known_in_any_form_of_its_contents(
+    older: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = DynamoNode()
+    create(node.boto3())
+    if older is not None:  # The cluster has a node of an older version, which is asked, too.
+        node.one.node.abilities.any_row[node.one.node.me] = False
+    sets = {"tags": {"SS": ["b", "a"]}, "sizes": {"NS": ["10", "9.0"]}}
+    more = sets | {"m": {"M": {"x": {"N": "1"}, "a": {"S": ""}}}}
+    items = [change(0, -30), {"Put": {"TableName": "bank", "Item": account(9) | more}}]
+    statement = "UPDATE bank SET n = n + 1, m = ? WHERE id = 'account 1'"
+    for operation, contents in (
+        ("TransactWriteItems", {"TransactItems": items}),
+        ("ExecuteTransaction", {
+            "TransactStatements": [{"Statement": statement, "Parameters": [more["m"]]}],
+        }),
+    ):  # fmt: skip
+        wish = {"ClientRequestToken": operation} | contents
+        for attempt, body in enumerate((wish, shuffled(wish) if older is None else wish)):
+            with monkeypatch.context() as patch:
+                if attempt == older:
+                    patch.setattr(attribute_values, "in_order", lambda kind, members: members)
+                    patch.setattr(transactions, "encode_in_order", encode)
+                assert node.call(operation, json.dumps(body).encode()).status == 200
+    found = [node.boto3().get_item(TableName="bank", Key=account(n))["Item"]["n"] for n in (0, 1)]
+    assert found == [{"N": "70"}, {"N": "101"}]
+
+
+def test_a_transaction_costs_twice_and_its_repetition_is_a_read(client: Any) -> None:
+    same = {
+        "TransactItems": [change(0, 1)], "ClientRequestToken": "once",
+        "ReturnConsumedCapacity": "INDEXES",
+    }  # fmt: skip
+    (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
+    assert told["Table"]["WriteCapacityUnits"] == 2
+    assert told["GlobalSecondaryIndexes"]["by-n"]["CapacityUnits"] == 2  # a delete and a put
+    assert told["WriteCapacityUnits"] == told["CapacityUnits"] == 4
+    (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
+    assert told["ReadCapacityUnits"] == told["CapacityUnits"] == 2
+
+
+def test_local_indexes_cost_twice_too() -> None:
+    client = DynamoNode().boto3()
+    indexes = [index("album", "Artist", "AlbumTitle")]
+    client.create_table(
+        **table("Music", "Artist SongTitle", "AlbumTitle", LocalSecondaryIndexes=indexes)
+    )
+    songs = [{"Artist": {"S": "Acme"}, "SongTitle": {"S": title}} for title in ("one", "two")]
+    for song in songs:
+        client.put_item(TableName="Music", Item=song | {"AlbumTitle": {"S": "old"}})
+    update = {
+        "TableName": "Music", "Key": songs[0], "UpdateExpression": "SET AlbumTitle = :new",
+        "ExpressionAttributeValues": {":new": {"S": "new"}},
+    }  # fmt: skip
+    delete = {"TableName": "Music", "Key": songs[1]}
+    (told,) = client.transact_write_items(
+        TransactItems=[{"Update": update}, {"Delete": delete}], ReturnConsumedCapacity="INDEXES"
+    )["ConsumedCapacity"]
+    assert told["Table"]["WriteCapacityUnits"] == 4
+    assert told["LocalSecondaryIndexes"]["album"]["WriteCapacityUnits"] == 6
+    assert told["CapacityUnits"] == 10
+
+
+def test_a_transaction_has_four_megabytes_at_most(client: Any) -> None:
+    large = {"text": {"S": "x" * 390_000}}
+    puts = [{"Put": {"TableName": "bank", "Item": account(n) | large}} for n in range(11)]
+    gets = [{"Get": {"TableName": "bank", "Key": account(n)}} for n in range(11)]
+    refusal = "Transaction payload size cannot exceed 4MB"
+    with pytest.raises(ClientError, match=refusal):
+        client.transact_write_items(TransactItems=puts)
+    client.transact_write_items(TransactItems=puts[:10])
+    client.transact_write_items(TransactItems=puts[10:])
+    with pytest.raises(ClientError, match=refusal):
+        client.transact_get_items(TransactItems=gets)
+    assert len(client.transact_get_items(TransactItems=gets[1:])["Responses"]) == 10
+
+
+def test_an_item_that_does_not_fit_its_table_cancels_a_transaction(client: Any) -> None:
+    wrong = {"Put": {"TableName": "bank", "Item": {"id": {"N": "1"}}}}
+    with pytest.raises(ClientError, match=r"\[None, ValidationError, ValidationErr") as failure:
+        client.transact_write_items(TransactItems=[change(0, 1), wrong, wrong])
+    assert "Type mismatch for key id" in failure.value.response["CancellationReasons"][1]["Message"]
+    get = {"Get": {"TableName": "bank", "Key": account(0)}}
+    other = {"Get": {"TableName": "bank", "Key": {"id": {"N": "1"}}}}
+    with pytest.raises(ClientError, match=r"\[None, ValidationError, ValidationError\]"):
+        client.transact_get_items(TransactItems=[get, other, other])
+    with pytest.raises(ClientError, match="cannot include multiple operations on one item"):
+        client.transact_get_items(TransactItems=[get, get])
+
+
+def test_others_go_first_between_the_large_items_of_a_transaction(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    client = DynamoNode().boto3()
+    create(client)
+    items = [account(number) | {"text": {"S": "x" * 390_000}} for number in range(4)]
+    pauses, pause = list[float](), Call.pause
+    monkeypatch.setattr(
+        Call, "pause", lambda call, seconds: pauses.append(seconds) or pause(call, seconds)
+    )
+    client.transact_write_items(
+        TransactItems=[{"Put": {"TableName": "bank", "Item": item}} for item in items]
+    )
+    assert len(pauses) >= 2 * (len(items) - 1)  # while they are locked, and unlocked
+
+
+def test_a_transaction_has_one_to_a_hundred_writes_of_one_kind_each() -> None:
+    client = DynamoNode().boto3(checked=False)
+    put = {"Put": {"TableName": "bank", "Item": account(0)}}
+    for items, refusal in (
+        ([put] * 101, "Value at 'TransactItems' failed .* less than or equal to 100"),
+        ([{}], "should contain Delete or Put or Update request"),
+        ([put | {"Delete": {"TableName": "bank", "Key": account(1)}}], "can only contain one of"),
+    ):
+        with pytest.raises(ClientError, match=refusal):
+            client.transact_write_items(TransactItems=items)
+
+
+def test_statements_are_done_together(client: Any) -> None:
+
+    def execute(*statements: str) -> list[dict[str, Any]]:
+        asked = [{"Statement": statement} for statement in statements]
+        answers: list[dict[str, Any]] = client.execute_transaction(TransactStatements=asked)[
+            "Responses"
+        ]
+        return answers
+
+    take = "UPDATE bank SET n = n - 5 WHERE id = 'account 0'"
+    rich = "EXISTS(SELECT * FROM bank WHERE id = 'account 1' AND n > {})"
+    insert = "INSERT INTO bank VALUE {'id': 'new', 'n': 5}"
+    assert execute(take, rich.format(50), insert) == []
+    for wrong, reason in ((rich.format(500), "ConditionalCheckFailed"), (insert, "DuplicateItem")):
+        with pytest.raises(ClientError, match=f"\\[None, {reason}\\]"):
+            execute(take, wrong)
+    found = execute(*[f"SELECT n FROM bank WHERE id = '{name}'" for name in ("account 0", "new")])
+    assert [each["Item"]["n"]["N"] for each in found] == ["95", "5"]
+
+
+class Schedule:
+    """Calls at one node that go on in any order; some never do, like those of a node that dies."""
+
+    def __init__(self, seed: int, patch: pytest.MonkeyPatch) -> None:
+        self.random = Random(seed)
+        self.node = DynamoNode()
+        create(self.node.boto3())
+        self.waiting: list[Call] = []
+        self.honest = Call._go_on
+        patch.setattr(Call, "_go_on", lambda call: self.waiting.append(call))
+        self.open: list[Client] = []
+
+    def send(self, operation: str, items: list[dict[str, Any]]) -> Client:
+        client = self.node.client()
+        body = json.dumps({"TransactItems": items}).encode()
+        client.send(request("POST", "/", body, X_Amz_Target=f"DynamoDB_20120810.{operation}"))
+        self.open.append(client)
+        return client
+
+    def run(self, deaths: int) -> None:
+        """Let all calls go on until none does; some of them die on the way."""
+        idle = 0
+        while idle < 100:
+            idle = 0 if self.waiting else idle + 1
+            if self.waiting:
+                call = self.waiting.pop(self.random.randrange(len(self.waiting)))
+                if deaths and self.random.random() < 0.03:
+                    deaths -= 1
+                else:
+                    self.honest(call)
+            self.node.turns.end()
+            if deaths and self.random.random() < 0.01:
+                self.node.pass_time(25_000_000)  # Others take those for dead that only wait.
+            if not self.waiting or self.random.random() < 0.2:
+                self.node.step()
+                self.node.turns.end()
+
+
+def bereft(steps: int, *changes: dict[str, Any]) -> DynamoNode:
+    """Return a node with the bank some time after the one has died that had begun a transaction."""
+    with pytest.MonkeyPatch.context() as patch:
+        schedule = Schedule(0, patch)
+        schedule.send("TransactWriteItems", [*changes])
+        for _ in range(steps):
+            if schedule.waiting:
+                schedule.honest(schedule.waiting.pop())
+            schedule.node.turns.end()
+        schedule.waiting.clear()
+    schedule.node.pass_time(25_000_000)
+    return schedule.node
+
+
+@pytest.mark.parametrize("steps", range(1, 12))
+def test_a_stream_tells_what_a_transaction_did_whose_node_has_died(steps: int) -> None:
+    node = bereft(steps, change(0, -1), change(1, 1))
+    told = replayed(node)
+    held = node.boto3().scan(TableName="bank")["Items"]
+    assert sorted(map(str, told)) == sorted(map(str, held))
+
+
+@pytest.mark.parametrize("steps", range(1, 12))
+def test_a_repeated_call_counts_once_whatever_locks_it_met(steps: int) -> None:
+    node = bereft(steps, change(0, 1))
+    updates = [f"UPDATE bank SET n = n + 5 WHERE id = 'account {number}'" for number in (0, 1)]
+    body = json.dumps({"Statements": [{"Statement": update} for update in updates]}).encode()
+    for attempt in (1, 2):
+        node.call(
+            "BatchExecuteStatement", body, Amz_Sdk_Invocation_Id="one",
+            Amz_Sdk_Request=f"attempt={attempt}",
+        )  # fmt: skip
+    held = node.boto3().get_item(TableName="bank", Key=account(1))["Item"]
+    assert held["n"] == {"N": str(BALANCE + 5)}
+
+
+@pytest.mark.parametrize("seed", range(16))
+def test_sums_are_right_in_any_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    schedule = Schedule(seed, monkeypatch)
+    random = schedule.random
+    gets = [{"Get": {"TableName": "bank", "Key": account(each)}} for each in range(ACCOUNTS)]
+    readers = []
+    for _ in range(10):
+        one, other = random.sample(range(ACCOUNTS), 2)
+        amount = random.randrange(1, 60)
+        schedule.send("TransactWriteItems", [change(one, -amount), change(other, amount)])
+        readers.append(schedule.send("TransactGetItems", gets))
+    schedule.run(deaths=3)
+    schedule.node.pass_time(60_000_000)  # Others may end what the dead have begun.
+    readers.append(schedule.send("TransactGetItems", gets))
+    schedule.run(deaths=0)
+    sums = []
+    for reader in readers:
+        for reply in parse_replies(reader.transport.written)[0]:
+            items = reply.json().get("Responses", [])
+            if reply.status == 200:
+                sums.append(sum(int(each["Item"]["n"]["N"]) for each in items))
+    assert len(sums) > 1
+    assert set(sums) == {ACCOUNTS * BALANCE}
+    monkeypatch.undo()
+    client = schedule.node.boto3()
+    held = client.scan(TableName="bank")["Items"]
+    listed = client.scan(TableName="bank", IndexName="by-n")["Items"]
+    assert sum(int(item["n"]["N"]) for item in held) == ACCOUNTS * BALANCE
+    assert sorted(map(str, listed)) == sorted(map(str, held))
+    told = replayed(schedule.node)
+    assert sorted(map(str, told)) == sorted(map(str, held))
+    client.update_item(
+        TableName="bank", Key=account(0), UpdateExpression="SET n = :n",
+        ExpressionAttributeValues={":n": {"N": "0"}},
+    )  # fmt: skip

@@ -1,0 +1,289 @@
+"""All who follow a shard are told its changes in one order, whatever clocks say."""
+
+import json
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.store.catalog import Catalog, TableRecord
+from kvorum.dynamodb.streams.records import place_of_number
+from kvorum.dynamodb.streams.shard_order import Order, Placed
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.mutations import is_alive
+from kvorum.features.atomic.raft import leader
+from kvorum.features.atomic.raft.groups import Seats
+from kvorum.model.key_hashing import SPACE_RECORDS
+from kvorum.model.keyspace import SPACE_LOG
+from kvorum.model.records.stored_record import record_of
+from tests.support.fakes.dynamodb import refused
+from tests.support.fakes.http_node import Client
+from tests.support.fakes.streams import Streamed, told
+
+GET_RECORDS = "DynamoDBStreams_20120810.GetRecords"
+A_MINUTE = 60_000_000
+DAY = 86_400_000_000
+
+
+class Follower:
+    """A program that drops what is not above its last sequence number, as AWS's libraries do."""
+
+    def __init__(self, table: Streamed, kind: str, since: int) -> None:
+        self.since = since  # so many changes were made before
+        self.iterator = table.iterator(table.shards[0], kind)
+        self.last = ""
+        self.told: list[tuple[str, str]] = []  # sequence numbers, with what was written
+        self.asked: Client | None = None
+
+    def ask(self, table: Streamed, limit: int) -> None:
+        body = json.dumps({"ShardIterator": self.iterator, "Limit": limit}).encode()
+        self.asked = table.node.sent("", body, X_Amz_Target=GET_RECORDS)
+
+    def take(self, table: Streamed) -> int:
+        assert self.asked is not None
+        answer = table.node.answer_to(self.asked).json()
+        self.asked = None
+        for record in [each["dynamodb"] for each in answer["Records"]]:
+            assert record["SequenceNumber"] > self.last
+            self.last = record["SequenceNumber"]
+            self.told.append((self.last, record["NewImage"]["a"]["S"]))
+        self.iterator = answer["NextShardIterator"]
+        return len(answer["Records"])
+
+    def begin_again(self, table: Streamed) -> None:
+        """Go on from the last sequence number, as after a restart."""
+        if self.last:
+            place = {"SequenceNumber": self.last}
+            self.iterator = table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **place)
+
+
+@pytest.fixture
+def wrong_clocks(monkeypatch: pytest.MonkeyPatch) -> Random:
+    """Have each row be of a leader with another clock."""
+    random, pack_row = Random(4), leader.pack_row
+
+    def packed(term: int, time: int, *row: Any) -> bytes:
+        return pack_row(term, time + random.randrange(-A_MINUTE, A_MINUTE), *row)
+
+    monkeypatch.setattr(leader, "pack_row", packed)
+    return random
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_everybody_is_told_every_change_once_and_under_the_same_number(
+    wrong_clocks: Random, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    table, random = Streamed(), Random(seed)
+    go_on, waiting = Call._go_on, list[Call]()
+    followers = [Follower(table, "TRIM_HORIZON", 0)]
+    written = 0
+    while written < 150 or any(each.since + len(each.told) < written for each in followers):
+        if written < 150:
+            for _ in range(random.randrange(12)):
+                table.put(random.randrange(30), a=str(written))
+                written += 1
+        if len(followers) < 4 and random.random() < 0.2:
+            is_late = random.random() < 0.5
+            kind = "LATEST" if is_late else "TRIM_HORIZON"
+            followers.append(Follower(table, kind, written if is_late else 0))
+        with monkeypatch.context() as patch:  # All ask at once, and go on in any order.
+            patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+            for each in followers:
+                if random.random() < 0.2:
+                    patch.setattr(Call, "_go_on", go_on)
+                    each.begin_again(table)
+                    patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+                each.ask(table, random.choice((1, 3, 1000)))
+            while waiting:
+                go_on(waiting.pop(random.randrange(len(waiting))))
+                table.node.turns.end()
+        for each in followers:
+            each.take(table)
+    first = followers[0].told
+    assert sorted(int(text) for _, text in first) == [*range(written)]
+    for each in followers[1:]:
+        assert each.told == [one for one in first if int(one[1]) >= each.since]
+
+
+def numbers_of(table: Streamed, iterator: str, **limit: int) -> list[str]:
+    return [each["dynamodb"]["SequenceNumber"] for each in table.follow([iterator], **limit)]
+
+
+def after(table: Streamed, number: str) -> str:
+    place = {"SequenceNumber": number}
+    return table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **place)
+
+
+def describe_anew(table: Streamed, monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
+    """Store other facts of the table's stream, as another cluster or release would have."""
+
+    def changed(_: Any, record: TableRecord, *__: Any) -> TableRecord:
+        (stream,) = record.streams
+        return replace(record, streams=[replace(stream, **changes)])
+
+    with monkeypatch.context() as patch:
+        patch.setattr("kvorum.dynamodb.tables.operations.with_stream", changed)
+        table.set_stream(True, StreamViewType="KEYS_ONLY")
+
+
+def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
+    table: Streamed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(12):
+        table.put(number)
+        table.node.pass_time(1)
+    describe_anew(table, monkeypatch, cluster="")
+    (shard,) = table.shards
+    assert numbers_of(table, table.iterator(shard, "LATEST")) == []
+    assert not orders_in(table)
+    numbers = numbers_of(table, table.iterator(shard))
+    wall = table.node.one.env.wall
+    assert all(wall - 1_000_000 < place_of_number(number)[0] <= wall for number in numbers)
+    for number in range(12):
+        table.put(number, a="later")
+    everything = numbers_of(table, table.iterator(shard), Limit=5)
+    assert everything[:12] == numbers
+    assert everything == sorted(set(everything))
+    assert len(everything) == 24
+    for place in (0, 5, 11, 12, 20):
+        assert numbers_of(table, after(table, everything[place])) == everything[place + 1 :]
+    label = table.arn.rpartition("/")[2]
+    begin = "things", label, 0, wall // 1_000_000, [0] * table.node.one.ring.partitions
+    old = urlsafe_b64encode(msgspec.msgpack.encode(begin)).decode()
+    assert numbers_of(table, old) == everything
+
+
+@pytest.mark.parametrize("starts", [[1], [1 << 52] * 8, [1] * 8])
+def test_the_stream_of_a_restored_table_tells_what_is_written_from_then_on(
+    table: Streamed, monkeypatch: pytest.MonkeyPatch, starts: list[int]
+) -> None:
+    table.put(1)
+    answer = table.streams.get_records(ShardIterator=table.iterators()[0])
+    last = answer["Records"][-1]["dynamodb"]["SequenceNumber"]
+    describe_anew(table, monkeypatch, cluster="00ff", starts=starts)
+    monkeypatch.setattr(table.node.turns.node.ring, "cluster_id", bytes(8))
+    table.put(2)
+    before = {"ShardIterator": answer["NextShardIterator"]}
+    assert "ExpiredIteratorException" in refused(table.streams.get_records, **before)
+    for place in (*table.iterators(), after(table, last)):
+        assert told(table.follow([place])) == [("INSERT", "2")]
+
+
+def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_others(
+    table: Streamed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(400):
+        table.put(number % 7, a=str(number))
+    with monkeypatch.context() as patch:
+        patch.setattr("kvorum.dynamodb.streams.shard_reader.READING", 0)
+        patch.setattr("kvorum.dynamodb.streams.shard_reader.RECORDS_MAX", 3)
+        (latest,) = table.iterators("LATEST")
+    table.put(1, a="400")
+    assert told(table.follow([latest])) == [("MODIFY", "1")]
+    (first,) = table.iterators()
+    records = [each["dynamodb"] for each in table.follow([first], Limit=90)]
+    numbers = [each["SequenceNumber"] for each in records]
+    assert numbers == sorted(set(numbers))
+    assert len(numbers) == 401
+    items: dict[str, Any] = {}
+    for record in records:
+        key = record["Keys"]["Id"]["N"]
+        assert items.get(key) == record.get("OldImage")
+        items[key] = record["NewImage"]
+    for place in (0, 100, 399):
+        assert numbers_of(table, after(table, numbers[place])) == numbers[place + 1 :]
+
+
+def test_who_begins_at_a_time_is_spared_the_pages_of_long_before(
+    table: Streamed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(40):
+        table.put(number % 5, a=str(number))
+        table.node.pass_time(10_000_000)
+    (shard,) = table.shards
+    records = list(table.follow([table.iterator(shard)], Limit=1))
+    time = records[30]["dynamodb"]["ApproximateCreationDateTime"]
+    iterator = table.iterator(shard, "AT_TIMESTAMP", Timestamp=time)
+    pages, pages_in = list[int](), Order._pages_in
+
+    def counted(order: Order, rows: Any) -> list[Placed]:
+        found = pages_in(order, rows)
+        pages.append(len(found))
+        return found
+
+    monkeypatch.setattr(Order, "_pages_in", counted)
+    assert list(table.follow([iterator])) == records[30:]
+    assert sum(pages) < 20
+
+
+def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: Streamed) -> None:
+    for number in range(20):
+        table.put(number)
+    (shard,) = table.shards
+    last = numbers_of(table, table.iterator(shard), Limit=1)[-1]
+    for seat in table.node.one.node.part(AtomicTables).seats._seats.values():
+        seat._store.drop_range(seat._key(0), seat._key(seat.last + 1))
+    assert numbers_of(table, after(table, last)) == []
+    table.put(30)
+    for iterator in (after(table, last), table.iterator(shard)):
+        assert told(table.follow([iterator])) == [("INSERT", "30")]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
+    table: Streamed, is_deleted: bool
+) -> None:
+    table.put(1)
+    assert numbers_of(table, table.iterators()[0])
+    table.put(2)
+    (later,) = table.iterators()
+    if is_deleted:
+        table.client.delete_table(TableName="things")
+    else:
+        table.set_stream(False)
+    assert len(numbers_of(table, later)) == 2
+    assert orders_in(table)
+    table.node.pass_time(3 * DAY)
+    for _ in range(12):
+        table.node.pass_time(1_000_000)
+        table.node.step()
+    assert not orders_in(table)
+
+
+def orders_in(table: Streamed) -> list[bytes]:
+    """Return the keys that have the order of a shard."""
+    found = table.node.one.store.scan(SPACE_RECORDS, SPACE_LOG, 10_000)
+    return [key for key, copy in found if b"order " in copy and is_alive(record_of(copy))]
+
+
+def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(Seats, "take_any_row", lambda *_: False)
+        patch.setattr(Catalog, "_is_upgraded", False)
+        table = Streamed()
+        for number in range(20):
+            table.put(number)
+        (latest,) = table.iterators("LATEST")
+        (first,) = table.iterators()
+        packed = urlsafe_b64decode(first)
+        assert len(msgspec.msgpack.decode(packed)) == 5
+        numbers = numbers_of(table, first, Limit=3)
+        assert numbers == sorted(set(numbers))
+        assert len(numbers) == 20
+        assert max(place_of_number(each)[1] for each in numbers) < table.node.one.ring.partitions
+        assert numbers_of(table, after(table, numbers[7])) == numbers[8:]
+        table.put(30)
+        assert told(table.follow([latest])) == [("INSERT", "30")]
+    table.node.pass_time(2_000_000)
+    table.put(31)
+    assert told(table.follow([latest])) == [("INSERT", "30"), ("INSERT", "31")]
+    everything = numbers_of(table, table.iterators()[0])
+    assert everything[:20] == numbers
+    assert everything == sorted(set(everything))
+    assert len(everything) == 22

@@ -1,0 +1,333 @@
+"""Background work on tables: new indexes, time to live, and repairs after lost writes."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+import pytest
+
+from kvorum.dynamodb.api_call import Call, Steps, internal_connection
+from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
+from kvorum.dynamodb.store import catalog
+from kvorum.dynamodb.store.catalog import TABLES, TableRecord
+from kvorum.dynamodb.store.index_maintenance import LEFT_AFTER, digest_of, place_of
+from kvorum.dynamodb.store.lineage import Lineage, lineage_of, may_have_lost_writes
+from kvorum.dynamodb.tables import backfill
+from kvorum.features.rebalancing.transitions import RECOVERED
+from kvorum.model.cluster.topology import HomeChange
+from kvorum.model.users import Level
+from kvorum.wire.messages import TableSet
+from tests.support.fakes.dynamodb import (
+    DynamoNode,
+    defined,
+    index,
+    refused,
+    stored_values,
+    suspended,
+    table,
+)
+
+ITEMS = 40
+ENOUGH_SECONDS = 60  # For a backfill that advances by one slice a second.
+TTL = {"Enabled": True, "AttributeName": "until"}
+
+
+def item(number: int, group: str = "a") -> dict[str, Any]:
+    return {"id": {"S": str(number)}, "g": {"S": group}}
+
+
+def with_items(indexed: bool) -> DynamoNode:
+    node = DynamoNode()
+    client = node.boto3()
+    options = {"GlobalSecondaryIndexes": [index("by-g", "g")]} if indexed else {}
+    client.create_table(**table("items", "id", "g" if indexed else "", **options))
+    until = {"until": {"N": str(node.one.env.wall // 1_000_000 + 1000)}}
+    for number in range(ITEMS):
+        client.put_item(TableName="items", Item=item(number) | until)
+    return node
+
+
+@pytest.fixture
+def large(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every table counts as too large for requests to work on, and needs many steps."""
+    for name, value in (("SMALL", -1), ("LARGE", 0), ("SHARE", 0)):
+        monkeypatch.setattr(backfill, name, value)
+
+
+def add_index(node: DynamoNode) -> None:
+    node.boto3().update_table(
+        TableName="items",
+        AttributeDefinitions=defined("id g"),
+        GlobalSecondaryIndexUpdates=[{"Create": index("by-g", "g")}],
+    )
+
+
+def index_status(node: DynamoNode) -> str:
+    (shown,) = node.boto3().describe_table(TableName="items")["Table"]["GlobalSecondaryIndexes"]
+    return str(shown["IndexStatus"])
+
+
+def ttl_status(node: DynamoNode) -> str:
+    shown = node.boto3().describe_time_to_live(TableName="items")["TimeToLiveDescription"]
+    return str(shown["TimeToLiveStatus"])
+
+
+def ids(node: DynamoNode, **options: str) -> list[int]:
+    found = node.boto3().scan(TableName="items", **options)["Items"]
+    return sorted(int(each["id"]["S"]) for each in found)
+
+
+def replace_node(node: DynamoNode) -> None:
+    """Continue with another API, which knows only what is stored, like a restarted node."""
+    node.api.closing = True
+    node.open_port()
+    node.api.maintenance.start()
+
+
+def internally(node: DynamoNode, steps: Callable[[Call], Steps[Any]]) -> Any:
+    """Run steps at the node, to read or to damage what the API stores."""
+    results = []
+
+    def operation(call: Call) -> Steps[bytes]:
+        results.append((yield from steps(call)))
+        return b""
+
+    Call(node.api, internal_connection(node.api), {}, operation).begin()
+    node.run_for(0.02)
+    return results[0]
+
+
+def description(node: DynamoNode) -> TableRecord:
+    stored, _ = internally(node, lambda call: node.api.catalog.read(call, "items", Level.READ))
+    return msgspec.json.decode(stored, type=TableRecord)
+
+
+def store_description(node: DynamoNode, **changes: Any) -> None:
+    value = encode(msgspec.structs.replace(description(node), **changes))
+    table_id = node.one.node.registry.by_name("dynamodb").id  # type: ignore[union-attr]
+    place = TABLES, b"items"
+    internally(node, lambda call: call.ask([call.change(table_id, place, REPLACE_ITEM, value)]))
+    node.api.catalog.forget("items")
+
+
+def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
+    """Remove index entries without their items, and items without their entries."""
+
+    def steps(call: Call) -> Steps[None]:
+        opened = yield from node.api.catalog.find(call, "items", Level.WRITE)
+        (by_group,) = opened.indexes
+        delete = encode({"TableName": "items", "Key": {"id": {"S": "any"}}})
+        for number in entries + items:
+            table_id, place = opened.id, opened.schema.key_of({"id": item(number)["id"]})
+            if number in entries:
+                table_id = by_group.id
+                place = place_of(by_group.schema, item(number), digest_of(place))
+            yield from call.ask([call.change(table_id, place, DELETE_ITEM, delete)])
+
+    internally(node, steps)
+
+
+def restore(node: DynamoNode) -> None:
+    """Make the table look as if it came from the backup of another cluster."""
+    store_description(node, lineage=Lineage("another catalog", 0, "/0/0"))
+
+
+@pytest.mark.usefixtures("large")
+class TestLargeTable:
+    def test_index_is_filled_without_any_request(self) -> None:
+        node = with_items(indexed=False)
+        node.api.maintenance.start()
+        add_index(node)
+        assert index_status(node) == "CREATING"
+        assert "backfilling" in refused(node.boto3().scan, TableName="items", IndexName="by-g")
+        node.run_in_background(ENOUGH_SECONDS)
+        assert len(stored_values(node, "items", index_number=1)) == ITEMS
+        assert index_status(node) == "ACTIVE"
+        assert ids(node, IndexName="by-g") == [*range(ITEMS)]
+
+    def test_time_to_live_reaches_all_items_and_leaves_them_when_disabled(self) -> None:
+        node = with_items(indexed=False)
+        client = node.boto3()
+        node.api.maintenance.start()
+        late = {"until": {"N": str(node.one.env.wall // 1_000_000 + 5000)}}
+        client.put_item(TableName="items", Item=item(99) | late)
+        client.update_time_to_live(TableName="items", TimeToLiveSpecification=TTL)
+        assert ttl_status(node) == "ENABLING"
+        node.run_in_background(ENOUGH_SECONDS)
+        assert ttl_status(node) == "ENABLED"
+        node.pass_time(3_600_000_000)
+        assert ids(node) == [99]
+        off = TTL | {"Enabled": False}
+        client.update_time_to_live(TableName="items", TimeToLiveSpecification=off)
+        assert ttl_status(node) == "DISABLING"
+        node.run_in_background(ENOUGH_SECONDS)
+        assert ttl_status(node) == "DISABLED"
+        node.pass_time(3_600_000_000)
+        assert ids(node) == [99]
+
+    def test_another_node_continues_from_the_saved_position(self) -> None:
+        node = with_items(indexed=False)
+        node.api.maintenance.start()
+        add_index(node)
+        node.run_in_background(9)
+        reached = description(node).indexes[0].filled_to
+        assert reached, "the backfill has begun and not finished"
+        replace_node(node)
+        node.run_in_background(1)
+        assert (description(node).indexes[0].filled_to or "z") > reached
+        node.run_in_background(ENOUGH_SECONDS)
+        assert ids(node, IndexName="by-g") == [*range(ITEMS)]
+
+    @pytest.mark.parametrize("operation", ["UpdateTable", "DeleteTable"])
+    def test_saving_progress_does_not_fail_a_concurrent_request(self, operation: str) -> None:
+        node = with_items(indexed=False)
+        node.api.maintenance.start()
+        add_index(node)
+        node.pass_time(10_000_000)
+        body = {"TableName": "items", "TableClass": "STANDARD"}
+        client, waiting = suspended(node, 1, operation, body)
+        before = description(node)
+        node.run_in_background(2)
+        assert description(node) != before
+        waiting.pop()._go_on()
+        assert node.answer_to(client).status == 200
+
+    def test_index_cannot_be_read_until_it_is_repaired(self) -> None:
+        node = with_items(indexed=True)
+        lose(node, entries=[3, 17], items=[5])
+        assert len(ids(node, IndexName="by-g")) == ITEMS - 3
+        restore(node)
+        statement = {"Statement": 'SELECT * FROM "items"."by-g"'}
+        for operation, body in (
+            ("Scan", {"TableName": "items", "IndexName": "by-g"}),
+            ("ExecuteStatement", statement),
+        ):
+            answer = node.call(operation, json.dumps(body).encode())
+            assert answer.status == 503
+            assert "after a restore or a failover" in answer.json()["message"]
+        assert index_status(node) == "CREATING"
+        replace_node(node)
+        node.run_in_background(ENOUGH_SECONDS)
+        assert ids(node, IndexName="by-g") == ids(node) == [*range(5), *range(6, ITEMS)]
+
+    def test_table_of_an_earlier_release_stays_readable(self) -> None:
+        node = with_items(indexed=True)
+        store_description(node, lineage=None)
+        assert ids(node, IndexName="by-g") == [*range(ITEMS)]
+        replace_node(node)
+        node.run_in_background(1)
+        assert description(node).lineage == node.api.catalog.lineage
+        assert not description(node).has_pending_work
+
+
+def test_small_table_has_time_to_live_enabled_at_once() -> None:
+    node = with_items(indexed=False)
+    past = {"until": {"N": str(node.one.env.wall // 1_000_000 - 100)}}
+    node.boto3().put_item(TableName="items", Item=item(99) | past)
+    node.boto3().update_time_to_live(TableName="items", TimeToLiveSpecification=TTL)
+    assert ttl_status(node) == "ENABLED"
+    assert ids(node) == [*range(ITEMS)]
+
+
+def test_first_read_after_a_restore_waits_for_the_repair() -> None:
+    node = with_items(indexed=True)
+    lose(node, entries=[3, 17], items=[])
+    restore(node)
+    assert ids(node, IndexName="by-g") == [*range(ITEMS)]
+
+
+def test_first_read_after_a_failover_waits_for_the_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = with_items(indexed=True)
+    lose(node, entries=[3, 17], items=[])
+    monkeypatch.setattr(
+        catalog,
+        "lineage_of",
+        lambda topology, settings: lineage_of(
+            msgspec.structs.replace(topology, removals=("",)), settings
+        ),
+    )
+    node.pass_time(catalog.FRESH)
+    assert ids(node, IndexName="by-g") == [*range(ITEMS)]
+
+
+def test_backup_of_an_earlier_release_is_repaired() -> None:
+    node = with_items(indexed=True)
+    lose(node, entries=[3], items=[])
+    store_description(node, lineage=None, created=description(node).created - 60)
+    assert ids(node, IndexName="by-g") == [*range(ITEMS)]
+
+
+def test_only_changes_of_the_topology_that_can_lose_writes_need_a_repair() -> None:
+    node = with_items(indexed=False)
+    settings = node.one.node.registry.by_name("dynamodb")
+    assert settings is not None
+
+    def lineage(**changes: Any) -> Lineage:
+        return lineage_of(msgspec.structs.replace(node.one.topology, **changes), settings)
+
+    moved = HomeChange(7)
+    assert may_have_lost_writes(lineage(), lineage(removals=("",)))
+    assert not may_have_lost_writes(lineage(), lineage(removals=("us",)))
+    assert not may_have_lost_writes(lineage(), lineage(home_change=moved))
+    assert not may_have_lost_writes(lineage(), lineage(epoch=5000))
+    assert may_have_lost_writes(lineage(), lineage(epoch=RECOVERED + 2))
+    # The primary region may have moved to "us" and been lost there.
+    assert may_have_lost_writes(lineage(), lineage(home_change=moved, removals=("us",)))
+
+
+def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> None:
+    node = with_items(indexed=True)
+    lose(node, entries=[], items=[5, 6])
+    node.boto3().put_item(TableName="items", Item=item(6))  # Its entry has a stale claim, too.
+    restore(node)
+    node.api.maintenance.start()
+    node.run_in_background(2)
+    lose(node, entries=[7], items=[])  # As if anti-entropy had brought item 7 only now.
+    node.pass_time(LEFT_AFTER - 3_000_000)
+    client, waiting = suspended(node, 3, "PutItem", {"TableName": "items", "Item": item(99)})
+    assert any(b'"99"' in entry for entry in stored_values(node, "items", index_number=1))
+    assert 99 not in ids(node)
+    node.run_in_background(20)
+    assert not description(node).has_pending_work
+    waiting.pop()._go_on()
+    assert node.answer_to(client).status == 200
+    entries = [decode_entry(value) for value in stored_values(node, "items", index_number=1)]
+    assert [len(entry.claims) for entry in entries] == [1] * ITEMS
+    assert ids(node, IndexName="by-g") == ids(node) == [*range(5), *range(6, ITEMS), 99]
+
+
+@pytest.mark.parametrize(("steps", "group"), [(5, "a"), (6, "b")], ids=["undecided", "committed"])
+def test_repair_resolves_restored_locks(steps: int, group: str) -> None:
+    node = with_items(indexed=True)
+    puts = [{"Put": {"TableName": "items", "Item": item(number, "b")}} for number in (1, 2)]
+    suspended(node, steps, "TransactWriteItems", {"TransactItems": puts})
+    assert any(b"\0" in value for value in stored_values(node, "items"))
+    lose(node, entries=[1], items=[])
+    restore(node)
+    node.pass_time(30_000_000)
+    replace_node(node)
+    node.run_in_background(2)
+    assert not any(b"\0" in value for value in stored_values(node, "items"))
+    found = node.boto3().scan(TableName="items", IndexName="by-g")["Items"]
+    assert len(found) == ITEMS
+    assert [each["g"]["S"] for each in found if each["id"]["S"] in ("1", "2")] == [group] * 2
+
+
+def test_table_is_not_created_empty_while_a_restore_has_yet_to_rename_it() -> None:
+    node = with_items(indexed=True)
+    name = description(node).stored_in
+    rename = TableSet(0, name, new_name=f"{name}.restoring-0123456789abcdef")
+    internally(node, lambda call: call.tell(rename))
+    restore(node)
+    replace_node(node)
+    node.run_in_background(2)
+    assert node.call("Scan", b'{"TableName": "items"}').status == 503
+    assert node.one.node.registry.by_name(name) is None
+
+
+def test_loser_of_a_create_table_race_is_told_that_the_table_exists() -> None:
+    node = with_items(indexed=False)
+    answers = node.call_twice("CreateTable", json.dumps(table("raced", "id")).encode())
+    (loser,) = [answer.json() for answer in answers if answer.status != 200]
+    assert loser["message"] == "Table already exists: raced"

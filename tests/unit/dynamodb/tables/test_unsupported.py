@@ -1,0 +1,90 @@
+"""Features that kvorum lacks: who describes or switches off one succeeds, who needs it is told."""
+
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+from tests.support.fakes.dynamodb import DynamoNode, index, table
+
+
+@pytest.fixture(scope="module")
+def client() -> Any:
+    """A client of a node with a table ``tab``."""
+    client = DynamoNode().boto3()
+    indexes = [index("by-n", "n")]
+    client.create_table(**table("tab", "id", "n", GlobalSecondaryIndexes=indexes))
+    return client
+
+
+def test_a_wish_for_recovery_is_shown_without_a_moment_to_restore(client: Any) -> None:
+    for wish, days in (
+        ({"PointInTimeRecoveryEnabled": True}, 35),
+        ({"PointInTimeRecoveryEnabled": True, "RecoveryPeriodInDays": 7}, 7),
+        ({"PointInTimeRecoveryEnabled": False}, None),
+    ):
+        told = client.update_continuous_backups(
+            TableName="tab", PointInTimeRecoverySpecification=wish
+        )["ContinuousBackupsDescription"]
+        shown = client.describe_continuous_backups(TableName="tab")["ContinuousBackupsDescription"]
+        assert told == shown
+        recovery = {"PointInTimeRecoveryStatus": "DISABLED"}
+        if days is not None:
+            recovery = {"PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": days}
+        assert shown["PointInTimeRecoveryDescription"] == recovery
+
+
+def test_what_describes_or_switches_off_succeeds(client: Any) -> None:
+    arn = client.describe_table(TableName="tab")["Table"]["TableArn"]
+    assert client.list_backups(TableName="tab")["BackupSummaries"] == []
+    for name in ({}, {"IndexName": "by-n"}):
+        told = client.describe_contributor_insights(TableName="tab", **name)
+        assert told["ContributorInsightsStatus"] == "DISABLED"
+        assert told.get("IndexName") == name.get("IndexName")
+    client.update_contributor_insights(TableName="tab", ContributorInsightsAction="DISABLE")
+    client.delete_resource_policy(ResourceArn=arn)
+
+
+ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/"
+PITR = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
+REFUSED: list[tuple[str, dict[str, Any], str]] = [
+    (
+        "create_backup",
+        {"TableName": "tab", "BackupName": "one"},
+        "ContinuousBackupsUnavailableException.* kvorum backup copies",
+    ),
+    ("create_backup", {"TableName": "none", "BackupName": "one"}, "TableNotFoundException"),
+    ("describe_continuous_backups", {"TableName": "none"}, "TableNotFoundException.*: none"),
+    ("update_continuous_backups", {"TableName": "none"} | PITR, "TableNotFoundException.*: none"),
+    (
+        "restore_table_to_point_in_time",
+        {"SourceTableName": "tab", "TargetTableName": "two"},
+        "PointInTimeRecoveryUnavailableException.* kvorum backup copies",
+    ),
+    ("describe_contributor_insights", {"TableName": "none"}, "ResourceNotFoundException"),
+    (
+        "describe_contributor_insights",
+        {"TableName": "tab", "IndexName": "none"},
+        "ResourceNotFoundException",
+    ),
+    (
+        "update_contributor_insights",
+        {"TableName": "tab", "ContributorInsightsAction": "ENABLE"},
+        "ValidationException.* does not offer contributor insights",
+    ),
+    (
+        "put_resource_policy",
+        {"ResourceArn": f"{ARN}tab", "Policy": "{}"},
+        "ValidationException.* kvorum user gives rights",
+    ),
+    ("get_resource_policy", {"ResourceArn": f"{ARN}tab"}, "PolicyNotFoundException"),
+    ("get_resource_policy", {"ResourceArn": f"{ARN}none"}, "ResourceNotFoundException"),
+]
+
+
+@pytest.mark.parametrize(("operation", "request_", "text"), REFUSED)
+def test_what_needs_a_missing_feature_is_refused(
+    client: Any, operation: str, request_: dict[str, Any], text: str
+) -> None:
+    with pytest.raises(ClientError, match=text):
+        getattr(client, operation)(**request_)

@@ -1,0 +1,90 @@
+"""Signatures of requests, as botocore makes them: who signs them, and what they may do then."""
+
+import json
+import time
+from typing import Any
+
+import pytest
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+from kvorum.model.users import MONITOR, Level, Register, key_of
+from kvorum.protocol.connections.authorization import Access
+from tests.support.fakes.dynamodb import DynamoNode, table
+from tests.support.fakes.http_node import FakeTransport
+
+SECRET = b"secret"
+TABLE = table("carts", "id")
+ITEM = {"TableName": "carts", "Item": {"id": {"S": "a"}}}
+KEY = {"TableName": "carts", "Key": {"id": {"S": "a"}}}
+RIGHTS = {"ann": ("dynamodb.*", Level.ADMIN), "bob": ("dynamodb.carts", Level.READ)}
+
+
+class SecureNode(DynamoNode):
+    """A node whose port is encrypted, and whose users are those of ``RIGHTS``."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        node = self.one.node
+        node.tables.learn([], [Register(name, "", 1, 1, 1) for name in RIGHTS])
+        node.tables.learn(
+            [], [Register(name, tables, 1, level=level) for name, (tables, level) in RIGHTS.items()]
+        )
+        self.one.env.wall = int(time.time() * 1_000_000)
+        self.turns.accepted.access = Access(node, (SECRET,), is_required=True)
+        self.open_port()
+
+    def signed(self, login: str, operation: str, body: dict[str, Any], key: str = "") -> Any:
+        """Return the answer to a request that a login has signed, with its own key or another."""
+        user, _, serial = login.partition(".")
+        credentials = Credentials(login, key or key_of(SECRET, user, int(serial)))
+        headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}
+        signed = AWSRequest("POST", "http://localhost/", headers, json.dumps(body).encode())
+        SigV4Auth(credentials, "dynamodb", "eu-west-1").add_auth(signed)
+        sent = {name.replace("-", "_"): value for name, value in signed.headers.items()}
+        sent.pop("X_Amz_Target")
+        return self.call(operation, signed.data, **sent)
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> SecureNode:
+    def info(transport: FakeTransport, name: str, default: Any = None) -> Any:
+        return {"peername": ("127.0.0.1", 1), "node": ""}.get(name, default)
+
+    monkeypatch.setattr(FakeTransport, "get_extra_info", info)
+    return SecureNode()
+
+
+def test_users_do_what_they_may(node: SecureNode) -> None:
+    assert node.signed("bob.1", "CreateTable", TABLE).status == 400
+    assert node.signed("ann.1", "CreateTable", TABLE).status == 200
+    assert node.signed("ann.1", "PutItem", ITEM).body == b"{}"
+    assert node.signed("bob.1", "GetItem", KEY).json() == {"Item": ITEM["Item"]}
+    refused = node.signed("bob.1", "PutItem", ITEM).json()
+    assert refused["__type"].endswith("#AccessDeniedException")
+    assert "kvorum user set bob --write dynamodb.carts" in refused["message"]
+    write = {"Statement": "DELETE FROM carts WHERE id = 'a'"}
+    assert b"AccessDenied" in node.signed("bob.1", "ExecuteStatement", write).body
+    batch = {"RequestItems": {"carts": [{"PutRequest": {"Item": ITEM["Item"]}}]}}
+    assert b"AccessDenied" in node.signed("bob.1", "BatchWriteItem", batch).body
+    assert b"AccessDenied" in node.signed("bob.1", "ListTables", {}).body
+    node.one.node.tables.learn([], [Register("bob", MONITOR, 1, level=Level.READ)])
+    assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
+
+
+def test_nobody_comes_in_without_a_signature_of_now(node: SecureNode) -> None:
+    large = {"TableName": "carts", "Item": {"id": {"S": "x" * (1 << 21)}}}
+    answers = [
+        ("MissingAuthenticationToken", node.call("ListTables", b"{}")),
+        ("IncompleteSignature", node.call("ListTables", b"{}", Authorization="AWS4-HMAC-SHA256 x")),
+        ("UnrecognizedClient", node.signed("ann.1", "ListTables", {}, key="wrong")),
+        ("UnrecognizedClient", node.signed("ann.2", "ListTables", {})),
+        ("UnrecognizedClient", node.signed("eve.1", "PutItem", large)),
+    ]
+    node.pass_time(1_000_000_000)
+    answers.append(("InvalidSignature", node.signed("ann.1", "ListTables", {})))
+    for name, answer in answers:
+        assert answer.status == 400
+        assert f"#{name}Exception".encode() in answer.body
+    assert b"Signature expired" in answers[-1][1].body

@@ -1,0 +1,126 @@
+"""A log on its way to the region that becomes home."""
+
+import msgspec
+import pytest
+
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.raft.append_entries import BASE, LEVEL, OLD, pack_rows, unpack_rows
+from kvorum.features.atomic.raft.entry import FIRST_ROW, pack_row
+from kvorum.features.atomic.raft.groups import Seats
+from kvorum.features.atomic.raft.log import Seat
+from kvorum.features.rebalancing.primary_region_change import with_next_home
+from kvorum.features.rebalancing.transitions import recovered
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import HomeChange, Topology
+from kvorum.model.records.record import NO_PUT_ID
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.wire.batch_client import OK, OP_LOG
+from kvorum.wire.messages.raft import LogVote
+from tests.support.fakes.recording import OneNode
+from tests.support.members import next_epoch, some_topology
+
+NUMBER = 0  # of the partition
+FOUNDED = some_topology(6, 3, regions=("eu", "us"))  # a, c and e are in eu, which is home
+EU, US = (1, 3, 5), (2, 4, 6)
+
+
+def becoming(*, joint: bool = False) -> Topology:
+    """us becomes home."""
+    begun = with_next_home(next_epoch(FOUNDED, voters=EU, next_member=7), 1, "us")
+    change = HomeChange(begun.epoch, "us", joint)
+    return msgspec.structs.replace(begun, home_change=change)
+
+
+def node(member: int, topology: Topology) -> tuple[OneNode, Seat]:
+    one = OneNode(member, topology=FOUNDED).connect()
+    one.learn(topology, teller=5)
+    one.node.catch_up.settle(6 if member in EU else 5, [NUMBER], whole=[NUMBER])
+    one.node.abilities.volatile |= dict.fromkeys((*EU, *US), False)
+    return one, one.node.part(AtomicTables).seats.open(NUMBER)
+
+
+def take(one: OneNode, before: int, term: int, flags: int, rows: list[bytes]) -> int:
+    """Let the node take rows of a leader at home."""
+    seats = one.node.part(AtomicTables).seats
+    body = pack_rows(make_generation(1, 1), before, term, 1 << 40, 0, flags, rows)
+    return seats.on_rows(NUMBER, seats.epoch_of(NUMBER), body)
+
+
+def test_a_learner_has_the_log_once_it_is_level_and_has_met_home() -> None:
+    one, seat = node(2, becoming())
+    term = make_generation(1, 1)
+    rows = [pack_row(term, one.env.wall, FIRST_ROW), pack_row(term, one.env.wall, NO_PUT_ID)]
+    part = one.node.part(AtomicTables)
+    assert take(one, 70, 0, BASE | LEVEL, rows) == OK
+    assert (seat.last, seat.counts, part.is_ready(NUMBER)) == (72, False, False)
+    (met,) = one.node.partitions.get(NUMBER).unmet
+    assert met in EU
+    one.node.catch_up.settle(met, [NUMBER])
+    assert part.is_ready(NUMBER)
+    assert not one.node.partitions.behind[NUMBER], "its copies go on to count for other tables"
+
+
+def test_old_rows_are_kept_for_followers_and_write_nothing() -> None:
+    one, seat = node(2, becoming())
+    row = pack_row(make_generation(1, 1), one.env.wall, NO_PUT_ID)
+    take(one, 70, 5, BASE | OLD, [row, row])
+    assert (seat.kept, seat.applied) == (71, 72)
+
+
+def test_a_leader_counts_the_learners_only_in_the_joint_step() -> None:
+    for joint in (False, True):
+        one, seat = node(1, becoming(joint=joint))
+        part = one.node.part(AtomicTables)
+        part.seats.claim(seat)
+        one.sync()
+        lead = seat.lead
+        assert lead is not None
+        lead.take_vote(3, True)
+        one.sync()
+        sent = [unpack_rows(each.body) for each in one.asked(2) if each.op == OP_LOG]
+        assert len(sent) == 1, "a learner gets each row"
+        one.accepts(3)
+        one.marks(3)
+        assert (seat.applied == seat.last) is not joint
+        for member in (2, 4):
+            one.accepts(member)
+            one.marks(member)
+        assert seat.applied == seat.last
+
+
+def test_a_former_home_drops_its_logs_even_if_it_crashes_before(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    one, seat = node(1, becoming(joint=True))
+    seat.save()
+    present = one.node.ring.topology
+    moved = next_epoch(present, voters=US, home_change=HomeChange(present.epoch + 1))
+    with monkeypatch.context() as patch:
+        patch.setattr(Seats, "follow_home", lambda self: None)
+        one.learn(moved, teller=4)
+    assert one.node.part(AtomicTables).seats.find(NUMBER) is not None
+    one.ring = Ring(moved, 1)
+    assert one.restart().node.part(AtomicTables).seats.find(NUMBER) is None
+
+
+def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_before() -> None:
+    """Even where some rows had come there, since nobody knows which were decided last."""
+    one, _ = node(2, becoming())
+    term = make_generation(1, 1)
+    take(one, 70, 0, BASE, [pack_row(term, one.env.wall, FIRST_ROW)])
+    topology = one.node.ring.topology
+    lost = [
+        msgspec.structs.replace(each, state="lost") if each.id in EU else each
+        for each in topology.members
+    ]
+    one.learn(recovered(topology, 4, lost), teller=4)
+    one.sync()  # Only what is on the disk gives a region up.
+    seats = one.node.part(AtomicTables).seats
+    assert seats.home.is_here
+    seat = seats.open(NUMBER)
+    assert seat.last == 0
+    seats.claim(seat)
+    one.sync()
+    vote = LogVote(NUMBER, seats.epoch_of(NUMBER), seat.term, True, seat.term)
+    one.node.on_control(4, vote)
+    assert seat.last > 71

@@ -1,0 +1,527 @@
+"""The logs of atomic tables at one node: what is decided, who may lead, and what moves."""
+
+import pytest
+
+from kvorum.client.ops.requests import decode_failure, decode_stored
+from kvorum.errors import OVERLOADED
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.raft import leader as lead
+from kvorum.features.atomic.raft.append_entries import (
+    BASE,
+    LACKS,
+    LEVEL,
+    pack_log_answer,
+    pack_rows,
+    unpack_rows,
+)
+from kvorum.features.atomic.raft.apply import Applying
+from kvorum.features.atomic.raft.entry import FIRST_ROW, log_key, pack_row
+from kvorum.features.atomic.raft.groups import Seats
+from kvorum.features.atomic.raft.log import Seat, key_of_seat
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.record import NO_PUT_ID, Value, lww_record, pack_value, split_values
+from kvorum.model.records.stored_record import record_of
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.node import SWEEP_INTERVAL
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.protocol.requests.forward import Forwarder
+from kvorum.storage.engine import EngineFull
+from kvorum.wire.batch_client import LATER, MALFORMED, OK, OP_LOG, RECORD
+from kvorum.wire.client_frames import DEFAULT, TOMBSTONE, WHOLE_RECORD
+from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
+from kvorum.wire.messages.changes import NOW, OLDEST
+from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote
+from tests.support.fakes.recording import WALL, OneNode, RecordingPort, a_record
+from tests.support.members import some_topology, with_entry
+
+SEATS = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
+NUMBER = 0  # of the partition
+HOUR = 3_600_000_000
+
+
+def follower(owners: int = 3) -> tuple[OneNode, Seat]:
+    one = OneNode(count=owners, n=owners).connect()
+    one.node.abilities.volatile |= dict.fromkeys(one.others, False)
+    return one, one.node.part(AtomicTables).seats.open(NUMBER)
+
+
+def take_rows(one: OneNode, flags: int, rows: int) -> None:
+    """Let the node take so many first rows of node 2's log, of which none is decided."""
+    term = make_generation(1, 2)
+    body = pack_rows(term, 0, 0, 0, 0, flags, [pack_row(term, one.env.wall)] * rows)
+    one.node.part(AtomicTables).seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body)
+
+
+def win(one: OneNode, seat: Seat) -> None:
+    """Let the node lead the log with the vote of node 2."""
+    one.node.part(AtomicTables).seats.claim(seat)
+    one.sync()
+    vote = LogVote(NUMBER, one.ring.partition_epoch(NUMBER), seat.term, True, seat.term)
+    one.node.on_control(2, vote)
+    one.sync()
+
+
+def put(one: OneNode, value: bytes, flags: int = 0, counter: int = 0) -> bytes:
+    """Put a value into the atomic table of a node without others; return the answer."""
+    one.put(table=SEATS.id, sloppy=DEFAULT, value=value, flags=flags, counter=counter)
+    while not (answers := one.client.take()):
+        one.sync()
+        one.advance(100_000)
+    return answers[0]
+
+
+def test_rows_of_earlier_leaders_are_decided_only_with_one_of_the_present_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A majority may have one, and an owner with a later row of another leader lead next."""
+    monkeypatch.setattr(lead, "SENT_BYTES", 1)  # Each row is sent alone.
+    one, seat = follower()
+    take_rows(one, LEVEL, 1)
+    one.disconnect(3)
+    win(one, seat)
+    one.answers(2, a_record(pack_log_answer(LACKS, seat.term, 0)))
+    (sent,) = [unpack_rows(each.body) for each in one.asked(2) if each.op == OP_LOG]
+    assert (sent[1], len(sent[-1])) == (0, 1), "the first row"
+    one.accepts(2)
+    one.marks(2)
+    assert (seat.last, seat.applied) == (2, 0)
+    one.advance(20_000)
+    one.accepts(2)
+    one.marks(2)
+    assert (seat.last, seat.applied) == (2, 2)
+
+
+def test_a_seat_that_has_forgotten_counts_only_once_it_has_all_that_its_leader_has() -> None:
+    one, seat = follower()
+    one.node.part(AtomicTables).seats.on_forgotten([NUMBER])
+    take_rows(one, 0, 1)
+    assert not seat.counts
+    take_rows(one, LEVEL, 2)
+    assert seat.counts
+
+
+def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> None:
+    one, seat = follower()
+    claim = LogClaim(NUMBER, one.ring.partition_epoch(NUMBER), make_generation(1, 2), 0, 0)
+    one.node.catch_up.forget(NUMBER)
+    one.node.on_control(2, claim)
+    assert (seat.term, seat.counts) == (0, False)
+    for member in (2, 3):
+        one.node.catch_up.settle(member, [NUMBER])
+    one.node.on_control(2, claim)
+    assert (seat.term, seat.counts) == (claim.term, True)
+
+
+def win_with_all(one: OneNode, seat: Seat) -> None:
+    """Let all other owners vote for the node; their disks have forgotten something."""
+    one.node.part(AtomicTables).seats.claim(seat)
+    one.sync()
+    epoch = one.ring.partition_epoch(NUMBER)
+    for member in one.others:
+        one.node.on_control(member, LogVote(NUMBER, epoch, seat.term, True, seat.term, 0, False))
+
+
+@pytest.mark.parametrize(("owners", "has_gap"), [(2, False), (3, True)])
+def test_a_log_has_a_gap_only_if_a_majority_has_forgotten(owners: int, has_gap: bool) -> None:
+    """One of two owners has every row that was decided."""
+    one, seat = follower(owners)
+    take_first_rows(one, 2, WALL, rows=2, decided=WALL + 1)
+    win_with_all(one, seat)
+    assert NUMBER in one.node.part(AtomicTables).seats.leads
+    assert seat.is_whole is not has_gap
+
+
+def test_a_log_goes_on_behind_a_gap_only_when_its_rows_are_applied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    one, seat = follower()
+    seats = one.node.part(AtomicTables).seats
+    take_first_rows(one, 2, WALL, rows=2)
+    with monkeypatch.context() as engine_is_away:
+        engine_is_away.setattr(Applying, "apply", lambda *_: None)
+        win_with_all(one, seat)
+    assert (seats.leads, seat.last) == ({}, WALL + 2)
+    one.advance(1_000_000)
+    win_with_all(one, seat)
+    assert list(seats.leads) == [NUMBER]
+    assert len(seat.tail) == seat.last - seat.applied == 1
+
+
+def test_a_lead_that_has_ended_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lead, "SENT_BYTES", 1)
+    one, seat = follower()
+    take_rows(one, LEVEL, 1)
+    win(one, seat)
+    one.node.part(AtomicTables).seats.step_down(seat)
+    one.answers(2, a_record(pack_log_answer(LACKS, seat.term, 0)))
+    assert not one.asked(2)
+    assert not one.node.part(AtomicTables).seats.restless
+
+
+def test_a_malformed_row_takes_no_other_ones_place() -> None:
+    one, seat = follower()
+    take_rows(one, 0, 1)
+    body = pack_rows(make_generation(2, 3), 0, 0, 0, 0, 0, [b"cut short"])
+    epoch = one.ring.partition_epoch(NUMBER)
+    assert one.node.part(AtomicTables).seats.on_rows(NUMBER, epoch, body) == MALFORMED
+    assert seat.last == 1
+
+
+def test_a_seat_whose_last_row_is_damaged_counts_only_once_it_has_it_again() -> None:
+    one, _ = follower()
+    take_rows(one, LEVEL, 2)
+    one.damage(log_key(NUMBER, 2))
+    one.restart().node.abilities.volatile |= {2: False, 3: False}
+    seat = one.node.part(AtomicTables).seats.open(NUMBER)
+    take_rows(one, 0, 1)
+    assert not seat.counts
+    take_rows(one, LEVEL, 2)
+    assert seat.counts
+
+
+def test_a_node_writes_on_whose_last_row_is_damaged() -> None:
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    put(one, b"ann")
+    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    led.seat.save()
+    one.damage(log_key(led.seat.number, led.seat.last))
+    one.restart()
+    assert put(one, b"ben")[0] == PUT_OK
+    one.get(table=SEATS.id, sloppy=DEFAULT)
+    assert one.client.found().data == (b"ben",)
+    assert ("changes_forgotten", {"partition": led.seat.number}) in one.env.reported
+
+
+def test_a_delete_is_not_reaped_while_its_row_can_be_sent_again() -> None:
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    for flags, value in ((0, b"ann"), (TOMBSTONE, b"")):
+        put(one, value, flags=flags)
+    key = one.key(table=SEATS.id)
+    copy = one.node.records.get(key)
+    assert copy
+    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    assert not one.node.part(AtomicTables).requests.may_reap(key, record_of(copy))
+    led.seat.trim(0, -1)
+    assert one.node.part(AtomicTables).requests.may_reap(key, record_of(copy))
+
+
+def test_a_damaged_record_is_written_anew_from_the_log_and_not_from_who_is_behind() -> None:
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    key = one.key(table=SEATS.id)
+    copies = []
+    for value in (b"ann", b"ben"):
+        put(one, value)
+        copies.append(one.node.records.get(key))
+    older, newer = copies
+    assert older
+    assert older != newer
+    one.damage(key)
+    one.node.merger.keep(key, older)
+    assert one.node.records.get(key) == newer
+
+
+def test_a_damaged_record_can_be_put_anew() -> None:
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    put(one, b"ann")
+    one.damage(one.key(table=SEATS.id))
+    one.get(table=SEATS.id, sloppy=DEFAULT)
+    assert decode_failure(one.client.take()[0])[0] == OVERLOADED
+    assert put(one, b"ben")[0] == PUT_OK
+    one.get(table=SEATS.id, sloppy=DEFAULT)
+    assert one.client.take()[0][0] == GET_OK
+
+
+def test_a_put_whose_row_is_gone_is_unknown_when_it_comes_again() -> None:
+    """Its client would else take it for one that came too late, and so was never written."""
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    put(one, b"ann", counter=7)
+    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    number = led.seat.number
+    one.store.drop_range(log_key(number, 0), log_key(number, led.seat.last + 1))
+    answer = put(one, b"ann", counter=7)
+    assert (answer[0], decode_failure(answer)[0]) == (UNKNOWN, 0)
+
+
+def test_a_put_that_a_row_may_have_is_not_refused_when_it_cannot_be_passed_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    one.put(table=SEATS.id, sloppy=DEFAULT)
+    while not one.client.take():
+        one.sync()
+        one.advance(100_000)
+    one.put(table=SEATS.id, sloppy=DEFAULT)
+    (lead,) = one.node.part(AtomicTables).seats.leads.values()
+    monkeypatch.setattr(Seats, "led_by", lambda seats, seat: 2)
+    monkeypatch.setattr(Forwarder, "is_full", lambda forwarder, size: True)
+    one.node.part(AtomicTables).seats.step_down(lead.seat)
+    assert "too many requests" in one.client.unknown().text
+    one.put(table=SEATS.id, sloppy=DEFAULT)
+    assert "too many requests" in one.client.refused().text
+
+
+def test_a_next_owner_is_not_ready_without_the_log_that_an_owner_has() -> None:
+    one = OneNode(me=4, count=4, n=3)
+    seats = one.node.part(AtomicTables).seats
+    number = next(each for each in range(one.ring.partitions) if 4 not in one.ring.takers(each))
+    owner = one.ring.owners(number)[0]
+    assert seats.is_ready(number)
+    one.node.on_control(owner, LogTerms([(number, 7 << 16 | owner)]))
+    assert not seats.is_ready(number)
+    seats.on_open(owner)  # It may have a new disk now, and tells what it has.
+    assert seats.is_ready(number)
+
+
+def test_owners_tell_of_their_logs_when_a_partition_moves() -> None:
+    one = OneNode(count=3, n=3)
+    one.node.tables.learn([SEATS])
+    one.put(table=SEATS.id, sloppy=DEFAULT)
+    (number,) = one.node.part(AtomicTables).seats._seats
+    one.env.sent.clear()
+    one.node.part(AtomicTables).seats.on_topology([number])
+    told = {to: message for to, message in one.env.sent if isinstance(message, LogTerms)}
+    assert {to: message.terms[0][0] for to, message in told.items()} == {2: number, 3: number}
+
+
+def test_no_turn_looks_after_all_of_many_logs(monkeypatch: pytest.MonkeyPatch) -> None:
+    one = OneNode(topology=some_topology(1, 1, 256))
+    seats = one.node.part(AtomicTables).seats
+    for number in range(256):
+        seats.open(number)
+    turns: dict[int, list[int]] = {}
+    trim = Seat.trim
+
+    def noted(seat: Seat, before: int, most: int) -> bool:
+        turns.setdefault(one.env.now, []).append(seat.number)
+        return trim(seat, before, most)
+
+    monkeypatch.setattr(Seat, "trim", noted)
+    seats.watch()
+    for _ in range(10):
+        one.advance(10_000)
+    assert sorted(number for turn in turns.values() for number in turn) == list(range(256))
+    assert max(len(turn) for turn in turns.values()) <= 64
+
+
+def test_old_changes_stay_while_all_partitions_together_have_room(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Programs that follow a table find them even if one partition has nearly all."""
+    monkeypatch.setattr("kvorum.features.atomic.raft.retention.OLD_BYTES_MAX", 40_000)
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    for number in range(one.ring.partitions):
+        one.node.part(AtomicTables).seats.open(number)
+
+    def old_bytes_after(puts: int) -> int:
+        for _ in range(puts):
+            put(one, bytes(1000))
+        (led,) = one.node.part(AtomicTables).seats.leads.values()
+        led.seat.trim(0, -1)
+        one.advance(10_000_000)
+        return led.seat.old_bytes
+
+    assert old_bytes_after(20) > 20_000
+    assert 38_000 < old_bytes_after(20) <= 40_000
+
+
+def take_first_rows(one: OneNode, leader: int, origin: int, rows: int = 1, decided: int = 0) -> int:
+    """Let the node take so many rows of a new log, which its leader has begun behind ``origin``."""
+    term = make_generation(leader, leader)
+    made = [pack_row(term, one.env.wall, FIRST_ROW)] + [pack_row(term, one.env.wall)] * (rows - 1)
+    body = pack_rows(term, origin, 0, decided, 0, LEVEL | BASE, made)
+    return one.node.part(AtomicTables).seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body)
+
+
+def test_a_log_begins_with_the_time() -> None:
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    begun = one.env.wall
+    put(one, b"ann")
+    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    assert begun < led.seat.last < one.env.wall
+    assert led.seat.is_whole
+    one.restart()
+    assert put(one, b"ben", counter=7)[0] == PUT_OK, "none of its puts is forgotten"
+    assert one.node.part(AtomicTables).seats.open(led.seat.number).last == led.seat.last + 2
+
+
+def test_a_log_of_an_early_release_goes_on_with_its_rows() -> None:
+    one, seat = follower()
+    take_rows(one, LEVEL, 3)
+    win(one, seat)
+    assert (seat.base, seat.last) == (0, 4)
+
+
+def test_what_later_releases_add_to_the_state_of_a_log_changes_nothing() -> None:
+    one, seat = follower()
+    take_rows(one, LEVEL, 2)
+    seat.highest = 7
+    seat.save()
+    store = one.node.store
+    state = store.get(key_of_seat(NUMBER))
+    assert state
+    again = Seat(store, NUMBER, state + b"more", False, lambda: 0)
+    assert (again.term, again.last, again.highest) == (seat.term, 2, 7)
+
+
+def test_a_log_begins_with_row_1_beside_an_early_release() -> None:
+    one, seat = follower()
+    one.node.abilities.any_row[3] = False
+    win(one, seat)
+    assert seat.last == 1
+
+
+def test_a_follower_counts_though_the_first_row_of_a_log_is_high() -> None:
+    one, seat = follower()
+    assert take_first_rows(one, 2, WALL) == OK
+    assert (seat.counts, seat.last) == (True, WALL + 1)
+
+
+@pytest.mark.parametrize("shift", [-HOUR, -1, 0, 1, HOUR])
+def test_a_log_that_was_never_decided_gives_way_to_one_by_another_clock(shift: int) -> None:
+    one, seat = follower()
+    assert take_first_rows(one, 2, WALL, rows=2) == OK
+    assert take_first_rows(one, 3, WALL + shift, decided=WALL + shift + 1) == OK
+    assert (seat.counts, seat.last, seat.applied) == (True, WALL + shift + 1, WALL + shift + 1)
+    assert seat.last_term == make_generation(3, 3)
+
+
+@pytest.mark.parametrize("begun", [NOW, OLDEST, 0])
+@pytest.mark.parametrize("shift", [-HOUR, -1, 1, HOUR])
+def test_a_program_follows_the_log_that_is_decided_in_place_of_another(
+    begun: int, shift: int
+) -> None:
+    one, seat = follower()
+    feeds = one.node.part(AtomicTables).feeds
+    take_first_rows(one, 2, WALL)
+    place = feeds.read(1, SEATS.id, [begun]).position
+    assert place == [0]
+    take_first_rows(one, 3, WALL + shift, decided=WALL + shift + 1)
+    answer = feeds.read(2, SEATS.id, place)
+    assert (answer.position, answer.ahead) == ([seat.last], [])
+
+
+def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> None:
+    """Its own rows are higher, by the clock of a leader that nobody has followed."""
+    one, _ = follower()
+    take_first_rows(one, 2, WALL)
+    term = make_generation(3, 3)
+    body = pack_rows(term, WALL - HOUR, term, 0, 0, LEVEL, [pack_row(term, one.env.wall)])
+    seats = one.node.part(AtomicTables).seats
+    assert seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body) == RECORD
+    assert seats.payload == pack_log_answer(LACKS, term, 0)
+
+
+@pytest.mark.parametrize("gone", [False, True], ids=["held", "released"])
+def test_a_restored_lock_counts_on_from_its_index(gone: bool) -> None:
+    """It may be of a cluster whose rows are higher. Who guards what it protects relies on it."""
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    old = one.env.wall + HOUR
+    record = lww_record(pack_value(bytes(16), old, 0, NO_PUT_ID, gone, b"", b"ann"))
+    for _ in range(2):  # A restore may begin again.
+        put(one, record, flags=TOMBSTONE | WHOLE_RECORD)
+    assert decode_stored(put(one, b"ben"), b"").index == old + 2
+    put(one, b"", flags=TOMBSTONE)
+    assert decode_stored(put(one, b"cleo"), b"").index == old + 4
+    copy = one.node.records.get(one.key(table=SEATS.id))
+    assert copy
+    assert Value(split_values(record_of(copy))[0]).data == b"cleo"
+    put(one, b"", flags=TOMBSTONE)
+    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    led.seat.trim(0, -1)
+    key = one.key(table=SEATS.id)
+    assert one.node.part(AtomicTables).requests.may_reap(
+        key, record_of(one.node.records.get(key) or b"")
+    )
+    one.store.delete(key)
+    one.restart().node.part(AtomicTables).seats.open(led.seat.number)
+    one.advance(1000)
+    assert decode_stored(put(one, b"dan"), b"").index == old + 6, "though the delete is forgotten"
+
+
+def test_no_log_is_loaded_while_the_engine_is_away() -> None:
+    """What it does not show would count as never written, and its votes as never given."""
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    put(one, b"ann")
+    one.restart()
+    seats = one.node.part(AtomicTables).seats
+    one.engine.away = "the database server is away"
+    for _ in range(3):
+        seats.watch()
+    assert not seats._seats
+    one.engine.away = ""
+    seats.watch()
+    (seat,) = seats._seats.values()
+    assert seat.last
+
+
+def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Else an owner would forget what it has acknowledged, because its engine was away."""
+    one = OneNode(count=1, n=1)
+    one.node.tables.learn([SEATS])
+    put(one, b"ann")
+    number = one.ring.partition_of_engine_key(one.key(table=SEATS.id))
+    one.restart()
+    seats = one.node.part(AtomicTables).seats
+
+    def away(*_: object) -> None:
+        raise EngineFull("the database server is away")
+
+    with monkeypatch.context() as meanwhile:
+        meanwhile.setattr(type(one.engine), "scan", away)
+        seat = seats.open(number)
+        counts, term = seat.counts, seat.term
+        assert not seat.is_read
+        assert not seats.is_ready(number)
+        seats.claim(seat)
+        assert not seats.leads
+        assert seat.lead is None
+        seats._met[one.node.me] = False
+        body = pack_rows(make_generation(9, one.node.me), 0, 0, 0, 0, LEVEL, [])
+        assert seats.on_rows(number, one.ring.partition_epoch(number), body) == LATER
+    seat = seats.open(number)
+    assert (seat.is_read, seat.counts, seat.term) == (True, counts, term)
+    assert seat.last
+    assert decode_stored(put(one, b"ben"), b"").index == seat.last
+
+
+def test_a_restored_record_waits_until_no_owner_expects_its_row_as_its_index() -> None:
+    one, seat = follower()
+    one.node.tables.learn([SEATS])
+    one.node.abilities.any_row[3] = False
+    win(one, seat)
+    keys = [b"%d" % each for each in range(1000)]
+    key = next(
+        each for each in keys
+        if one.ring.partition_of_engine_key(one.key(each, SEATS.id)) == NUMBER
+    )  # fmt: skip
+    record = lww_record(pack_value(bytes(16), WALL, 0, NO_PUT_ID, False, b"", b"ann"))
+    one.put(key, record, table=SEATS.id, flags=TOMBSTONE | WHOLE_RECORD, sloppy=DEFAULT)
+    assert "upgrade all nodes before the restore" in one.client.refused().text
+    assert seat.last == 1
+
+
+def test_a_request_that_waits_for_a_leader_follows_its_partition_to_other_owners() -> None:
+    topology = some_topology(6, 3)
+    one = OneNode(topology=topology).connect(2, 3, 4, 5)
+    one.node.tables.learn([SEATS])
+    keys = {each: one.key(each, SEATS.id) for each in map(str.encode, "abcdefghijklmnopq")}
+    key = next(each for each, key in keys.items() if one.ring.owners_of_engine_key(key)[0] == 1)
+    number = one.ring.partition_of_engine_key(keys[key])
+    one.put(key, table=SEATS.id, sloppy=DEFAULT)
+    ports = {member: RecordingPort() for member in (2, 3, 4)}
+    one.env.forward_ports |= ports
+    one.learn(with_entry(topology, number, owners=(2, 3, 4), fallbacks=()))
+    one.advance(SWEEP_INTERVAL)
+    assert len([port for port in ports.values() if port.payloads]) == 1

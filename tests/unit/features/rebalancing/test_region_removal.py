@@ -1,0 +1,100 @@
+"""Regions that a person gives up: what is refused, and what the next topology says."""
+
+import pytest
+from msgspec.structs import replace
+
+from kvorum.errors import BadRequest
+from kvorum.features.rebalancing.member_changes import Recovery, check_removal
+from kvorum.features.rebalancing.transitions import RECOVERED, objection, succeed
+from kvorum.model.cluster.lost_regions import begins_with, is_newer, line_of, removal_text
+from kvorum.model.cluster.topology import Member, Topology, decode_topology, encode_topology
+from kvorum.model.cluster.topology_history import with_note
+from kvorum.wire.messages.membership_changes import RecoverQuery
+from tests.support.fakes.recording import WALL, RecordingPort
+from tests.support.members import some_topology
+
+TWO = some_topology(6, partitions=1, regions=("eu", "us"))  # a, c, e and b, d, f
+THREE = some_topology(6, partitions=1, regions=("eu", "us", "asia"))
+ONE = some_topology(3, partitions=1)
+
+REFUSED = [
+    (TWO, ["us"], (2, 3, 4, 6), "b, d and f of us answer. kvorum leave --region us keeps what"),
+    (TWO, ["us"], (3, 4), "d of us answers. kvorum leave --region us keeps what they have"),
+    (TWO, ["eu"], (), "a, which was asked, is of eu itself: ask a node of the region that"),
+    (TWO, ["asia"], (), "there is no region 'asia'; there are eu and us"),
+    (ONE, ["home"], (), "there is no region 'home'; there are home"),
+    (ONE, [""], (), "home is the last region"),
+    (THREE, ["us"], (4,), "nobody of asia answers either, .* give up us,asia, or wait"),
+]
+
+
+@pytest.mark.parametrize(("topology", "regions", "answering", "text"), REFUSED)
+def test_what_cannot_be_given_up_is_refused_with_the_reason(
+    topology: Topology, regions: list[str], answering: tuple[int, ...], text: str
+) -> None:
+    with pytest.raises(BadRequest, match=text):
+        check_removal(topology, regions, 1, answering)
+
+
+def test_regions_of_which_nobody_answers_are_given_up() -> None:
+    check_removal(TWO, ["us"], 1, (3, 5))
+    check_removal(THREE, ["us"], 1, (3, 4))
+    check_removal(THREE, ["us", "asia"], 1, (4,))
+
+
+def recovery(*regions: str) -> Recovery:
+    return Recovery(RecordingPort(), RecoverQuery(7, [], list(regions)), 0)
+
+
+def test_voters_decide_it_where_they_can() -> None:
+    edit = recovery("us")
+    after = edit.decided(TWO, 1)
+    assert not edit.is_made(TWO)
+    assert edit.is_made(after)
+    assert objection(TWO, after) == ""
+    assert (after.epoch, after.regions, after.removals) == (2, ("eu",), ("us",))
+    assert decode_topology(encode_topology(after)) == after
+    assert objection(TWO, edit.made(TWO, 1)) == "it does not follow the present epoch"
+
+
+def test_asking_twice_does_not_give_up_who_has_joined_meanwhile() -> None:
+    edit = recovery("us")
+    named = [replace(each, disk=f"{each.id:02}") for each in TWO.members]
+    topology = edit.decided(succeed(TWO, 1, named), 1)
+    assert edit.is_made(topology)
+    for disk, is_made in (("", True), ("7d", False)):
+        joined = Member(7, "g", "10.0.0.7", 7401, region="us", disk=disk)
+        after = succeed(topology, 1, members=(*topology.members, joined))
+        assert edit.is_made(after) == is_made
+
+
+def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> None:
+    eu, us = recovery("us").decided(TWO, 1), recovery("eu").made(TWO, 2)
+    assert (us.epoch, us.regions, us.removals) == (1 + RECOVERED + 2, ("us",), ("eu",))
+    assert not is_newer(us, eu)
+    assert not is_newer(eu, us)
+    assert is_newer(us, TWO)
+    assert is_newer(eu, TWO)
+    assert not is_newer(TWO, eu)
+    assert line_of(us) == TWO.cluster_id + b"eu/"
+
+
+def test_a_region_whose_name_begins_with_anothers_is_another_one() -> None:
+    assert not begins_with(("us-east",), ("us",))
+    east = some_topology(4, partitions=1, regions=("eu", "us-east"))
+    gone = recovery("us-east").decided(east, 1)
+    assert not line_of(gone).startswith(line_of(recovery("us").decided(TWO, 1)))
+
+
+def test_the_list_stays_when_other_regions_come_and_go() -> None:
+    first = recovery("us").decided(THREE, 1)
+    second = recovery("asia").decided(first, 1)
+    assert second.removals == ("us", "asia")
+    assert objection(first, second) == ""
+
+
+def test_people_are_told_when_that_was_and_by_whom() -> None:
+    after = with_note(TWO, recovery("us").decided(TWO, 1), WALL)
+    assert [note.why for note in after.history] == ["the region us is given up as lost"]
+    assert removal_text(after, "us") == "given up as lost by eu at 2023-11-14 22:13 UTC"
+    assert removal_text(after, "asia") == "given up as lost by eu", "that was long ago"

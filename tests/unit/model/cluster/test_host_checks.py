@@ -1,0 +1,30 @@
+"""Which addresses a node can have, by their text."""
+
+import pytest
+
+from kvorum.model.cluster.host_checks import is_group, is_loopback, is_wildcard, refusal
+
+
+@pytest.mark.parametrize(
+    ("host", "wildcard", "loopback", "group"),
+    [
+        *[(host, True, False, False) for host in ("0.0.0.0", "::", "0", "0:0:0:0:0:0:0:0", "*")],
+        *[(host, False, True, False) for host in ("localhost", "127.0.0.1", "127.1", "::1")],
+        *[(host, False, False, True) for host in ("224.0.0.1", "255.255.255.255", "ff02::1")],
+        *[
+            (host, False, False, False)
+            for host in ("10.0.0.1", "fd00::5", "db1", "127.example", "localhost.example", "0a")
+        ],
+    ],
+)
+def test_each_kind_is_known_by_its_text(
+    host: str, wildcard: bool, loopback: bool, group: bool
+) -> None:
+    assert (is_wildcard(host), is_loopback(host), is_group(host)) == (wildcard, loopback, group)
+
+
+def test_a_new_member_may_be_on_loopback_unless_the_others_are_on_several_machines() -> None:
+    assert "reach this one" in refusal("0.0.0.0", ["127.0.0.1"])
+    assert refusal("127.0.0.1", ["127.0.0.1", "10.0.0.1"]) == ""
+    assert "other members are elsewhere" in refusal("localhost", ["10.0.0.1", "10.0.0.2"])
+    assert refusal("10.0.0.3", ["10.0.0.1", "10.0.0.2"]) == ""

@@ -1,0 +1,13 @@
+"""The fallbacks of a topology of format 1, which follow from the neighbours."""
+
+from kvorum.model.placement.legacy_fallbacks import walk_fallbacks
+
+
+def test_fallbacks_come_from_zones_the_owners_are_not_in() -> None:
+    zone_of = {1: "x", 2: "x", 3: "y", 4: "z"}
+    assert walk_fallbacks([(1, 3), (2, 4), (4, 2)], zone_of, 0, 2) == [4, 2]
+
+
+def test_who_owns_nothing_is_found_at_last() -> None:
+    zone_of = {1: "", 2: "", 3: "", 4: ""}
+    assert walk_fallbacks([(1,), (2,)], zone_of, 0, 9) == [2, 3, 4]

@@ -1,0 +1,56 @@
+"""The context that a client carries: for its key only, and only unchanged."""
+
+from zlib import crc32
+
+import pytest
+
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.records.causal_context import (
+    ContextInvalid,
+    check_context,
+    context_clock,
+    context_of_record,
+    context_of_seen,
+    context_seen,
+)
+from kvorum.model.records.record import lww_record
+from tests.support.records import HASH_KEY, TABLE_ID, dot, record_of_dots, seen_of_dots, value
+
+KEY = engine_key(HASH_KEY, TABLE_ID, b"alice", b"cart")
+SEEN = [dot(1, 1), dot(1, 2), dot(2, 1), dot(3, 5)]
+RECORD = record_of_dots(SEEN, [dot(2, 1)])
+CONTEXT = context_of_record(KEY, RECORD, 77)
+
+
+def summed(body: bytes) -> bytes:
+    """``body`` with a checksum that fits, as a forger would send it."""
+    return body + crc32(body).to_bytes(4, "little")
+
+
+def test_an_lww_context_is_its_clock() -> None:
+    context = context_of_record(KEY, lww_record(value(dot(1, 1), clock=5)), 5)
+    check_context(KEY, context)
+    assert context_seen(context).runs == {}
+    assert context_clock(context) == 5
+
+
+@pytest.mark.parametrize("extra", [b"\0", b"\0\0\0\0"])
+def test_bytes_behind_a_context_are_refused(extra: bytes) -> None:
+    with pytest.raises(ContextInvalid, match="damaged"):
+        check_context(KEY, CONTEXT + extra)
+
+
+@pytest.mark.parametrize(
+    "forged",
+    [
+        summed(b"\x02" + CONTEXT[1:-4]),
+        summed(CONTEXT[:1] + b"\1" + CONTEXT[2:-4]),
+        summed(CONTEXT[:6] + b"\1\0" + CONTEXT[8:-4]),
+        summed(CONTEXT[:28] + CONTEXT[44:60] + CONTEXT[28:44] + CONTEXT[60:-4]),
+        summed(context_of_seen(KEY, seen_of_dots([dot(1, 1)]), 0)[:-8] + b"\0\0\0\0"),
+    ],
+    ids=["newer format", "second byte", "seventh byte", "not sorted", "counter 0"],
+)
+def test_a_context_that_no_node_gave_out_is_refused_whatever_its_checksum(forged: bytes) -> None:
+    with pytest.raises(ContextInvalid):
+        check_context(KEY, forged)

@@ -1,0 +1,36 @@
+"""Hints as they are kept: encoded, read back, joined."""
+
+import pytest
+
+from kvorum.model.records.hint import Hint, OtherKey, joined
+from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.record import first_record, pack_value
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.version_vector import make_actor, make_dot
+
+ALICE = make_actor(b"store 01", 1)
+
+
+def value(actor: bytes, counter: int, data: bytes = b"book") -> bytes:
+    return pack_value(make_dot(actor, counter), 7, 0, b"p" * 16, False, b"", data)
+
+
+FIRST = first_record(value(ALICE, 1))
+SECOND = update(FIRST, seen_of(FIRST), value(ALICE, 2, b"pen"))
+
+
+def hint(record: bytes, *owners: int, own: bytes = NO_OWN, key: bytes = b"alice") -> Hint:
+    return Hint(2, 1, 1_000, owners, pack_copy(own, key, record))
+
+
+def test_the_largest_promise_the_oldest_age_and_all_owners_are_kept() -> None:
+    one = Hint(3, 1, 500, (2, 7), pack_copy(NO_OWN, b"alice", FIRST))
+    other = Hint(1, 2, 400, (3,), pack_copy(NO_OWN, b"alice", FIRST))
+    both = joined(one, other)
+    assert (both.w, both.disks, both.created, both.owners) == (3, 2, 400, (2, 3, 7))
+
+
+@pytest.mark.parametrize("key", [b"alicf", b"alic", b"alice2"])
+def test_copies_of_different_keys_are_never_merged(key: bytes) -> None:
+    with pytest.raises(OtherKey):
+        joined(hint(FIRST, 2), hint(SECOND, 2, key=key))

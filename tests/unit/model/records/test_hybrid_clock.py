@@ -1,0 +1,84 @@
+"""The hybrid clock, its lease, and judging one's own clock by those of the peers."""
+
+from kvorum.model.records.hybrid_clock import HybridClock, is_skewed, median_offset
+
+SECOND = 1_000_000
+
+
+def test_clocks_too_far_ahead_are_told_apart() -> None:
+    clock = HybridClock(floor=0, max_clock_skew=SECOND)
+    assert not clock.is_ahead(5 * SECOND, 4 * SECOND)
+    assert clock.is_ahead(5 * SECOND + 1, 4 * SECOND)
+
+
+def test_nothing_is_covered_before_the_first_lease_is_on_disk() -> None:
+    clock = HybridClock(floor=1000, max_clock_skew=SECOND)
+    assert clock.tick(500) > clock.lease
+    assert clock.needs_lease(500) == 500 + clock.lease_span
+    clock.extend_lease(500 + clock.lease_span)
+    assert clock.tick(500) <= clock.lease
+
+
+def test_a_lease_covers_ticks_up_to_its_end_and_no_further() -> None:
+    clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=10)
+    clock.extend_lease(10)
+    assert clock.tick(10) <= clock.lease
+    assert clock.tick(5) > clock.lease
+
+
+def test_a_new_lease_is_wanted_when_half_of_the_last_is_used() -> None:
+    clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
+    clock.extend_lease(100)
+    assert clock.needs_lease(49) == 0
+    assert clock.needs_lease(50) == 150
+    clock.tick(100)
+    assert clock.needs_lease(0) == 101
+
+
+def test_starts_after_crashes_do_not_each_go_a_whole_lease_further_ahead() -> None:
+    floor = wall = 1000 * SECOND
+    for _ in range(10):
+        clock = HybridClock(floor, max_clock_skew=SECOND)
+        clock.extend_lease(clock.needs_lease(wall))
+        clock.tick(wall)
+        assert not clock.is_ahead(clock.last, wall + clock.lease_span)
+        assert clock.tick(wall) <= clock.lease
+        floor = clock.lease
+
+
+def test_no_lease_that_is_on_disk_late_takes_a_later_one_back() -> None:
+    clock = HybridClock(floor=0, max_clock_skew=SECOND)
+    clock.extend_lease(100)
+    clock.extend_lease(50)
+    assert clock.lease == 100
+
+
+def test_a_lease_of_a_wall_clock_that_was_far_ahead_is_taken_back_unless_it_was_used() -> None:
+    clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
+    clock.extend_lease(9_100)
+    assert clock.needs_lease(8_900) == 0
+    assert clock.needs_lease(1_000) == 1_100
+    clock.take_back(1_100)
+    assert clock.lease == 1_100, "before it is on disk: nothing may be issued beyond it"
+    clock.take_back(1_200)
+    assert clock.lease == 1_100
+    clock.extend_lease(9_100)
+    clock.tick(9_000)
+    assert clock.needs_lease(1_000) == 0, "it has been used"
+
+
+def test_an_even_median_gives_the_benefit_of_the_doubt() -> None:
+    assert median_offset([10, 20]) == 10
+    assert median_offset([-20, -10]) == -10
+    assert median_offset([-20, 10]) == 0
+
+
+def test_nobody_to_ask_means_not_off() -> None:
+    assert median_offset([]) == 0
+    assert not is_skewed([], 0)
+
+
+def test_more_than_the_allowed_skew_is_off() -> None:
+    assert not is_skewed([SECOND], SECOND)
+    assert is_skewed([SECOND + 1], SECOND)
+    assert is_skewed([-SECOND - 1], SECOND)

@@ -1,0 +1,59 @@
+"""What may go of a record, and when."""
+
+import pytest
+
+from kvorum.model.records.reapable import NEVER, dead_actors, gone_at, is_gone, without_actors
+from kvorum.model.records.record import first_record, lww_record, pack_value
+from tests.support.records import dot, record_of_dots
+
+SKEW = 1_000
+CLOCK = 50_000
+
+
+def value(tombstone: bool = False, expiry: int = 0) -> bytes:
+    return pack_value(dot(1, 1), CLOCK, expiry, bytes(16), tombstone, b"", b"")
+
+
+@pytest.mark.parametrize(
+    ("encoded", "at"),
+    [(value(tombstone=True), 0), (value(), NEVER), (value(expiry=70_000), 70_000)],
+    ids=["deleted", "alive", "expires"],
+)
+def test_siblings_go_when_none_is_alive_whatever_clocks_say(encoded: bytes, at: int) -> None:
+    assert gone_at(first_record(encoded), SKEW) == at
+
+
+@pytest.mark.parametrize(
+    ("encoded", "at"),
+    [
+        (value(tombstone=True), CLOCK + SKEW + 1),
+        (value(), NEVER),
+        (value(expiry=70_000), 70_000),
+        (value(expiry=CLOCK + 1), CLOCK + SKEW + 1),
+    ],
+    ids=["deleted", "alive", "expires", "expires soon"],
+)
+def test_a_winner_goes_when_no_clock_is_before_its_time(encoded: bytes, at: int) -> None:
+    """A put at a node whose clock were behind would be written at an earlier time, and lose."""
+    assert gone_at(lww_record(encoded), SKEW) == at
+
+
+def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
+    """One that is fast must not judge for one that is slow: they differ by twice the skew."""
+    record = lww_record(value(tombstone=True))
+    slow = CLOCK + 1
+    fast = slow + 2 * SKEW
+    assert is_gone(record, fast - SKEW, SKEW), "the slow one has passed it as well"
+    assert not is_gone(record, fast - 1 - SKEW, SKEW)
+
+
+def test_a_winner_has_no_actors_to_be_forgotten() -> None:
+    """Only one write stands in it, whoever had written the key before."""
+    assert dead_actors(lww_record(value()), {}) == []
+
+
+def test_an_actor_that_a_value_rests_on_stays_whoever_asks() -> None:
+    """A peer's message must not be able to bring a node down."""
+    record = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
+    kept = without_actors(record, [dot(1, 1)[:12], dot(2, 1)[:12]])
+    assert kept == record_of_dots([dot(2, 1)], [dot(2, 1)])

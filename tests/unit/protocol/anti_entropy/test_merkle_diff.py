@@ -1,0 +1,338 @@
+"""One narrowing, its peer played by the test: from blocks to leaves, keys, and records."""
+
+from typing import Final
+
+import pytest
+
+from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.merkle import LEAVES, Trees, leaf_start
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.protocol.anti_entropy.merkle_diff import (
+    ANSWER_TIME,
+    BLOCKS_MAX,
+    BUSY_ROUNDS_MAX,
+    KEYS_MAX,
+    LEAVES_MAX,
+    LONGER_MAX,
+    QUESTION_COST,
+    Descent,
+    Reading,
+    packed,
+)
+from kvorum.wire.batch_client import NOT_TAKEN, OK, OP_PUT
+from kvorum.wire.messages.anti_entropy import (
+    BlocksAnswer,
+    BlocksQuery,
+    EntriesAnswer,
+    EntriesQuery,
+    ExchangeMessage,
+    LeavesAnswer,
+    LeavesQuery,
+    StretchesAnswer,
+    StretchesQuery,
+)
+from tests.support.fakes.recording import OneNode
+from tests.support.records import BOOK
+
+SHIFT: Final = 6
+SIZE = 1 << SHIFT
+TWO_BLOCKS = [(0, 2 * SIZE)]
+LEAF = SIZE + 6  # of the second block
+EVERYTHING = [(0, LEAVES)]
+PARTITION = LEAVES // 8
+HELD = pack_copy(NO_OWN, b"alice", BOOK)
+STEPS_MAX = 2_000
+PLENTY: Final = 1 << 20  # units that a step may cost: more than any does
+
+
+def key_in(leaf: int, number: int = 0) -> bytes:
+    return leaf_start(leaf) + b"%036d" % number
+
+
+class Story:
+    """Member 1 narrows with member 2."""
+
+    def __init__(
+        self, spans: list[tuple[int, int]] | None = None, thorough: bool = False,
+        busy_leaves: dict[int, int] | None = None, one: OneNode | None = None,
+    ) -> None:  # fmt: skip
+        self.one = one or OneNode().connect()
+        self.reading = Reading(self.one.node)
+        self.went_on = 0
+        self.descent = Descent(
+            self.reading, 2, {} if busy_leaves is None else busy_leaves, 7,
+            TWO_BLOCKS if spans is None else spans, thorough, self.go_on,
+        )  # fmt: skip
+
+    def go_on(self, descent: Descent) -> None:
+        assert descent is self.descent
+        self.went_on += 1
+
+    @property
+    def trees(self) -> Trees:
+        return self.one.node.records.trees
+
+    def hold(self, *keys: bytes) -> "Story":
+        for key in keys:
+            self.one.node.records.write(key, self.one.store.get(key), HELD)
+        return self
+
+    def question(self) -> ExchangeMessage | None:
+        """Step until it has asked something; None if it is over first."""
+        descent = self.descent
+        self.one.env.sent.clear()
+        for _ in range(STEPS_MAX):
+            if descent.over:
+                return None
+            if descent.pause_until > self.one.env.now:
+                self.one.env.now = descent.pause_until
+            assert descent.work_for(PLENTY) > 0
+            if descent.waiting:
+                ((member, message),) = self.one.env.sent
+                assert member == 2
+                assert isinstance(message, ExchangeMessage)
+                return message
+        raise AssertionError("it neither asks nor ends")
+
+    def asks_blocks(self) -> BlocksQuery:
+        question = self.question()
+        assert isinstance(question, BlocksQuery)
+        return question
+
+    def asks_leaves(self) -> LeavesQuery:
+        question = self.question()
+        assert isinstance(question, LeavesQuery)
+        return question
+
+    def asks_keys(self) -> EntriesQuery:
+        question = self.question()
+        assert isinstance(question, EntriesQuery)
+        return question
+
+    def blocks(self, differing: list[int], unknown: list[int] | None = None) -> "Story":
+        self.descent.on_answer(BlocksAnswer(7, differing, unknown or []))
+        return self
+
+    def leaves(self, differing: dict[int, int], unknown: list[int] | None = None) -> "Story":
+        answer = LeavesAnswer(7, [*differing], packed([*differing.values()]), unknown or [])
+        self.descent.on_answer(answer)
+        return self
+
+    def entries(
+        self, end: bytes, wanted: list[bytes] | None = None, sent: int = 0, failed: int = 0
+    ) -> "Story":
+        self.descent.on_answer(EntriesAnswer(7, end, wanted or [], sent, failed))
+        return self
+
+    def to_keys(self, *leaves: int) -> EntriesQuery:
+        """The peer has something else in these leaves of the second block, or in ``LEAF``."""
+        differing = dict.fromkeys(leaves or (LEAF,), 1)
+        self.asks_blocks()
+        self.blocks([1])
+        self.asks_leaves()
+        self.leaves(differing)
+        self.asks_leaves()
+        self.leaves(differing)
+        return self.asks_keys()
+
+    def sent(self) -> list[bytes]:
+        return [entry.key for entry in self.one.asked(2) if entry.op == OP_PUT]
+
+
+def test_what_the_peer_wants_is_sent_and_waited_for() -> None:
+    keys = [key_in(LEAF, number) for number in range(3)]
+    story = Story().hold(*keys)
+    question = story.to_keys()
+    story.entries(question.end, wanted=keys[:2])
+    assert story.descent.work_for(PLENTY) > QUESTION_COST
+    assert story.descent.waiting
+    assert story.sent() == keys[:2]
+    assert [record_of(entry.body) for entry in story.one.asked(2)] == [BOOK, BOOK]
+    counters = story.one.env.counters
+    assert counters.exchange_sent == 2
+    assert counters.exchange_bytes == 2 * (len(keys[0]) + len(HELD))
+    assert story.descent.work_for(PLENTY) == 1, "nothing more before they have been answered"
+    story.one.env.now += 5
+    story.one.answers(2, OK, NOT_TAKEN)
+    assert story.went_on == 1
+    assert story.descent.heard_at == story.one.env.now
+    assert story.question() is None
+    assert (story.descent.found, story.descent.undelivered) == (1, 1)
+
+
+# Bounds.
+
+
+def test_each_question_is_bounded_and_the_next_one_waits_for_its_answer() -> None:
+    story = Story(EVERYTHING, thorough=True)
+    asked: list[int] = []
+    leaves: list[int] = []
+    question = story.question()
+    while question is not None:
+        assert story.descent.work_for(PLENTY) == 1
+        if isinstance(question, BlocksQuery):
+            assert len(question.blocks) <= BLOCKS_MAX
+            assert len(question.hashes) == 8 * len(question.blocks)
+            asked += question.blocks
+            story.blocks(question.blocks if question.blocks[0] == 0 else [])
+        else:
+            assert isinstance(question, LeavesQuery)
+            assert len(question.leaves) <= LEAVES_MAX
+            leaves += question.leaves
+            story.leaves({})
+        question = story.question()
+    assert asked == [*range(LEAVES // SIZE)]
+    assert leaves == [*range(BLOCKS_MAX * SIZE)]
+
+
+@pytest.mark.parametrize(
+    ("took", "takes", "times"),
+    [
+        (ANSWER_TIME, LONGER_MAX, 1), (3 * ANSWER_TIME, LONGER_MAX, 3),
+        (100 * ANSWER_TIME, LONGER_MAX, LONGER_MAX), (100 * ANSWER_TIME, 1, 1),
+    ],
+    ids=["a prompt peer", "a slow one", "a very slow one", "one that takes no longer queries"],
+)  # fmt: skip
+def test_the_longer_answers_take_the_more_the_next_queries_ask_for(
+    took: int, takes: int, times: int
+) -> None:
+    story = Story(EVERYTHING).hold(
+        *[key_in(LEAF, number) for number in range(2 * times * KEYS_MAX)]
+    )
+    story.asks_blocks()
+    story.one.env.now += took
+    story.descent.on_answer(BlocksAnswer(7, [*range(BLOCKS_MAX)], [], longer=takes))
+    assert len(story.asks_leaves().leaves) == times * LEAVES_MAX
+    for _ in range(2 * BLOCKS_MAX * SIZE // LEAVES_MAX):
+        question = story.leaves({LEAF: 1}).question()
+        if isinstance(question, EntriesQuery):
+            break
+    assert isinstance(question, EntriesQuery)
+    assert len(question.keys) == times * KEYS_MAX
+
+
+@pytest.mark.parametrize("where", ["nowhere", "start", "before", "beyond"])
+def test_a_peer_that_does_not_come_forward_is_given_up(where: str) -> None:
+    story = Story().hold(key_in(LEAF))
+    question = story.to_keys()
+    ends = {
+        "nowhere": b"",
+        "start": question.start,
+        "before": leaf_start(LEAF - 1),
+        "beyond": question.end + b"\0",
+    }
+    story.entries(ends[where], sent=1)
+    assert story.question() is None
+    assert story.descent.broken
+    assert story.descent.settled([0]) == []
+
+
+# Writes under way.
+
+
+def second_look(story: Story, first: int, second: int | None) -> None:
+    """The peer's ``LEAF`` is this, and a while later that; None: the same as ours."""
+    story.asks_blocks()
+    story.blocks([1]).asks_leaves()
+    story.leaves({LEAF: first}).asks_leaves()
+    story.leaves({LEAF: second} if second is not None else {})
+
+
+def test_a_leaf_that_was_restless_in_many_rounds_is_narrowed_all_the_same() -> None:
+    one = OneNode().connect()
+    busy_leaves: dict[int, int] = {}
+    for rounds in range(BUSY_ROUNDS_MAX):
+        story = Story(busy_leaves=busy_leaves, one=one)
+        second_look(story, 1, 2)
+        assert story.question() is None
+        assert busy_leaves == {LEAF: rounds + 1}
+    story = Story(busy_leaves=busy_leaves, one=one)
+    second_look(story, 1, 2)
+    assert story.asks_keys().leaves == [LEAF]
+    assert busy_leaves == {}
+
+
+# What is not known.
+
+
+def test_what_is_being_counted_here_is_not_asked_about_and_uncertain() -> None:
+    story = Story([(0, SIZE), (PARTITION, PARTITION + SIZE)])
+    story.trees.mark_stale(5)
+    assert story.asks_blocks().blocks == [PARTITION >> SHIFT]
+    assert story.blocks([]).question() is None
+    assert story.descent.settled([0, 1]) == [1]
+
+
+def test_what_is_being_counted_there_is_uncertain() -> None:
+    story = Story([(0, SIZE), (PARTITION, PARTITION + SIZE)])
+    story.asks_blocks()
+    assert story.blocks([], unknown=[PARTITION >> SHIFT]).question() is None
+    assert story.descent.settled([0, 1]) == [0]
+
+
+# Trouble.
+
+
+@pytest.mark.parametrize("block", [-1, LEAVES >> SHIFT, 1 << 62])
+def test_blocks_that_do_not_exist_are_passed_over(block: int) -> None:
+    story = Story()
+    story.asks_blocks()
+    assert story.blocks([block, 1], unknown=[block]).asks_leaves().leaves == [
+        *range(SIZE, 2 * SIZE)
+    ]
+    assert not story.descent.uncertain
+
+
+def test_leaves_that_were_not_asked_about_are_passed_over() -> None:
+    story = Story()
+    story.asks_blocks()
+    story.blocks([1]).asks_leaves()
+    others = [-1, 0, LEAVES, 1 << 62]
+    story.leaves(dict.fromkeys(others, 1), unknown=others)
+    assert story.question() is None
+    assert story.descent.settled([0]) == [0]
+
+
+@pytest.mark.parametrize("key", [b"", b"\1", b"\0unadopted", b"\0" + key_in(LEAF)[1:]])
+def test_what_is_no_record_is_never_sent_whoever_wants_it(key: bytes) -> None:
+    """Nodes keep notes of their own beside the records, and keys may be cut short."""
+    story = Story().hold(key_in(LEAF))
+    question = story.to_keys()
+    story.one.store.put(SPACE_HINTS + key_in(LEAF)[1:], HELD)
+    story.one.store.put(b"\0" + key_in(LEAF)[1:], HELD)
+    story.entries(question.end, wanted=[key, SPACE_HINTS + key_in(LEAF)[1:], key_in(LEAF)])
+    story.descent.work_for(PLENTY)
+    assert story.sent() == [key_in(LEAF)]
+
+
+def test_leaves_without_their_values_are_passed_over() -> None:
+    story = Story(thorough=True)
+    story.asks_blocks()
+    story.blocks([1]).asks_leaves()
+    story.descent.on_answer(LeavesAnswer(7, [LEAF, LEAF + 1], packed([1]) + b"\0" * 7, []))
+    assert story.asks_keys().leaves == [LEAF]
+
+
+def test_an_answer_about_stretches_that_nobody_has_asked_for_ends_it() -> None:
+    story = Story().hold(key_in(LEAF))
+    story.to_keys()
+    story.descent.on_answer(StretchesAnswer(7, [0]))
+    assert story.question() is None
+    assert story.descent.broken
+
+
+def test_stretches_that_were_not_asked_about_are_passed_over() -> None:
+    story = Story().hold(*[key_in(LEAF, number) for number in range(5 * KEYS_MAX)])
+    story.asks_blocks()
+    story.descent.on_answer(BlocksAnswer(7, [1], [], sums=True))
+    for _ in range(2):
+        story.asks_leaves()
+        story.leaves({LEAF: 1})
+    question = story.question()
+    while isinstance(question, EntriesQuery):
+        story.entries(question.end)
+        question = story.question()
+    assert isinstance(question, StretchesQuery)
+    story.descent.on_answer(StretchesAnswer(7, [-1, 0, 10_000]))
+    asked = story.asks_keys()
+    assert question.bounds[0] == asked.start < asked.end <= question.bounds[1]

@@ -1,0 +1,87 @@
+"""Records on their way to one peer: each is sent once, and counted when it has its answer."""
+
+from struct import pack
+
+import pytest
+
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import pack_copy
+from kvorum.protocol.anti_entropy.repair_batch import Shipment
+from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.wire.batch_client import NOT_TAKEN, RECORD, STALE_GENERATION
+from tests.support.fakes.recording import Answer, OneNode, generation_of
+from tests.support.records import dot, value
+
+SECOND = make_generation(2, 2)
+THIRD = make_generation(3, 2)
+NAMES = (b"alice", b"bob", b"carol")
+STALE: Answer = (STALE_GENERATION, pack("<QQ", SECOND, FIRST))
+
+
+class Story:
+    """Member 1 holds a few records, and sends them to member 2."""
+
+    def __init__(self, size: int = 4) -> None:
+        self.one = OneNode().connect()
+        self.keys = [self.one.key(name) for name in NAMES]
+        self.record = first_record(value(dot(8, 1), b"x" * size))
+        for name, key in zip(NAMES, self.keys, strict=True):
+            self.one.node.records.write(key, None, pack_copy(dot(1, 1), name, self.record))
+        self.done = 0
+        self.shipment = Shipment(self.one.node, 2)
+
+    def on_done(self) -> None:
+        self.done += 1
+
+    def add(self, count: int = 1) -> "Story":
+        for key in self.keys[:count]:
+            held = self.one.store.get(key)
+            assert held
+            self.shipment.add(key, held, FIRST)
+        return self
+
+    def sealed(self) -> "Story":
+        self.shipment.seal(self.on_done)
+        return self
+
+    @property
+    def result(self) -> tuple[int, int, int]:
+        """How many were taken, how many not, and how often anybody was told so."""
+        return (self.shipment.sent, self.shipment.failed, self.done)
+
+
+@pytest.mark.parametrize(
+    "told",
+    [pack("<QQ", THIRD, SECOND), b"", b"no generation"],
+    ids=["set aside", "nothing", "garbage"],
+)
+def test_what_may_no_longer_be_told_is_not_sent_again(told: bytes) -> None:
+    """A copy that has missed a drop is set aside; garbage proves nothing."""
+    story = Story().add().sealed()
+    story.one.answers(2, (STALE_GENERATION, told))
+    assert story.one.asked(2) == []
+    assert story.result == (0, 1, 1)
+
+
+# Runs.
+
+
+class Runs(Story):
+    """The same, to a member that takes runs of records."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shipment.in_runs = True
+
+
+@pytest.mark.parametrize("answer", [NOT_TAKEN, STALE, (RECORD, b"no answer to a put"), None])
+def test_a_run_that_is_not_taken_is_left_for_another_round(answer: Answer | None) -> None:
+    story = Runs().add().sealed()
+    assert len(story.one.asked(2)) == 1
+    if answer is None:
+        story.one.disconnect(2)
+    else:
+        story.one.answers(2, answer)
+    assert story.result == (0, 1, 1)
+    assert (generation_of(story.one.node, story.keys[0]) == SECOND) is (answer == STALE)

@@ -1,0 +1,210 @@
+"""Two nodes that differ become equal by exchange, whatever is lost on the way."""
+
+from itertools import count
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.records.merge import merge
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.anti_entropy.responder import Answerer, Question
+from kvorum.protocol.anti_entropy.sessions import Session
+from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.wire.messages.reaping import GenerationState
+from tests.support.fakes.recording import OneNode
+from tests.support.fakes.wired_nodes import Cluster
+from tests.support.records import BOOK, PEN
+
+SECOND = 1_000_000
+INTERVAL = 5 * SECOND
+MOMENT = 20_000
+
+
+class Pair:
+    """Two nodes that hold the same, and what each of them was written while it was alone."""
+
+    def __init__(self, same: int = 200, interval: int = INTERVAL) -> None:
+        config = NodeConfig(exchange_interval_ms=interval // 1000)
+        self.cluster = Cluster(count=2, n=2, config=config)
+        for number in range(same):
+            for member in (1, 2):
+                self.cluster[member].hold(b"k%d" % number)
+        self.cluster.advance(3 * SECOND)
+        assert self.sent == 0
+
+    def differ(self, count: int) -> None:
+        """Member 1 holds so many records that member 2 lacks."""
+        for number in range(count):
+            self.cluster[1].hold(b"more%d" % number)
+
+    @property
+    def sent(self) -> int:
+        """Records sent by either because of an exchange."""
+        return sum(one.env.counters.exchange_sent for one in self.cluster.nodes.values())
+
+    @property
+    def equal(self) -> bool:
+        one, two = (node.node.records.trees for node in self.cluster.nodes.values())
+        return one.leaves == two.leaves
+
+    def until_equal(self, seconds: int = 40) -> "Pair":
+        for _ in range(seconds * 10):
+            if self.equal:
+                return self
+            self.cluster.advance(SECOND // 10)
+        raise AssertionError("they do not become equal")
+
+    def apart(self) -> None:
+        self.cluster.lose(1, 2)
+        self.cluster.lose(2, 1)
+
+    def together(self) -> None:
+        self.cluster.join(1, 2)
+        self.cluster.join(2, 1)
+        self.cluster.settle()
+
+    @property
+    def sessions(self) -> list[Session]:
+        return [self.cluster[member].node.exchange.sessions[3 - member] for member in (1, 2)]
+
+
+def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:
+    """Only the node that answers sends without knowing who has the newer one."""
+    sent = []
+    for newer in (1, 2):
+        pair = Pair(same=50)
+        for number in range(50):
+            pair.cluster[newer].hold(b"k%d" % number, merge(BOOK, PEN))
+        pair.until_equal().cluster.advance(SECOND)
+        sent.append(pair.sent)
+    assert sorted(sent) == [50, 100]
+
+
+def test_once_they_are_equal_they_know_it_soon() -> None:
+    """Whoever has narrowed looks whether all is well."""
+    pair = Pair(interval=60 * SECOND)
+    pair.apart()
+    pair.differ(1)
+    pair.together()
+    pair.until_equal()
+    pair.cluster.advance(SECOND)
+    assert any(session.equal_for >= 0 for session in pair.sessions)
+    pair.cluster.advance(150 * SECOND)
+    assert all(session.equal_for >= 0 for session in pair.sessions)
+
+
+def test_what_has_caught_up_before_a_connection_is_lost_counts() -> None:
+    """Partition by partition: the first ones do not wait for the last record of the last one."""
+    pair = Pair(same=0)
+    two = pair.cluster[2].node
+    pair.apart()
+    pair.differ(400)
+    two.catch_up.await_all()
+    pair.together()
+    while two.catch_up.count > 5:
+        assert pair.sent < 400, "none counts before all have come"
+        pair.cluster.advance(MOMENT)
+        for number in range(400):
+            name = b"more%d" % number
+            key = pair.cluster[1].key(name)
+            if not two.partitions.behind[two.ring.partition_of_engine_key(key)]:
+                assert pair.cluster.values(2, name) == [b"book"]
+    pair.apart()
+    assert two.catch_up.count == 5
+    pair.together()
+    pair.until_equal()
+    pair.cluster.advance(SECOND)
+    assert two.catch_up.count == 0
+    assert two.env.counters.caught_up == 16
+
+
+def narrowing_pauses(pair: Pair) -> OneNode:
+    """One of the two has compared all blocks, found one to differ, and waits to look again."""
+    one = pair.cluster[1]
+    pair.cluster[1].put(b"alice", b"acked", w=2, durability=0)
+    pair.cluster.settle()
+    pair.cluster.sync()
+    pair.cluster[1].hold(
+        next(name for name in (b"more%d" % at for at in count()) if apart(one, name))
+    )
+    while True:
+        pair.cluster.advance(SECOND // 100)
+        for member, session in zip((1, 2), pair.sessions, strict=True):
+            if session.descent is not None and session.descent.pause_until:
+                return pair.cluster[member]
+
+
+def apart(one: OneNode, name: bytes) -> bool:
+    """In the partition of "alice", and in another part of its hash tree."""
+    key, alice = one.key(name), one.key(b"alice")
+    partition_of = one.ring.partition_of_engine_key
+    return partition_of(key) == partition_of(alice) and key[1] != alice[1]
+
+
+def test_what_is_lost_after_it_was_compared_is_not_taken_for_caught_up() -> None:
+    """A get with r=1 would miss an acknowledged write, and not say that it might."""
+    pair = Pair()
+    one = narrowing_pauses(pair)
+    partition = one.partition_of()
+    one.damage(one.key(b"alice"))
+    one.put(b"alice", b"new", w=1, durability=0, client_id=b"client 2")
+    assert one.node.partitions.behind[partition]
+    while one.node.partitions.behind[partition]:
+        pair.cluster.advance(SECOND // 100)
+    assert sorted(pair.cluster.values(one.me)) == [b"acked", b"new"]
+
+
+def test_a_copy_that_is_set_aside_after_it_was_compared_is_filled_before_it_counts() -> None:
+    pair = Pair()
+    one = narrowing_pauses(pair)
+    other = pair.cluster[3 - one.me]
+    partition = one.partition_of()
+    raised = make_generation(6, other.me)
+    other.node.on_control(one.me, GenerationState(partition, raised, FIRST))
+    other.node.generations.note_drop(partition, raised)
+    one.node.on_control(other.me, other.node.generations.state_of(partition))
+    assert one.node.partitions.behind[partition]
+    while one.node.partitions.behind[partition] or one.node.partitions.current[partition] < 0:
+        pair.cluster.advance(SECOND // 100)
+    assert pair.cluster.values(one.me) == [b"acked"]
+
+
+# One partition key with many sort keys, all in one leaf.
+
+
+class LongPair(Pair):
+    """Both hold the same sort keys but one, which only the first node has."""
+
+    def __init__(self, records: int, lacking: int) -> None:
+        super().__init__(same=0)
+        self.apart()
+        for one in self.cluster.nodes.values():
+            for number in range(records):
+                if one.me == 1 or number != lacking:
+                    key = engine_key(one.ring.hash_key, DEFAULT_TABLE_ID, b"long", b"%06d" % number)
+                    one.node.records.write(key, None, pack_copy(NO_OWN, b"long", BOOK))
+        self.together()
+
+
+def test_one_difference_among_very_many_sort_keys_takes_few_questions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    questions: list[Question] = []
+    ask = Answerer.queue_query
+
+    def noted(answerer: Answerer, member: int, question: Question) -> None:
+        questions.append(question)
+        ask(answerer, member, question)
+
+    monkeypatch.setattr(Answerer, "queue_query", noted)
+    pair = LongPair(5_000, lacking=4_990).until_equal()
+    assert pair.sent <= 2, "once by each of the two descents"
+    assert len(questions) < 30, "without stretches it takes more than 150, with both descents"
+
+
+@pytest.mark.parametrize("lacking", [0, 70, 129, 399])
+def test_a_difference_is_found_wherever_it_lies(lacking: int) -> None:
+    assert LongPair(400, lacking).until_equal().sent <= 2

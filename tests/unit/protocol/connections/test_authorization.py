@@ -1,0 +1,283 @@
+"""Who may ask what: every question of a client has a row here, and every route of HTTP."""
+
+from typing import get_args
+
+import pytest
+
+from kvorum.admin import origin_check as admin
+from kvorum.admin import routes as admin_routes
+from kvorum.client.ops.requests import decode_failure
+from kvorum.errors import NOT_ALLOWED, THROTTLED
+from kvorum.model.rate_limits import BYTES, REQUESTS
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.model.users import EVERYTHING, MONITOR, OWNER, Level, Register, key_of, login_of
+from kvorum.protocol.connections.authorization import Access, Caller
+from kvorum.protocol.request_handlers import NOTHING, Need
+from kvorum.rest import url_parsing
+from kvorum.rest.routes import ROUTES
+from kvorum.rest.routes import need_of as rest_need_of
+from kvorum.wire import messages as wire
+from kvorum.wire.client_frames import (
+    SLICE,
+    TOMBSTONE,
+    WHOLE_RECORD,
+    get_frame,
+    put_frame,
+    unpack_failure,
+)
+from kvorum.wire.codec import decode_control, encode
+from kvorum.wire.framing import LENGTH_BYTES, REFUSED
+from kvorum.wire.messages import BulkPut, Message
+from kvorum.wire.messages.backup import CopyQuery, HashesQuery
+from kvorum.wire.messages.changes import WaitQuery
+from kvorum.wire.messages.dynamodb import DynamoQuery
+from kvorum.wire.messages.listing import KeysQuery
+from kvorum.wire.messages.membership_changes import JoinQuery, MemberChange, RecoverQuery
+from kvorum.wire.messages.ranges import RangeQuery
+from kvorum.wire.messages.read_your_writes import AfterQuery
+from kvorum.wire.messages.stale_copies import AsideDiscard, AsideQuery
+from kvorum.wire.messages.tracing import TraceQuery
+from kvorum.wire.messages.union import Control
+from kvorum.wire.messages.users import UserChange, UserList
+from tests.support.fakes.recording import OneNode
+
+SECRET = b"secret"
+ID = DEFAULT_TABLE_ID
+# Users, each with one right, from the least to the most; ``nobody`` has one for another table.
+USERS = {
+    "nobody": ("other", Level.ADMIN),
+    "monitor": (MONITOR, Level.READ),
+    "reader": ("def*", Level.READ),
+    "writer": ("default", Level.WRITE),
+    "table-admin": ("default", Level.ADMIN),
+    "admin": (EVERYTHING, Level.ADMIN),
+}
+ALL = tuple(USERS)
+READ = ("reader", "writer", "table-admin", "admin")
+WRITE = READ[1:]
+ADMIN = READ[2:]
+WATCH = ("monitor", "admin")
+OWN = ("admin",)
+NONE = b""
+PUT = (b"k", NONE, NONE, b"v", NONE, b"client-1", 1, 0, 0, 0, 255, 255, 0)
+
+QUESTIONS: list[tuple[Message, tuple[str, ...]]] = [
+    (wire.TopologyQuery(1), ALL),
+    (wire.TableQuery(1, "default"), READ),
+    (wire.TableList(1), WATCH),
+    (wire.TableCreate(1, "default", resolution="lww"), READ),  # It is there, and stays.
+    (wire.TableCreate(1, "defaults"), OWN),
+    (wire.TableSet(1, "default"), ADMIN),
+    (wire.TableSet(1, "default", new_name="more"), OWN),
+    (wire.TableDrop(1, "default"), ADMIN),
+    (wire.StatusQuery(1), WATCH),
+    (wire.ExplainQuery(1, ID, b"k", NONE), READ),
+    (wire.LocalQuery(1, ID, [(b"k", NONE)]), READ),
+    (KeysQuery(1, ID, NONE, NONE, 1), READ),
+    (RangeQuery(1, ID, b"k", NONE, None, False, 1, False), READ),
+    (WaitQuery(1, ID, b"k", NONE), READ),
+    (AfterQuery(1, ID, b"k", NONE, b"context"), READ),
+    (BulkPut(1, ID, b"client-1", 1, []), WRITE),
+    (TraceQuery(1, ID, b"k"), READ),
+    (TraceQuery(1, ID, b"k", put=True, client=b"client-1"), WRITE),
+    (AsideQuery(1, NONE, 1), OWN),
+    (AsideDiscard(1, []), OWN),
+    (HashesQuery(1, [0]), OWN),
+    (CopyQuery(1, [0]), OWN),
+    (JoinQuery(1, "d", "127.0.0.1", 1), OWN),
+    (MemberChange(1, "a", "leave"), OWN),
+    (RecoverQuery(1, []), OWN),
+    (UserList(1), OWN),
+    (UserChange(1, "eve", "add"), OWN),
+]
+GET = get_frame(1, 0, ID, b"k", NONE, 0, 255)
+FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
+    *((encode(question), wanted) for question, wanted in QUESTIONS),
+    (GET, READ),
+    (get_frame(1, SLICE, b"dropped\0", b"k", NONE, 0, 255), OWN),
+    (put_frame(1, 0, ID, *PUT), WRITE),
+    (put_frame(1, TOMBSTONE | WHOLE_RECORD, ID, *PUT), ADMIN),
+]
+
+
+def secure_node() -> tuple[OneNode, Access]:
+    one = OneNode(count=1, n=1, durable=False)
+    one.node.tables.learn([], [Register(name, "", 1, 1, 1) for name in USERS])
+    one.node.tables.learn(
+        [], [Register(name, tables, 1, level=level) for name, (tables, level) in USERS.items()]
+    )
+    return one, Access(one.node, (SECRET, b"old"), is_required=True)
+
+
+def refusals(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list[str]:
+    """Why a request is refused for want of a right; nothing if it is not."""
+    passed = access.allowed(one.client, caller, [frame[LENGTH_BYTES:]])
+    texts = []
+    for payload in one.client.take():
+        if payload[0] == REFUSED:
+            code, text = decode_failure(payload)
+        else:
+            answer = decode_control(payload)
+            code, text = getattr(answer, "code", 0), getattr(answer, "text", "")
+        if code == NOT_ALLOWED:
+            texts.append(text)
+    assert len(texts) + len(passed) <= 1
+    return texts
+
+
+@pytest.mark.parametrize(("frame", "wanted"), FRAMES)
+def test_a_request_reaches_the_node_by_a_right_only(frame: bytes, wanted: tuple[str, ...]) -> None:
+    one, access = secure_node()
+    assert wanted == tuple(
+        name for name in USERS if not refusals(one, access, Caller(name, 1), frame)
+    )
+
+
+def test_every_question_of_clients_has_a_row() -> None:
+    asked = {kind for kind in get_args(Control) if (kind.__doc__ or "").startswith("Client")}
+    # Only real nodes take DynamoQuery, so tests/cluster/dynamodb/test_tools.py checks its rights.
+    assert asked == {type(question) for question, _ in QUESTIONS} | {DynamoQuery}
+
+
+def test_what_members_tell_each_other_is_not_for_users() -> None:
+    one, access = secure_node()
+    told = encode(wire.TablesUpdate(1, []))
+    assert refusals(one, access, Caller("writer", 1), told)
+
+
+def test_rights_count_from_the_next_request_on() -> None:
+    one, access = secure_node()
+    get, caller = GET, Caller("reader", 1)
+    assert refusals(one, access, caller, get) == []
+    one.node.tables.learn([], [Register("reader", "def*", 1, version=(1, 1))])
+    [text] = refusals(one, access, caller, get)
+    assert text == "reader may nothing, not read default: kvorum user set reader --read default"
+    one.node.tables.learn([], [Register("writer", "", 1, 2, 2)])
+    [text] = refusals(one, access, Caller("writer", 1), get)
+    assert "has ended" in text
+    assert refusals(one, access, Caller("writer", 2), get) == []
+
+
+def test_a_writer_hears_how_a_missing_table_comes_to_be() -> None:
+    one, access = secure_node()
+    [text] = refusals(one, access, Caller("reader", 1), encode(wire.TableCreate(1, "defects")))
+    create = "kvorum table create defects; or kvorum user set reader --admin defects"
+    assert text == f"reader may read def*, not admin defects: as administrator, {create}"
+    [text] = refusals(one, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret")))
+    assert text.endswith("not admin secret: kvorum user set reader --admin secret")
+
+
+def test_who_is_over_the_limit_is_told_when_to_come_back() -> None:
+    one, access = secure_node()
+    one.node.tables.learn([], [Register("reader", REQUESTS, 1, last=4, level=Level.READ)])
+    caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
+    assert len(access.allowed(one.client, caller, [get] * 6)) == 4
+    answers = [decode_failure(payload) for payload in one.client.take()]
+    text = "reader is over its limit of 4/s at this node: come back in 251 ms"
+    assert answers == [(THROTTLED, text)] * 2
+    one.advance(251_000)
+    listing = encode(KeysQuery(1, ID, NONE, NONE, 1))[LENGTH_BYTES:]
+    assert access.allowed(one.client, caller, [listing, get]) == [listing]
+    assert unpack_failure(one.client.take()[0], 0)[2] == 250
+    assert len(access.allowed(one.client, Caller("writer", 1), [get] * 6)) == 6
+
+
+def test_bytes_of_answers_count_and_what_is_too_much_is_waited_for() -> None:
+    one, access = secure_node()
+    one.node.tables.learn([], [Register("reader", BYTES, 1, last=1000, level=Level.READ)])
+    caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
+    assert access.allowed(one.client, caller, [get] * 6) == [get] * 6
+    access.count_bytes(caller, 4000 - 6 * len(get))
+    one.advance(2_999_000)
+    early = access.count(caller)
+    assert str(early).endswith("limit of 1kB/s at this node: come back in 2 ms")
+    one.advance(2000)
+    assert access.count(caller) is None
+
+
+def test_a_login_is_the_key_of_a_user_that_there_is() -> None:
+    one, access = secure_node()
+    assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "") == Caller("reader", 1)
+    assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") == Caller("reader", 1, 1)
+    assert access.log_in(OWNER, key_of(SECRET, OWNER, 0), "") == Caller(OWNER, 0)
+    for name, key in [
+        ("reader.1", key_of(b"other", "reader", 1)),
+        ("reader.2", key_of(SECRET, "reader", 2)),  # which may come yet
+        ("reader", key_of(SECRET, "reader", 0)),
+        ("eve.1", key_of(SECRET, "eve", 1)),
+        ("", ""),
+        (OWNER, "\xfc"),
+    ]:
+        assert access.log_in(name, key, "10.0.0.9:5") is None
+    assert one.env.events == ["login_refused"] * 6
+
+
+# HTTP.
+
+T = Need(Level.READ, "t")
+WATCHING = Need(Level.READ, MONITOR)
+NEEDS: dict[int, dict[bytes, Need]] = {
+    url_parsing.INDEX: dict.fromkeys((b"GET", b"HEAD"), NOTHING),
+    url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NOTHING),
+    url_parsing.SERVER: dict.fromkeys(
+        (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE"), NOTHING
+    ),  # where nothing is but a refusal
+    url_parsing.TABLES: dict.fromkeys((b"GET", b"HEAD"), WATCHING),
+    url_parsing.TABLE: dict.fromkeys((b"GET", b"HEAD"), T)
+    | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), Need(Level.ADMIN, "t")),
+    url_parsing.KEYS: dict.fromkeys((b"GET", b"HEAD"), T),
+    url_parsing.KEY: dict.fromkeys((b"GET", b"HEAD"), T)
+    | dict.fromkeys((b"POST", b"PUT", b"PATCH", b"DELETE"), Need(Level.WRITE, "t")),
+    url_parsing.BATCH: {b"POST": T},
+    url_parsing.CHANGES: dict.fromkeys((b"GET", b"HEAD"), T),
+}
+
+
+def test_every_route_of_the_rest_api_needs_what_is_said_here() -> None:
+    for number, route in ROUTES.items():
+        found = {}
+        for method in (*route.operations, *([b"HEAD"] if b"GET" in route.operations else [])):
+            target = url_parsing.Head(number, b"" if number == url_parsing.TABLES else b"t")
+            target.method = method
+            found[method] = rest_need_of(target)
+        assert found == NEEDS[number], number
+
+
+def test_every_route_of_the_administration_port_needs_what_is_said_here() -> None:
+    for path, methods in admin_routes.ROUTES.items():
+        for method in methods:
+            if path.startswith(admin.HEALTH):
+                continue  # Open to everybody.
+            wanted = WATCHING
+            if path in admin.KEYED:
+                wanted = T if method == "GET" else Need(Level.WRITE, EVERYTHING)
+            assert admin.need_of(method, path, {"key": "k", "table": "t"}) == wanted
+    assert admin.need_of("GET", "/api/key", {"key": "k"}) == Need(Level.READ, "default")
+
+
+def test_after_a_change_of_secrets_only_the_new_ones_hold() -> None:
+    one, access = secure_node()
+    standing = [
+        access.log_in(name, key_of(SECRET, *login_of(name)), "") for name in ("reader.1", OWNER)
+    ]
+    access.renew((b"new", SECRET), b"new")
+    for caller in standing * 2:
+        assert refusals(one, access, caller, GET) == []
+    assert one.env.events == ["old_key"], "as the user's key will end"
+    one.advance(60_000_000)
+    assert refusals(one, access, Caller("reader", 1), GET) == []
+    assert one.env.events.count("old_key") == 2
+    assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "")
+    assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") is None
+    access.renew((b"new",), b"new")
+    assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "") is None
+    assert access.log_in("reader.1", key_of(b"new", "reader", 1), "")
+    for caller in standing:
+        [text] = refusals(one, access, caller, GET)
+        assert "has ended" in text
+
+
+def test_what_is_no_request_is_left_to_the_node() -> None:
+    one, access = secure_node()
+    cut_short = GET[LENGTH_BYTES : LENGTH_BYTES + 4]
+    assert access.allowed(one.client, Caller("nobody", 1), [cut_short]) == [cut_short]

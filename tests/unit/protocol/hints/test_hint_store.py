@@ -1,0 +1,216 @@
+"""The hints that one node keeps: taken, bounded, counted, and found again at a start."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.records.record import first_record
+from kvorum.model.records.stored_record import NO_OWN, own_dot, pack_copy, record_of
+from kvorum.protocol.hints.hint_store import AGE_SHIFT, LOAD_SLICE
+from kvorum.storage.engine import EngineFailed, EngineFull
+from kvorum.storage.flush import drain
+from kvorum.wire.batch_client import (
+    ENTRY_BYTES,
+    FAILED_HERE,
+    LATER,
+    NOT_READY,
+    NOT_TAKEN,
+    OK,
+    STALE_GENERATION,
+    UNWRITABLE,
+    pack_hint,
+)
+from tests.support.fakes.hints import Keeper
+from tests.support.members import with_entry
+from tests.support.records import BOOK, PEN, value
+
+GONE = "the server is gone"
+
+
+def test_who_is_no_owner_is_owed_nothing_and_who_is_no_fallback_keeps_nothing() -> None:
+    keeper = Keeper(hints=0)
+    assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_TAKEN
+    assert "member 1 does not own" in keeper.hints.refusal
+    assert keeper.keep(keeper.owned_key(), owner=2) == NOT_TAKEN
+    assert "no listed fallback" in keeper.hints.refusal
+    assert keeper.hints.count == 0
+
+
+def test_a_hint_read_under_another_generation_is_judged_as_any_record() -> None:
+    keeper = Keeper()
+    (name,) = keeper.hinted
+    key, partition = keeper.key(name), keeper.partition_of(name)
+
+    def sent(generation: int) -> int:
+        entry = pack_hint(key, 2, 2, 1, pack_copy(NO_OWN, name, BOOK), 0, generation)
+        keeper.node.replica.begin()
+        return keeper.node.replica.on_hint(key, entry[ENTRY_BYTES + len(key) :], 0, generation)
+
+    assert sent(5 << 16) == LATER
+    keeper.node.generations.enter(partition, 1 << 16 | 2, 0)
+    assert sent(0) == STALE_GENERATION
+    assert sent(1 << 16 | 2) == OK
+    keeper.node.partitions.current[partition] = -1
+    assert sent(0) == NOT_READY
+
+
+def test_a_start_finds_all_hints_again_in_slices_and_the_oldest_first() -> None:
+    keeper = Keeper(hints=0)
+    names = keeper.owned_keys(2 * LOAD_SLICE, owned=False)
+    for name in names:
+        assert keeper.keep(name) == OK
+        keeper.env.wall += 1 << AGE_SHIFT
+
+    def index() -> tuple[int, int, list[bytes]]:
+        backlog = keeper.hints.backlog(2)
+        return keeper.hints.bytes, backlog.bytes, backlog.some(0, 1000)
+
+    before, partition = index(), keeper.partition_of(names[0])
+    of_one = sorted(keeper.hints.keys_of(partition))
+    keeper.sync()
+    keeper.restart()
+    assert not keeper.hints.loaded
+    assert sorted(keeper.hints.keys_of(partition)) == of_one, "asked before all is found"
+    while not keeper.hints.loaded:
+        keeper.hints.load()
+    assert index() == before
+    assert sorted(keeper.hints.keys_of(partition)) == of_one
+
+
+def damage(keeper: Keeper) -> bytes:
+    """Flip a bit of the first hint where it lies in the engine; its key."""
+    key = keeper.key(keeper.hinted[0])
+    damaged = bytearray(keeper.engine.records[SPACE_HINTS + key[1:]])
+    damaged[-1] ^= 1
+    keeper.engine.records[SPACE_HINTS + key[1:]] = bytes(damaged)
+    return key
+
+
+def test_a_damaged_hint_answers_no_get_and_is_written_anew_for_all_it_was_owed_to() -> None:
+    keeper = Keeper()
+    keeper.sync()
+    keeper.restart()
+    key = damage(keeper)
+    assert keeper.node.replica.on_get(key, 0, 0, False) == FAILED_HERE
+    assert keeper.hints.read(key, keeper.hinted[0]) == b""
+    assert keeper.keep(keeper.hinted[0], PEN, owner=3) == OK
+    hint = keeper.hints.hint(key)
+    assert hint.owners == (2, 3)
+
+
+def test_a_damaged_hint_is_given_up_once_that_can_be_written_down() -> None:
+    """Else it would be back at the next start, and no list would say so."""
+    keeper = Keeper(hints=2)
+    keeper.sync()
+    keeper.restart()
+    key = damage(keeper)
+    keeper.restart()
+    keeper.disk.free_bytes = 0
+    keeper.store.put(b"\0x", b"x")
+    assert not keeper.store.end_turn()
+    for _ in range(3):
+        keeper.hints.load()
+    assert not keeper.hints.loaded
+    assert keeper.hints.holds(key)
+    keeper.disk.free_bytes = 1 << 30
+    assert keeper.store.end_turn()
+    keeper.hints.load()
+    assert keeper.hints.loaded
+    assert not keeper.hints.holds(key)
+    assert keeper.hints.holds(keeper.key(keeper.hinted[1]))
+
+
+def test_a_later_write_of_this_nodes_own_shows_that_it_has_lost_something() -> None:
+    """Rule 4 holds for hints, too: the actor of a hint lives as long as that hint."""
+    keeper = Keeper(hints=0)
+    for owner in (3, 4):
+        keeper.disconnect(owner)
+    name = keeper.owned_key(False)
+    keeper.put(key=name, w=1, durability=0)
+    mine = own_dot(keeper.node.records.get_hinted(keeper.key(name)) or b"")
+    assert mine[:8] == keeper.store.store_id
+    later = mine[:12] + (9).to_bytes(4, "big")
+    assert keeper.keep(name, first_record(value(later, b"from the future"))) == OK
+    assert keeper.store.store_id != mine[:8]
+    assert keeper.env.counters.incarnations_ended == 1
+
+
+# The engine's server goes away while hints are read: none counts as damaged or is lost.
+
+
+class Engineless(Keeper):
+    """A hint that lies in the engine alone, and an engine that may be away."""
+
+    def __init__(self, n: int = 3) -> None:
+        super().__init__(hints=0, n=n)
+        self.name = next(key for key in self.owned_keys(99, False) if 1 in self.fallbacks_of(key))
+        self.owner = self.owners_of(self.name)[0]
+        assert self.keep(self.name, owner=self.owner) == OK
+        self.held = self.stored()
+        self.store.put(b"\x09", b"another")
+        drain(self.store.buffer)
+
+    def stored(self) -> bytes | None:
+        return self.store.get(SPACE_HINTS + self.key(self.name)[1:])
+
+    @contextmanager
+    def engine_leaves(self, returns: bool = False) -> Iterator[None]:
+        """The next read notices it; at the end the engine is back, or right after that read."""
+
+        def leave(_: bytes) -> bytes | None:
+            if returns:
+                patch.undo()
+                raise EngineFull(GONE)
+            self.engine.away = GONE
+            raise EngineFailed(GONE)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.store.buffer, "_engine_get", leave)
+            yield
+        self.engine.away = ""
+        assert self.store.writable
+
+    def move(self, owners: tuple[int, ...], fallbacks: tuple[int, ...], returns: bool) -> None:
+        """Give the partition to others while the engine is away."""
+        topology = with_entry(
+            self.node.ring.topology, self.partition_of(self.name), owners=owners,
+            fallbacks=fallbacks,
+        )  # fmt: skip
+        self.learn(topology)
+        with self.engine_leaves(returns):
+            self.node.handoff.work_for(1000)
+            assert self.hints.outdated
+        self.node.handoff.work_for(1000)
+        assert not self.hints.outdated
+
+
+def test_no_hint_is_changed_or_given_up_that_cannot_be_read_now() -> None:
+    keeper = Engineless()
+    with keeper.engine_leaves():
+        assert keeper.keep(keeper.name, PEN, owner=keeper.owner) == UNWRITABLE
+        assert keeper.hints.refusal == GONE
+        keeper.hints.give_up(keeper.key(keeper.name))
+        keeper.disconnect(3)
+        keeper.disconnect(4)
+        keeper.put(keeper.name, w=1, durability=0)
+        assert keeper.client.refused().text.startswith(GONE), "nor is a put coordinated"
+    assert keeper.stored() == keeper.held
+    assert keeper.env.counters.hints_damaged == 0
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_hint_gets_its_new_owners_once_it_can_be_read(returns: bool) -> None:
+    keeper = Engineless()
+    others = tuple(member for member in (2, 3, 4) if member != keeper.owner)
+    keeper.move(others, (1,), returns)
+    hint = keeper.hints.hint(keeper.key(keeper.name))
+    assert hint.owners == others
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_hint_becomes_the_record_of_its_last_holder_once_it_can_be_read(returns: bool) -> None:
+    keeper = Engineless(n=1)
+    keeper.move((1,), (2, 3, 4), returns)
+    assert record_of(keeper.store.get(keeper.key(keeper.name)) or b"") == BOOK

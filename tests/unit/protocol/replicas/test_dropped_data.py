@@ -1,0 +1,79 @@
+"""Merging a record whose data was dropped, as it has expired, with one that has its data yet."""
+
+from collections.abc import Callable
+
+import pytest
+
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import changed, decode_change, pack_field, written
+from kvorum.model.records.merge import lacks_data, without_data
+from kvorum.model.records.record import Value, first_record, lww_record, pack_value, split_values
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.protocol.replicas.record_store import HOUR
+from tests.support.fakes.recording import OneNode
+from tests.support.records import dot
+
+MAP = Resolution.MAP
+
+
+def a_session(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
+    """The record of a map with these fields, which one node after the other has written."""
+    for number, name in enumerate(names, start=len(before and split_values(before)) + 1):
+        change = decode_change(written(b"", pack_field(name, b"1")), MAP)
+        before, _ = changed(
+            before, b"", MAP, change, dot(number, 1), 1, expiry, dot(number, 1), wall=0
+        )
+    return before
+
+
+def data_of(one: OneNode, key: bytes) -> list[bytes]:
+    held = one.store.get(key)
+    assert held
+    return [Value(each).data for each in split_values(record_of(held))]
+
+
+def receive(one: OneNode, key: bytes, record: bytes) -> None:
+    assert one.node.merger.keep(key, pack_copy(NO_OWN, b"alice", record))
+
+
+def test_a_map_that_got_another_field_elsewhere_has_all_its_fields() -> None:
+    """As a session that is used in another region while it expires here."""
+    one = OneNode()
+    session = a_session(one, b"cart", b"name")
+    longer = a_session(one, b"page", before=session, expiry=one.env.wall + HOUR)
+    key = one.hold(record=without_data(session))
+    receive(one, key, longer)
+    assert len([each for each in data_of(one, key) if each]) == 3
+    receive(one, key, without_data(session))
+    assert len([each for each in data_of(one, key) if each]) == 3
+
+
+@pytest.mark.parametrize("make", [first_record, lww_record])
+def test_data_that_went_an_hour_after_its_end_does_not_come_back(
+    make: Callable[[bytes], bytes],
+) -> None:
+    one = OneNode()
+    ended = one.env.wall - 2 * HOUR
+    whole = make(pack_value(dot(1, 1), 5, ended, bytes(16), False, b"text/plain", b"book"))
+    key = one.hold(record=without_data(whole))
+    receive(one, key, whole)
+    assert data_of(one, key) == [b""]
+    other = one.hold(b"bob", whole)
+    assert one.node.merger.keep(other, pack_copy(NO_OWN, b"bob", without_data(whole)))
+    assert data_of(one, other) == [b""], "it goes where another owner has dropped it"
+
+
+@pytest.mark.parametrize("make", [first_record, lww_record])
+def test_data_stays_where_it_has_not_expired_by_the_clock(make: Callable[[bytes], bytes]) -> None:
+    """Another region may be ahead."""
+    one = OneNode()
+    whole = make(pack_value(dot(1, 1), 5, one.env.wall, bytes(16), False, b"", b"book"))
+    key = one.hold(record=whole)
+    receive(one, key, without_data(whole))
+    assert data_of(one, key) == [b"book"]
+
+
+def test_an_ordinary_delete_lacks_no_data() -> None:
+    deleted = first_record(pack_value(dot(1, 1), 5, 0, bytes(16), True, b"", b""))
+    assert not lacks_data(deleted, 0)
+    assert without_data(deleted) == deleted

@@ -1,0 +1,98 @@
+"""What a node knows of its partitions, from one topology to the next."""
+
+from typing import Any
+
+import msgspec
+
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.keyspace import SPACE_GENERATIONS
+from kvorum.protocol.replicas.partition_state import State
+from kvorum.protocol.replicas.reap_generations import CONFIRM_PATIENCE, make_generation
+from kvorum.wire.messages.reaping import GenerationState, GenerationStates
+from tests.support.fakes.recording import OneNode
+from tests.support.members import some_topology, with_entry
+
+PARTITION = 2
+
+
+def with_owners(topology: Topology, owners: tuple[int, ...], epoch: int = 2) -> Topology:
+    """The same topology, but ``PARTITION`` belongs to others."""
+    entries = list(topology.partitions)
+    others = tuple(member.id for member in topology.members if member.id not in owners)
+    entries[PARTITION] = msgspec.structs.replace(
+        entries[PARTITION], owners=owners, fallbacks=others[:3], epoch=epoch
+    )
+    return msgspec.structs.replace(topology, epoch=epoch, partitions=tuple(entries))
+
+
+def founded(owners: tuple[int, ...], count: int = 6) -> Topology:
+    return with_owners(some_topology(count, n=2), owners, epoch=1)
+
+
+def adopt(one: OneNode) -> None:
+    for member in one.others:
+        one.node.on_control(member, GenerationStates([]))
+
+
+def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_an_exchange() -> (
+    None
+):
+    one = OneNode(topology=founded((2, 3)))
+    key = next(
+        key
+        for key in (b"%d" % number for number in range(1000))
+        if one.ring.partition_of_engine_key(one.key(key)) == PARTITION
+    )
+    one.sync()
+    one._adopts = False
+    one.topology = with_owners(one.topology, (1, 3))
+    one.ring.put_in_force(one.topology)
+    one.restart()
+    partition = one.node.partitions.get(PARTITION)
+    assert partition.state == State.INITIALISING
+    adopt(one)
+    one.connect()
+    assert partition.state == State.FILLING
+    one.get(key, r=1)
+    one.answers(3, 0)
+    one.client.found()
+    one.node.catch_up.settle(3, [PARTITION])
+    assert partition.state == State.SERVING
+    assert partition.complete
+
+
+def test_whoever_stays_an_owner_waits_only_for_the_new_ones() -> None:
+    one = OneNode(topology=founded((1, 2)))
+    partitions = one.node.partitions
+    assert partitions.get(PARTITION).state == State.SERVING
+    partitions.change(with_owners(one.topology, (3, 1)))
+    assert partitions.get(PARTITION).state == State.FILLING
+    assert partitions.get(PARTITION).complete
+    assert [member for member in one.others if one.node.catch_up.waits_for(member)] == [3]
+
+
+def told(one: OneNode, **changes: Any) -> None:
+    """The cluster decides another entry for ``PARTITION``."""
+    topology = with_entry(one.node.ring.topology, PARTITION, **changes)
+    one.learn(topology)
+
+
+def test_what_is_left_of_an_old_copy_is_served_once_nobody_says_that_it_is_stale() -> None:
+    one = OneNode(topology=founded((2, 3)))
+    told(one, owners=(2, 3), fallbacks=(4, 5))
+    partition = one.node.partitions.get(PARTITION)
+    assert partition.state == State.ABSENT
+    one.store.put(one.ring.partition_range(PARTITION)[0] + b"key", b"copy")
+    told(one, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
+    assert partition.state == State.VERIFYING
+    one.advance(CONFIRM_PATIENCE + 100_000)
+    assert partition.state == State.FILLING
+
+
+def test_with_a_copy_its_generation_goes_too() -> None:
+    one = OneNode(topology=founded((1, 2)))
+    one.node.on_control(2, GenerationState(PARTITION, make_generation(5, 2), 0))
+    stored = SPACE_GENERATIONS + PARTITION.to_bytes(2, "big")
+    assert one.store.get(stored)
+    told(one, owners=(2, 3), fallbacks=(4, 5))
+    assert one.store.get(stored) is None

@@ -1,0 +1,161 @@
+"""Under which generation a store may say what it holds: entering, adopting, setting aside."""
+
+import sys
+
+import pytest
+
+from kvorum.client.results import Stored
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.reap_generations import ADOPTION_PATIENCE, make_generation
+from kvorum.wire.batch_client import LATER, NOT_TAKEN, OK, OVERLOADED
+from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
+from kvorum.wire.messages.stale_copies import AsideAnswer, AsideQuery, CopyAside
+from tests.support.fakes.recording import OneNode, generation_of
+from tests.support.members import some_topology
+from tests.support.records import dot, record_of_dots
+
+FIFTH = make_generation(5, 2)
+SIXTH = make_generation(6, 3)
+RECORD = record_of_dots([dot(1, 1)], [dot(1, 1)])
+COPY = pack_copy(NO_OWN, b"alice", RECORD)
+
+
+def given(one: OneNode, generation: int) -> int:
+    """A coordinator sends a record, read under ``generation``; what it is answered."""
+    replica = one.node.replica
+    replica.begin()
+    return replica.on_put(one.key(), COPY, 1, generation)
+
+
+def enter(one: OneNode, generation: int = FIFTH, dropped: int = FIRST) -> None:
+    one.node.on_control(2, GenerationState(one.partition_of(), generation, dropped))
+
+
+def test_a_record_read_under_a_higher_one_is_put_off_and_the_holders_are_asked() -> None:
+    one = OneNode()
+    assert given(one, FIFTH) == LATER
+    assert given(one, FIFTH) == LATER  # Not asked again at once.
+    query = GenerationQuery(one.partition_of())
+    assert sorted(one.env.sent, key=lambda sent: sent[0]) == [(2, query), (3, query)]
+    enter(one)
+    assert given(one, FIFTH) == OK
+
+
+def test_who_holds_nothing_of_a_partition_learns_nothing_of_it() -> None:
+    """It would set aside a copy that it never had, again at every start."""
+    one = OneNode(count=9)
+    generations = one.node.generations
+    partition = next(
+        each for each in range(one.ring.partitions) if 1 not in one.ring.preference_list(each)
+    )
+    before = one.env.counters.partitions_set_aside
+    raised = make_generation(9, 2)
+    assert not generations.learn(partition, raised, raised)
+    one.advance(1_000_000)
+    assert one.env.counters.partitions_set_aside == before
+    assert generations.known(partition) < raised
+
+
+# A store that is new.
+
+
+def test_a_listed_fallback_is_asked_where_no_owner_answers() -> None:
+    one = OneNode(count=4, adopts=False)
+    found = next(p for p in range(one.ring.partitions) if one.ring.is_owner(1, p))
+    (fallback,) = one.ring.fallbacks(found)
+    one.node.on_control(fallback, GenerationStates([(found, FIFTH, FIRST)]))
+    one.advance(2 * ADOPTION_PATIENCE)
+    assert one.node.partitions.current[found] == FIFTH
+
+
+def test_whoever_is_listed_only_as_a_fallback_takes_no_record_as_an_owner() -> None:
+    one = OneNode(count=4)
+    for number in range(100):
+        key = one.key(b"%d" % number)
+        if not one.ring.is_owner(1, one.ring.partition_of_engine_key(key)):
+            one.node.replica.begin()
+            assert one.node.replica.on_put(key, COPY, 1, FIRST) == NOT_TAKEN
+            return
+    raise AssertionError("every partition has all four members as owners")
+
+
+# A store that was not asked before a drop.
+
+
+def test_hints_are_set_aside_with_their_partition() -> None:
+    one = OneNode(count=4)
+    name = one.owned_key(owned=False)
+    key = one.key(name)
+    partition_of_it = one.ring.partition_of_engine_key(key)
+    held = pack_copy(NO_OWN, name, RECORD)
+    assert one.node.hints.keep_hint(key, one.owners_of(name)[0], 1, 0, held) == OK
+    one.node.on_control(2, GenerationState(partition_of_it, SIXTH, FIFTH))
+    one.advance(20_000)
+    assert generation_of(one.node, key) == SIXTH
+    assert one.node.hints.count == 0
+    (copy,) = aside_at(one)
+    assert (copy.partition_key, copy.hint_for) == (name, [one.owners_of(name)[0]])
+
+
+def aside_at(one: OneNode) -> list[CopyAside]:
+    one.client.take()
+    answer = one.answer_to(AsideQuery(1, b"", 9), AsideAnswer)
+    return answer.copies
+
+
+# After a stop.
+
+
+@pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "it is asked again"])
+def test_a_put_does_not_count_the_own_write_that_was_set_aside(late: bool) -> None:
+    one = OneNode().connect()
+    one.put(w=2, durability=0, counter=9)
+    if not late:
+        one.answers(2, (OVERLOADED, b""))
+        one.answers(3, (OVERLOADED, b""))
+        one.client.unknown()
+    enter(one, SIXTH, dropped=FIFTH)
+    one.advance(20_000)
+    assert one.store.get(one.key()) is None
+    if not late:
+        one.put(w=2, durability=0, counter=9)
+    outcome = one.client.unknown()
+    assert "set aside" in outcome.text
+    if late:
+        one.accepts(2)
+    assert one.client.take() == []
+    assert one.asked(3) == [] or late, "what was set aside is never sent on"
+    one.put(w=2, durability=0)
+    one.accepts(2)
+    assert isinstance(one.client.outcome(), Stored), "a new put is none of its business"
+
+
+def test_a_disk_that_is_stale_as_a_whole_takes_no_longer_for_each_of_many_partitions() -> None:
+    """All turn out so in one turn, in which the node does nothing else."""
+    calls = []
+    for partitions in (64, 1024):
+        one = OneNode(topology=some_topology(3, partitions=partitions))
+        states = GenerationStates([(each, FIFTH, FIFTH) for each in range(partitions)])
+        calls.append(0)
+
+        def count(*_: object) -> None:
+            calls[-1] += 1
+
+        sys.setprofile(count)
+        try:
+            one.node.generations.on_states(2, states)
+        finally:
+            sys.setprofile(None)
+        assert len(one.node.partitions.stale) == partitions
+    assert calls[1] < 2 * calls[0] * 1024 // 64
+
+
+def test_a_store_that_has_lost_something_counts_for_no_read_until_it_has_caught_up() -> None:
+    one = OneNode()
+    catch_up = one.node.catch_up
+    for member in one.others:
+        catch_up.settle(member, list(range(one.ring.partitions)))
+    one.node.minter.renew_store_id_soon("a replica sent a later write of this store's own")
+    assert all(one.node.partitions.behind)
+    assert not any(each.complete for each in one.node.partitions.held())

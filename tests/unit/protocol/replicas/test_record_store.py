@@ -1,0 +1,74 @@
+"""This node's records: what is kept up to date with every write of one."""
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.merkle import entry_hash, leaf_of
+from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.record import pack_value
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.protocol.replicas.record_store import Records
+from tests.support.fakes.recording import core_on
+from tests.support.fakes.replicas import KEY, PARTITION_KEY
+from tests.support.members import some_topology
+from tests.support.records import dot
+
+SKEW = 1_000
+
+
+def record(*actors: int, tombstone: bool = False) -> bytes:
+    """One that these actors have written in turn; the last one's value is left."""
+    made = None
+    for actor in actors:
+        is_last = actor == actors[-1]
+        put_id = bytes(15) + bytes((actor,))
+        new = pack_value(dot(actor, 1), 9, 0, put_id, tombstone and is_last, b"", b"")
+        made = update(made, seen_of(made) if made else None, new)
+    return made
+
+
+def copy(*actors: int, tombstone: bool = False) -> bytes:
+    return pack_copy(NO_OWN, PARTITION_KEY, record(*actors, tombstone=tombstone))
+
+
+@pytest.fixture
+def records() -> Records:
+    ring = Ring(some_topology())
+    assert ring.n == 3
+    config = NodeConfig(max_clock_skew_ms=SKEW // 1000)
+    return Records(core_on(config=config, ring=ring))
+
+
+def noted(notes: dict[int, dict[bytes, None]]) -> list[bytes]:
+    return [key for partition in notes.values() for key in partition]
+
+
+def test_a_delete_and_a_record_of_more_actors_than_owners_are_noted(records: Records):
+    records.write(KEY, None, copy(1, 2, 3))
+    assert not records.noted
+    records.write(KEY, copy(1, 2, 3), copy(1, 2, 3, 4))
+    assert noted(records.many_actors) == [KEY]
+    assert not records.unreaped
+
+    records.write(KEY, copy(1, 2, 3, 4), copy(1, 2, 3, 4, 5, tombstone=True))
+
+    assert noted(records.unreaped) == [KEY]
+    records.forget(KEY, records.get(KEY))
+    assert not records.noted
+    assert records.get(KEY) is None
+    assert records.trees.leaves[leaf_of(KEY)] == 0
+
+
+@pytest.mark.parametrize("actors", [(1, 2), (1, 2, 3), (1, 2, 3, 4)])
+def test_what_replaces_a_record_is_kept_hashed_and_noted_by_its_actors(
+    records: Records, actors: tuple[int, ...]
+):
+    before, after = copy(*actors[:-1]), copy(*actors)
+    records.write(KEY, None, before)
+
+    records.write(KEY, before, after)
+
+    assert records.get(KEY) == after
+    assert records.trees.leaves[leaf_of(KEY)] == entry_hash(KEY, after)
+    assert noted(records.many_actors) == ([KEY] if len(actors) > 3 else [])

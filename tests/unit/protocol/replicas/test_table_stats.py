@@ -1,0 +1,116 @@
+"""What a store has of each table is known, and reading a table costs what it has."""
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.merkle import LEAVES
+from kvorum.model.records.merge import encode
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.replicas.scrub import SCRUB_LEAVES
+from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.wire.client_frames import TOMBSTONE
+from kvorum.wire.messages import TableDrop
+from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
+from tests.support.fakes.recording import OneNode
+from tests.support.records import dot, seen_of_dots, value
+
+OTHERS = 3000
+SMALL = 30
+
+
+@pytest.fixture
+def small() -> tuple[OneNode, bytes]:
+    """A node with a small table beside many records of another one, and its id."""
+    one = OneNode(count=1, n=1, durable=False)
+    table = one.create("small")
+    for number in range(OTHERS):
+        one.put(b"key-%d" % number, durability=0)
+    for number in range(SMALL):
+        one.put(b"key-%d" % number, durability=0, table=table)
+    one.client.take()
+    return one, table
+
+
+def spent(one: OneNode) -> int:
+    """Return what background work has cost so far, in units."""
+    return one.node.background.spent
+
+
+def test_a_small_table_is_listed_and_dropped_at_its_own_cost(small: tuple[OneNode, bytes]) -> None:
+    one, table = small
+    costs = []
+    for table_id, count in ((DEFAULT_TABLE_ID, 1000), (table, SMALL)):
+        before = spent(one)
+        one.question(KeysQuery(1, table_id, b"", b"", 1000))
+        one.advance(1_000_000)
+        assert len(one.client.message(KeysAnswer).keys) == count
+        costs.append(spent(one) - before)
+    assert costs[1] < costs[0] // 10
+    before = spent(one)
+    one.question(TableDrop(2, "small"))
+    one.advance(2_000_000)
+    assert one.env.counters.dropped_records == SMALL
+    assert spent(one) - before < costs[0] // 5
+
+
+def test_deleted_keys_do_not_count_and_count_again_when_they_are_written() -> None:
+    one = OneNode(count=1, n=1, durable=False)
+    counts = []
+    for data, flags in ((b"", 0), (b"", TOMBSTONE), (b"", 0), (b"", TOMBSTONE)):
+        one.client.take()
+        one.get(b"alice")
+        context = one.client.found().context if one.client.payloads else b""
+        one.put(b"alice", data, context, durability=0, flags=flags)
+        counts.append(one.node.records.inventory.of(DEFAULT_TABLE_ID)[0])
+    assert counts == [1, 0, 1, 0]
+
+
+def test_the_scrub_finds_records_whose_places_got_lost(small: tuple[OneNode, bytes]) -> None:
+    one, table = small
+    one.node.records.inventory.forget(table)
+    for _ in range(LEAVES // SCRUB_LEAVES):
+        one.node.scrub.on_timer()
+        while one.node.scrub.work_for(1000):
+            pass
+    assert one.env.counters.leaves_mended
+    one.question(KeysQuery(1, table, b"", b"", 1000))
+    one.advance(1_000_000)
+    assert len(one.client.message(KeysAnswer).keys) == SMALL
+
+
+def test_a_record_that_was_damaged_after_it_was_counted_does_not_count_for_ever() -> None:
+    one = OneNode(count=1, n=1, config=NodeConfig(scrub_interval_s=1))
+    for name in (b"alice", b"bob"):
+        one.put(name, durability=0)
+    inventory = one.node.records.inventory
+    assert inventory.of(DEFAULT_TABLE_ID)[0] == 2
+    one.damage(one.key(b"alice"))
+    one.client.take()
+    one.get(b"alice")  # finds the damage
+    one.advance(5_000_000)
+    assert inventory.of(DEFAULT_TABLE_ID)[0] == 1
+    assert not inventory.is_rough
+
+
+def test_a_table_can_be_read_after_a_damaged_record_went_that_nobody_had_counted() -> None:
+    one = OneNode(count=1, n=1)
+    one.put(b"alice", durability=0)
+    key, inventory = one.key(b"alice"), Inventory()
+    inventory.note_damaged(key)
+    inventory.change(key, b"", None)
+    assert inventory.runs(DEFAULT_TABLE_ID, key[:1], SPACE_HINTS, 10)
+
+
+def test_a_value_counts_no_more_where_its_record_keeps_its_length_and_a_tombstone() -> None:
+    one = OneNode(count=1, n=1)
+    first, second, third = dot(1, 1), dot(2, 1), dot(3, 1)
+    gone = {each: value(each, b"", tombstone=True) for each in (first, third)}
+    shown = encode(
+        seen_of_dots([first, second]), {first: gone[first], second: value(second, bytes(16))}
+    )
+    deleted = encode(seen_of_dots([first, second, third]), gone)
+    assert len(shown) == len(deleted)
+    for record, count in ((shown, 1), (deleted, 0)):
+        one.hold(b"alice", record)
+        assert one.node.records.inventory.of(DEFAULT_TABLE_ID)[0] == count

@@ -1,0 +1,244 @@
+"""A replica towards coordinators: what it takes, what it refuses, and what it answers to reads."""
+
+import struct
+
+import pytest
+
+from kvorum.errors import OVERLOADED
+from kvorum.model.records.merge import encode
+from kvorum.model.records.record import record_digest
+from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of, with_own
+from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.storage.engine import EngineFailed
+from kvorum.storage.flush import drain
+from kvorum.wire.batch_client import (
+    ELSEWHERE,
+    ENTRY_BYTES,
+    FAILED_HERE,
+    MALFORMED,
+    NOT_TAKEN,
+    NOTHING_BEHIND,
+    OK,
+    RECORD,
+    RECORD_BEHIND,
+    UNWRITABLE,
+)
+from kvorum.wire.framing import FrameInvalid
+from kvorum.wire.messages import TableDrop
+from kvorum.wire.record_runs import pack_run
+from tests.support.fakes.recording import OneNode, Refusal
+from tests.support.records import dot, seen_of_dots, value
+
+ALICE = b"alice"
+OLD = encode(seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1))})
+NEW = encode(seen_of_dots([dot(1, 1), dot(1, 2)]), {dot(1, 2): value(dot(1, 2))})
+BESIDE = encode(seen_of_dots([dot(1, 1), dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
+
+
+def sent(record: bytes, partition_key: bytes = ALICE) -> bytes:
+    return pack_copy(NO_OWN, partition_key, record)
+
+
+def given(one: OneNode, copy: bytes, key: bytes | None = None) -> int:
+    one.node.replica.begin()
+    return one.node.replica.on_put(key or one.key(), copy, 1, 0)
+
+
+def read(one: OneNode, large: bool = False) -> int:
+    return one.node.replica.on_get(one.key(), 1, 0, large)
+
+
+def held(one: OneNode) -> bytes:
+    return record_of(one.store.get(one.key()) or b"")
+
+
+def test_a_round_is_to_look_at_a_record_that_somebody_has_as_it_was_before_the_last() -> None:
+    """Whoever was not told what to drop is told by that round."""
+    one = OneNode()
+    lean = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
+    given(one, sent(lean))
+    one.node.generations.note_reaped(one.key(), record_digest(BESIDE))
+    assert not one.node.records.noted
+
+    assert given(one, sent(BESIDE)) == OK
+
+    assert held(one) == lean
+    partition = one.ring.partition_of_engine_key(one.key())
+    assert one.node.records.many_actors == {partition: {one.key(): None}}
+
+
+REFUSED = [
+    (MALFORMED, "cut short", b"short"),
+    (MALFORMED, "unknown here", b"\2" + sent(OLD)[1:]),
+    (MALFORMED, "local actor", with_own(sent(OLD), dot(3, 1))),
+    (MALFORMED, "", sent(OLD)[:-1]),
+]
+
+
+@pytest.mark.parametrize(("status", "text", "copy"), REFUSED, ids=range(len(REFUSED)))
+def test_what_is_no_copy_is_refused(status: int, text: str, copy: bytes) -> None:
+    one = OneNode()
+    assert given(one, copy) == status
+    assert text in one.node.replica.payload.decode()
+    assert one.store.get(one.key()) is None
+    assert one.env.counters.replica_refusals == 1
+
+
+def test_what_does_not_belong_here_is_not_taken() -> None:
+    one = OneNode(count=4)
+    key = next(
+        key
+        for key in (one.key(b"%d" % number) for number in range(1000))
+        if 1 not in one.ring.owners_of_engine_key(key)
+    )
+    assert given(one, sent(OLD), key) == NOT_TAKEN
+    assert b"does not own" in one.node.replica.payload
+    assert given(one, sent(OLD), b"\0" + key[1:]) == NOT_TAKEN
+    assert b"not that of a record" in one.node.replica.payload
+    assert one.node.replica.on_get(b"\0" + key[1:], 1, 0, False) == NOT_TAKEN
+
+
+def names_of_one_partition(one: OneNode, count: int) -> list[bytes]:
+    """Partition keys of one partition of this node, in the order of their engine keys."""
+    place = one.ring.partition_of_engine_key
+    names = [b"%d" % number for number in range(5_000)]
+    same = [name for name in names if place(one.key(name)) == place(one.key())]
+    return sorted(same, key=one.key)[:count]
+
+
+def run_of(one: OneNode, names: list[bytes], record: bytes) -> bytes:
+    """The body of a run, as a peer sends it."""
+    rows = [(one.key(name), sent(record, name)) for name in names]
+    return pack_run(rows, 1, 0)[ENTRY_BYTES + len(rows[0][0]) :]
+
+
+def test_a_run_that_is_none_is_refused_as_a_whole() -> None:
+    one = OneNode()
+    names = names_of_one_partition(one, 3)
+    other = next(
+        name
+        for name in (b"%d" % number for number in range(5_000))
+        if one.key(name) > one.key(names[2]) and name not in names
+        if one.ring.partition_of_engine_key(one.key(name))
+        != one.ring.partition_of_engine_key(one.key())
+    )
+    replica = one.node.replica
+    replica.begin()
+    for wrong in ([*names[1:], names[0]], [names[0], other]):
+        assert replica.on_run(run_of(one, wrong, OLD), 1, 0) == MALFORMED
+    assert replica.on_run(b"", 1, 0) == MALFORMED
+    assert replica.on_run(struct.pack("<HI", 1, 0) + b"\1", 1, 0) == MALFORMED
+    with pytest.raises(FrameInvalid):
+        replica.on_run(run_of(one, names, OLD)[:-1], 1, 0)
+    assert one.store.scan(b"\1", b"\2", 9) == []
+
+
+def test_an_owner_that_may_lack_something_says_so_where_it_holds_nothing() -> None:
+    """Nothing is a lie from an owner that has lost what it held: a get has to ask others."""
+    one = OneNode()
+    partition = one.ring.partition_of_engine_key(one.key())
+    one.node.catch_up.miss(partition)
+    assert read(one) == NOTHING_BEHIND
+    assert (one.node.replica.payload, one.node.replica.generation) == (b"", 0)
+    for owner in (2, 3):
+        one.node.catch_up.settle(owner, [partition])
+    assert read(one) == OK
+
+
+def test_a_large_record_is_answered_on_the_large_connection_only() -> None:
+    one = OneNode()
+    record = encode(
+        seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1), b"x" * one.config.large_bytes)}
+    )
+    given(one, sent(record))
+    assert read(one) == ELSEWHERE
+    assert one.node.replica.payload == b""
+    assert read(one, large=True) == RECORD
+
+
+@pytest.mark.parametrize("way", ["put", "mended"])
+def test_a_damaged_copy_that_is_written_over_does_not_count_for_reads(way: str) -> None:
+    """It may have been the only one of an acknowledged write here: any other owner may have it."""
+    one = OneNode()
+    for owner in (2, 3):
+        one.node.catch_up.settle(owner, list(range(one.ring.partitions)))
+    given(one, sent(OLD))
+    assert read(one) == RECORD
+    one.damage(one.key())
+    if way == "put":
+        one.connect().put(ALICE, durability=0)
+    else:
+        one.node.merger.keep(one.key(), sent(NEW))
+    partition = one.ring.partition_of_engine_key(one.key())
+    assert one.node.partitions.behind[partition]
+    assert read(one) == RECORD_BEHIND
+    for owner in (2, 3):
+        one.node.catch_up.settle(owner, [partition])
+    assert read(one) == RECORD
+
+
+def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The engine's server goes away in the middle of a turn, and comes back."""
+    one = OneNode().connect()
+    given(one, sent(OLD))
+    drain(one.store.buffer)
+
+    def go_away(_: bytes) -> bytes | None:
+        one.engine.away = "the server is gone"
+        raise EngineFailed(one.engine.away)
+
+    def run() -> int:
+        one.node.replica.begin()
+        return one.node.replica.on_run(run_of(one, [ALICE], BESIDE), 1, 0)
+
+    def put() -> object:
+        one.put(ALICE, w=1, durability=0)
+        return one.client.outcome()
+
+    def adopt() -> bool:
+        with pytest.raises(NotWritten) as refusal:
+            one.node.minter.adopt(one.key(), ALICE, BESIDE)
+        return refusal.value.code == OVERLOADED
+
+    for write in (
+        lambda: given(one, sent(BESIDE)) == UNWRITABLE,
+        lambda: run() == UNWRITABLE,
+        lambda: not one.node.merger.keep(one.key(), sent(BESIDE)),
+        adopt,
+        lambda: put() == Refusal(OVERLOADED, "the server is gone"),
+    ):
+        one.store.put(b"\x09", b"another")
+        drain(one.store.buffer)  # What was read before is forgotten.
+        with monkeypatch.context() as patch:
+            patch.setattr(one.store.buffer, "_engine_get", go_away)
+            assert write()
+            assert one.store.refusal == "the server is gone"
+            assert read(one) == FAILED_HERE
+        one.engine.away = ""
+        assert one.store.writable
+        assert held(one) == OLD
+    assert one.store.buffer.quarantine_count == 0
+
+
+def test_another_partition_key_under_the_same_engine_key_is_not_merged() -> None:
+    one = OneNode()
+    given(one, sent(OLD))
+    for other in (b"bobby", b"bob"):
+        given(one, sent(NEW, other))
+        assert held(one) == OLD
+    assert one.env.events == ["key_mismatch", "key_mismatch"]
+    assert one.node.replica.read(one.key(), b"bobby") == b""
+
+
+def test_a_run_is_stored_only_as_far_as_its_tables_are_there() -> None:
+    one = OneNode()
+    table = one.create("carts")
+    one.question(TableDrop(2, "carts"))
+    one.node.replica.begin()
+    rows = [(one.key(table=table), sent(OLD))]
+    assert (
+        one.node.replica.on_run(pack_run(rows, 1, 0)[ENTRY_BYTES + len(rows[0][0]) :], 1, 0) == OK
+    )
+    assert one.store.get(rows[0][0]) is None

@@ -1,0 +1,145 @@
+"""Limits of tables: who is counted where, and how they spread and end."""
+
+import pytest
+
+from kvorum.errors import BAD_REQUEST, THROTTLED
+from kvorum.model.rate_limits import BYTES, REQUESTS, subject_of
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.model.users import Register
+from kvorum.wire.client_frames import unpack_failure
+from kvorum.wire.messages import (
+    ControlRefused,
+    Message,
+    TableAnswer,
+    TableCreate,
+    TableDrop,
+    TableSet,
+)
+from kvorum.wire.messages.listing import KeysQuery
+from tests.support.fakes.recording import OneNode, RecordingPort, Refusal
+from tests.support.fakes.wired_nodes import Cluster
+
+SECOND = 1_000_000
+
+
+def alone() -> OneNode:
+    return OneNode(count=1, n=1, durable=False)
+
+
+def answered(one: OneNode, question: Message) -> TableAnswer:
+    one.question(question)
+    if one.disk is not None:
+        one.sync()
+    answer = one.client.message(TableAnswer)
+    return answer
+
+
+def refused(one: OneNode, question: Message) -> str:
+    answer = one.answer_to(question, ControlRefused)
+    assert answer.code == BAD_REQUEST
+    return answer.text
+
+
+def limits(answer: TableAnswer) -> dict[str, int]:
+    return {limit.tables: limit.last for limit in answer.limits}
+
+
+def throttled(one: OneNode, requests: int) -> int:
+    """Send gets; return how many come too early."""
+    for _ in range(requests):
+        one.get()
+    return too_early(one)
+
+
+def too_early(one: OneNode) -> int:
+    outcomes = [outcome for _, outcome in one.client.outcomes()]
+    return sum(isinstance(each, Refusal) and each.code == THROTTLED for each in outcomes)
+
+
+def test_all_clients_together_have_the_limit_of_a_table() -> None:
+    one = alone()
+    table = answered(one, TableCreate(1, "carts", limits=[(REQUESTS, 4)])).tables[0]
+    others = [RecordingPort() for _ in range(3)]
+    for client in others:
+        one.put(table=table.id, client=client)
+        one.get(table=table.id, client=client)
+    answers = [payload for client in others for payload in client.take()]
+    text = "table carts is over its limit of 4/s at this node: come back in 251 ms"
+    one.client.payloads = answers[4:]
+    assert [outcome for _, outcome in one.client.outcomes()] == [Refusal(THROTTLED, text)] * 2
+    assert throttled(one, 9) == 0, "other tables have no limit"
+    one.advance(251_000)
+    one.question(KeysQuery(7, table.id, b"", b"", 1))
+    one.client.take()
+    one.question(KeysQuery(8, table.id, b"", b"", 1))
+    assert unpack_failure(one.client.take()[0], 0)[1:] == (THROTTLED, 250, 8)
+    assert one.env.counters.throttled == 3
+    counts = one.env.counters.tables[table.id]
+    assert (counts.put.denied, counts.get.denied, counts.get.refused) == (1, 1, 0)
+
+
+def test_bytes_of_answers_count_and_large_ones_are_foreseen_all_the_same() -> None:
+    one = OneNode().connect()
+    one.put(value=bytes(5000), durability=0, w=1)
+    one.accepts(2)
+    one.accepts(3)
+    one.client.take()
+    limit = Register(subject_of(DEFAULT_TABLE_ID), BYTES, last=1000, version=(1, 1))
+    one.node.tables.learn([], [limit])
+    one.get(r=2)
+    assert one.client.awaited_bytes > 5000
+    assert one.client.in_flight == 1
+    one.accepts(2)
+    one.accepts(3)
+    assert (one.client.awaited_bytes, one.client.in_flight) == (0, 0)
+    answer = len(one.client.take()[0])
+    one.advance(answer * 1000 - 2 * SECOND)
+    assert throttled(one, 1) == 1
+    one.advance(2 * SECOND)
+    assert throttled(one, 1) == 0
+
+
+def test_a_request_that_another_node_forwards_is_not_counted_again() -> None:
+    cluster = Cluster(count=4, n=1)
+    cluster[1].question(TableSet(1, "default", limits=[(REQUESTS, 2)]))
+    cluster.settle()
+    cluster.sync()
+    cluster.settle()
+    cluster[1].client.take()
+    key = cluster[1].owned_key(owned=False)
+    (owner,) = cluster[1].owners_of(key)
+    for member in (1, owner):  # Each has its own allowance.
+        for _ in range(3):
+            cluster[member].get(key)
+        cluster.settle()
+        assert too_early(cluster[member]) == 1, member
+
+
+def test_a_limit_belongs_to_a_table_and_not_to_its_name() -> None:
+    one = OneNode(count=1, n=1)
+    table = answered(one, TableCreate(1, "carts", limits=[(REQUESTS, 1)])).tables[0]
+    renamed = answered(one, TableSet(2, "carts", new_name="baskets"))
+    assert limits(renamed) == {REQUESTS: 1}
+    assert limits(answered(one, TableCreate(3, "carts"))) == {}
+    one.restart()
+    assert one.node.limits.limited_tables == {table.id: subject_of(table.id)}
+    answered(one, TableDrop(4, "baskets"))
+    assert one.node.limits.limited_tables == {}, "requests are counted for nothing"
+    one.restart()
+    assert one.node.limits.limited_tables == {}
+
+
+def test_creating_a_table_again_asks_only_for_the_limits_that_it_names() -> None:
+    one = alone()
+    answered(one, TableCreate(1, "carts", limits=[(REQUESTS, 5)]))
+    assert limits(answered(one, TableCreate(2, "carts"))) == {REQUESTS: 5}
+    assert limits(answered(one, TableCreate(3, "carts", limits=[(REQUESTS, 5)]))) == {REQUESTS: 5}
+    text = refused(one, TableCreate(4, "carts", limits=[(REQUESTS, 6), (BYTES, 1000)]))
+    assert "its limit is 5/s, not 6/s, its limit is none, not 1kB/s" in text
+
+
+@pytest.mark.parametrize("limit", [(REQUESTS, -1), (BYTES, 1 << 60), ("@monitor", 1), ("", 1)])
+def test_a_limit_that_cannot_be_is_refused(limit: tuple[str, int]) -> None:
+    one = alone()
+    for wish in (TableCreate(1, "carts", limits=[limit]), TableSet(1, "default", limits=[limit])):
+        assert "must be of requests or bytes, from 0 to" in refused(one, wish)

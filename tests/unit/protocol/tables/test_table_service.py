@@ -1,0 +1,72 @@
+"""Tables on one node: what was learned is there again after a start."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Member, make_topology
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.quorum import Durability
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
+from kvorum.protocol.background_scheduler import Background
+from kvorum.protocol.replicas.record_store import Records
+from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
+from kvorum.storage.engines.memory import MemoryEngine
+from kvorum.storage.store import Store
+from kvorum.wire.messages import TablesUpdate
+from tests.support.fakes.recording import OneNode, core_on
+from tests.support.fakes.stores import store_on
+from tests.support.records import dot, record_of_dots
+
+RING = Ring(make_topology((Member(1, "a", "127.0.0.1", 7401),), 1, 8, bytes(24)))
+
+
+def tables_on(store: Store) -> Tables:
+    core = core_on(store, ring=RING)
+    core.background = Background(core)
+    core.records = Records(core)
+    ignored: Any = SimpleNamespace(renew=lambda: None)
+    core.lease = ignored
+    return Tables(core)
+
+
+@pytest.mark.parametrize("first_byte", [0x00, 0x7F, 0xFF])
+def test_a_table_is_there_again_after_a_start_whatever_its_id(first_byte: int) -> None:
+    """One id in 256 begins with 0xff."""
+    store = store_on(None, MemoryEngine())
+    table_id = bytes((first_byte,)) + b"\xff" * 7
+    settings = TableSettings("carts", table_id, 1, 1, durability=Durability.NONE)
+    tables_on(store).on_update(TablesUpdate(1, [settings]))
+    assert tables_on(store).live(table_id) == settings
+
+
+def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> None:
+    """Dropped ones are kept for ever, and do not count for the limit."""
+    store = store_on(None, MemoryEngine())
+    gone = [
+        TableSettings(f"t{number}", number.to_bytes(8, "big"), 1, 1, version=(2, 1), dropped=True)
+        for number in range(TABLES_MAX)
+    ]
+    carts = TableSettings("carts", b"carts   ", 1, 1)
+    tables = tables_on(store)
+    tables.on_update(TablesUpdate(1, [*gone, carts]))
+    while tables.dropped.ids:
+        tables.dropped.work_for(1_000)
+    again = tables_on(store)
+    assert again.live(carts.id) == carts
+    assert again.dropped.ids == {}
+
+
+def test_a_get_that_outlives_its_table_mends_nothing() -> None:
+    """A late answer may bring a record when the sweep has passed."""
+    one = OneNode().connect()
+    carts = TableSettings("carts", b"carts   ", 1, 1, version=(2, 1), dropped=True)
+    one.node.tables.on_update(TablesUpdate(1, [carts]))
+    record = record_of_dots([dot(1, 1)], [dot(1, 1)])
+    for table_id, is_kept in ((carts.id, False), (DEFAULT_TABLE_ID, True)):
+        key = engine_key(one.ring.hash_key, table_id, b"alice", b"")
+        one.node.replica.repair(key, pack_copy(NO_OWN, b"alice", record), 0)
+        assert (one.store.get(key) is not None) == is_kept

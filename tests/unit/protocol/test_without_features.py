@@ -1,0 +1,39 @@
+"""A node without parts is Dynamo as in the paper: it offers no more, and refuses what it lacks.
+
+``tests/scripts`` tells the same stories with it.
+"""
+
+import msgspec
+import pytest
+
+from kvorum.errors import BAD_REQUEST
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.feature import UNSERVED
+from kvorum.wire.messages import ControlRefused, TableCreate, Welcome
+from tests.support.fakes import recording
+from tests.support.fakes.recording import OneNode, Refusal
+
+SEATS = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
+
+
+@pytest.fixture
+def spine(monkeypatch: pytest.MonkeyPatch) -> OneNode:
+    monkeypatch.setattr(recording, "PARTS", ())
+    return OneNode(count=1, n=1, durable=False)
+
+
+def test_it_promises_clients_only_what_it_takes(spine: OneNode) -> None:
+    hello = msgspec.structs.replace(OneNode(2).node.handshakes.hello(1, "control"), role="client")
+    welcome = spine.node.handshakes.on_hello(hello)
+    assert isinstance(welcome, Welcome)
+    assert (welcome.ranges, welcome.waits) == (False, False)
+
+
+def test_it_refuses_tables_that_a_part_serves(spine: OneNode) -> None:
+    refused = spine.answer_to(TableCreate(1, "seats", resolution="atomic"), ControlRefused)
+    assert "does not serve" in refused.text
+    spine.node.registry.merge(SEATS)  # Another member has made one.
+    for ask in (spine.put, spine.get):
+        ask(table=SEATS.id)
+        assert spine.client.refused() == Refusal(BAD_REQUEST, UNSERVED)

@@ -1,0 +1,134 @@
+"""Changes of a topology, in place of whole documents, between nodes of which some know none."""
+
+from itertools import combinations
+
+import msgspec
+import pytest
+
+from kvorum.features.rebalancing.transitions import recovered, succeed
+from kvorum.model.cluster.topology import (
+    FOUNDING_FORMAT,
+    TOPOLOGY_FORMAT,
+    Member,
+    Topology,
+    TopologyInvalid,
+    encode_topology,
+)
+from kvorum.model.cluster.topology_history import with_note
+from kvorum.protocol.topology.diff import apply_change, make_change
+from kvorum.protocol.topology.sync import CHANGES_SINCE
+from kvorum.wire.messages.gossip import (
+    Probe,
+    PushPull,
+    PushPulled,
+    TopologyChanged,
+    TopologyTold,
+    TopologyWanted,
+)
+from tests.support.fakes.membership import news_of
+from tests.support.fakes.recording import OneNode
+from tests.support.members import next_epoch, some_topology, with_entry
+
+
+def some_epochs() -> list[Topology]:
+    """A cluster from its founding on: a member joins, partitions move, another one goes."""
+    founding = some_topology(4, 3)
+    joined = succeed(founding, 1, [*founding.members, Member(9, "i", "10.0.0.9", 7401)])
+    filled = with_entry(joined, 5, owners=(1, 2, 3), next_owners=(1, 2, 9), fallbacks=(4,))
+    turned = with_entry(filled, 5, owners=(1, 2, 9), next_owners=(), last_owners=(1, 2, 3))
+    settled = with_entry(turned, 5, last_owners=(), keepers=(3,))
+    leaving = [msgspec.structs.replace(each, state="lost") for each in settled.members[-1:]]
+    lost = succeed(settled, 2, [*settled.members[:-1], *leaving])
+    without = with_entry(lost, 5, owners=(1, 2, 4), fallbacks=(), keepers=())
+    gone = succeed(without, 1)
+    rescued = recovered(gone, 3, gone.members)
+    epochs = [founding]
+    for epoch in (joined, filled, turned, settled, lost, without, gone, rescued):
+        noted = with_note(epochs[-1], epoch, 1_700_000_000_000_000 + len(epochs))
+        epochs.append(noted)
+    return epochs
+
+
+def test_a_change_leads_from_each_epoch_to_each_later_one() -> None:
+    for before, after in combinations(some_epochs(), 2):
+        change = make_change(before.epoch, before.members, after)
+        assert apply_change(before, change) == after
+
+
+def test_a_change_of_another_topology_is_not_applied() -> None:
+    founding, joined, filled, *_ = some_epochs()
+    change = make_change(joined.epoch, joined.members, filled)
+    other = with_entry(founding, 7, owners=(4, 1, 2), fallbacks=())
+    for before in (founding, other):
+        with pytest.raises(TopologyInvalid, match="a change of another topology"):
+            apply_change(before, change)
+    change.entries[0].steps[0] = 1 << 20
+    with pytest.raises(TopologyInvalid, match="there is no partition"):
+        apply_change(joined, change)
+
+
+# Between nodes.
+
+
+def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:
+    one = OneNode(topology=topology, adopts=False)
+    one.node.abilities.formats[2] = TOPOLOGY_FORMAT if takes_changes else FOUNDING_FORMAT
+    return one
+
+
+def test_a_member_gets_the_document_only_if_it_takes_no_changes_or_is_far_behind() -> None:
+    first = next_epoch(some_topology(4, 3))
+    epochs = [first]
+    for _ in range(CHANGES_SINCE + 1):
+        epochs.append(next_epoch(epochs[-1]))
+    new, old = node_at(first), node_at(first, takes_changes=False)
+    for one in (new, old):
+        one.learn(*epochs[1:])
+    late, latest = epochs[1].epoch, epochs[-1].epoch
+    assert isinstance(new.node.following.topology_since(late, 2), TopologyChanged)
+    for one, epoch in ((new, late - 1), (new, 0), (old, late)):
+        assert one.node.following.topology_since(epoch, 2) == TopologyTold(
+            encode_topology(epochs[-1])
+        )
+    asked = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
+    answers = [one.node.on_control(2, asked) for one in (new, old)]
+    assert all(isinstance(answer, PushPulled) for answer in answers)
+    assert [bool(answer.change) for answer in answers] == [True, False]
+    assert [bool(answer.document) for answer in answers] == [False, True]
+
+
+def test_a_node_without_the_base_of_a_change_asks_for_what_it_lacks() -> None:
+    _, joined, filled, turned, settled, *_ = some_epochs()
+    last = with_entry(settled, 6, owners=(4, 1, 2), fallbacks=())
+    teller, behind, forked = node_at(joined), node_at(joined), node_at(joined)
+    teller.learn(filled, turned, settled, last)
+    forked.learn(with_entry(joined, 7, owners=(4, 1, 2), fallbacks=()))
+    change = teller.node.following.topology_since(settled.epoch, 2)
+    wanted = behind.node.on_control(2, change)
+    assert wanted == TopologyWanted(joined.epoch)
+    answer = teller.node.on_control(2, wanted)
+    assert isinstance(answer, TopologyChanged)
+    assert behind.node.on_control(2, answer) is None
+
+    since = teller.node.following.topology_since(filled.epoch, 2)
+    wanted = forked.node.on_control(2, PushPulled(1, news_of(2), b"", since))
+    assert wanted == TopologyWanted(0), "it has another topology of that epoch"
+    answer = teller.node.on_control(2, wanted)
+    assert isinstance(answer, TopologyTold)
+    assert forked.node.on_control(2, answer) is None
+    for one in (behind, forked):
+        assert one.node.ring.topology == last
+        assert one.node.on_control(2, change) is None, "it is not newer"
+
+
+def test_who_hears_of_a_newer_topology_asks_for_its_change_or_makes_a_push_pull() -> None:
+    _, joined, filled, *_ = some_epochs()
+    for takes_changes, question in ((True, TopologyWanted), (False, PushPull)):
+        one = node_at(joined, takes_changes)
+        one.env.sent.clear()
+        news = msgspec.structs.replace(
+            news_of(2), topology_epoch=filled.epoch,
+            tables_version=one.node.tables.version,
+        )  # fmt: skip
+        one.node.on_control(2, Probe(1, 0, news))
+        assert [type(message) for _, message in one.env.sent] == [question]

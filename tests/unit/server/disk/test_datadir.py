@@ -1,0 +1,226 @@
+"""What keeps a node from opening its data: for good, or only for now."""
+
+import errno
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from importlib.metadata import EntryPoint
+from pathlib import Path
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.errors import KvorumError, NotNow, SettingsInvalid
+from kvorum.model.cluster.topology import encode_topology
+from kvorum.server.crash_marker import CRASH_FILE
+from kvorum.server.disk import datadir, engine_registry
+from kvorum.server.disk.datadir import TOPOLOGY_FILE, holder_of, open_data
+from kvorum.storage.engine import EngineFailed, EngineFull
+from tests.support.members import some_topology
+from tests.support.requirements import requires
+
+CONFIG = NodeConfig()
+TOPOLOGY = some_topology()
+KEY = b"\1 a key behind the storage's own"
+FULL = os.strerror(errno.ENOSPC)
+
+
+@pytest.mark.parametrize(
+    ("error", "told"),
+    [
+        (OSError(errno.ENOSPC, FULL), NotNow),
+        (EngineFailed(f"LMDB cannot be opened: mdb_txn_commit: {FULL}"), NotNow),
+        (EngineFull("the database server cannot be opened: nobody is there"), NotNow),
+        (OSError(errno.EMFILE, os.strerror(errno.EMFILE)), NotNow),
+        (OSError(errno.EACCES, os.strerror(errno.EACCES)), SettingsInvalid),
+        (OSError(errno.EROFS, os.strerror(errno.EROFS)), SettingsInvalid),
+        (EngineFailed("LMDB cannot be opened: it is damaged"), SettingsInvalid),
+    ],
+)
+def test_what_may_pass_is_no_wrong_setting(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: Exception, told: type[KvorumError]
+) -> None:
+    def open_engine(name: str, folder: str, url: str) -> None:
+        raise error
+
+    monkeypatch.setattr(datadir, "open_engine", open_engine)
+    with pytest.raises(told, match="cannot be used"):
+        open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
+
+
+def open_node(path: Path, entries: int = 0) -> bytes | None:
+    """Write so many entries in one run of a node that ends cleanly; what it had for the first."""
+    opened = open_data(TOPOLOGY, TOPOLOGY.members[0], path, "lmdb", CONFIG)
+    found = opened.store.get(KEY)
+    for _ in range(entries):
+        opened.store.put(KEY, b"value")
+    assert opened.close(0)
+    return found
+
+
+@pytest.mark.parametrize("emptied", [False, True])
+def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
+    tmp_path: Path, emptied: bool
+) -> None:
+    open_node(tmp_path, entries=3)
+    open_node(tmp_path)  # moves them from the log into the engine
+    engine, elsewhere = tmp_path / "engine", tmp_path / "elsewhere"
+    engine.rename(elsewhere)
+    if emptied:
+        engine.mkdir()
+    with pytest.raises(
+        SettingsInvalid, match=r"data.mdb is gone.* from entry 4 on.*mount its disk"
+    ):
+        open_node(tmp_path)
+    assert engine.exists() == emptied, "what is put back must not end up beside something new"
+    assert not emptied or not list(engine.iterdir())
+    elsewhere.replace(engine)
+    assert open_node(tmp_path) == b"value"
+
+
+def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path: Path) -> None:
+    """A wrong place in a page would have LMDB read behind its file."""
+    open_node(tmp_path, entries=3)
+    open_node(tmp_path)  # moves them from the log into the engine
+    dying = (
+        "import os, signal, sys; from kvorum.server.crash_marker import CrashNote; "
+        "CrashNote(sys.argv[1]).begin(); os.kill(os.getpid(), signal.SIGBUS)"
+    )
+    command = [sys.executable, "-c", dying, str(tmp_path / "store")]
+    assert subprocess.run(command, check=False).returncode == -signal.SIGBUS
+    assert "Bus error" in (tmp_path / "store" / CRASH_FILE).read_text()
+    data = tmp_path / "engine" / "data.mdb"
+    content = data.read_bytes()
+    # Before a key stands the size of its value. The page may be in the file several times.
+    data.write_bytes(re.sub(b"..(?=.{6}" + re.escape(KEY) + b")", b"\xff\xff", content, flags=re.S))
+    for _ in range(2):
+        with pytest.raises(SettingsInvalid, match=r"page .* is damaged: .*the other owners refill"):
+            open_node(tmp_path)
+    data.write_bytes(content)
+    assert open_node(tmp_path) == b"value"
+    assert (tmp_path / "store" / CRASH_FILE).read_text() == ""
+
+
+def test_an_engine_that_the_log_can_fill_again_is_made_anew(tmp_path: Path) -> None:
+    """As after a power loss in the first run, which the engine's folder does not outlive."""
+    open_node(tmp_path, entries=3)
+    shutil.rmtree(tmp_path / "engine")
+    assert open_node(tmp_path) == b"value"
+
+
+@requires("linux")
+def test_new_folders_are_synced_with_those_that_hold_them(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    synced = []
+    fsync = os.fsync
+
+    def note(descriptor: int) -> None:
+        synced.append(os.readlink(f"/proc/self/fd/{descriptor}"))
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", note)
+    open_node(tmp_path / "new" / "a")
+    new = tmp_path / "new"
+    assert {str(one) for one in (tmp_path, new, new / "a", new / "a" / "engine")} <= set(synced)
+    synced.clear()
+    open_node(tmp_path / "new" / "a")
+    assert set(synced) == {str(new / "a" / "store")}
+
+
+@requires("linux")
+def test_a_folder_may_have_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
+    folder = tmp_path / os.fsdecode(b"caf\xe9")
+    for engine in ("lmdb", "sqlite"):
+        assert open_data(TOPOLOGY, TOPOLOGY.members[0], folder / engine, engine, CONFIG).close(0)
+    with pytest.raises(SettingsInvalid, match="has to be UTF-8 for this engine: rename"):
+        open_data(TOPOLOGY, TOPOLOGY.members[0], folder / "rocksdb", "rocksdb", CONFIG)
+
+
+def test_a_directory_that_was_closed_is_not_looked_after(tmp_path: Path) -> None:
+    opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
+    assert opened.close(0)
+    assert not opened.notice_loss()
+
+
+def test_a_directory_that_cannot_be_looked_at_for_a_while_is_looked_after_on(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path / "a", "lmdb", CONFIG)
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "stat", Mock(side_effect=PermissionError(errno.EACCES, "denied")))
+        assert not opened.notice_loss()
+    assert not opened.notice_loss()
+    (tmp_path / "a").rename(tmp_path / "b")
+    assert opened.notice_loss()
+    opened.close(0)
+
+
+def test_a_number_that_another_process_has_by_now_is_nobody(tmp_path: Path) -> None:
+    opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
+    assert holder_of(tmp_path) == os.getpid()
+    assert opened.close(0)
+    assert (tmp_path / "store" / "lock").read_text() == f"{os.getpid()}\n"
+    assert holder_of(tmp_path) == 0
+
+
+def test_a_directory_keeps_what_it_was_started_with_last(tmp_path: Path) -> None:
+    member, edited = TOPOLOGY.members[0], some_topology(4)
+    for given in (TOPOLOGY, edited, TOPOLOGY):
+        assert open_data(given, member, tmp_path, "lmdb", CONFIG).close(0)
+        assert (tmp_path / TOPOLOGY_FILE).read_bytes() == encode_topology(given)
+    foreign = msgspec.structs.replace(TOPOLOGY, cluster_id=b"another1")
+    with pytest.raises(SettingsInvalid, match="belongs to cluster"):
+        open_data(foreign, member, tmp_path, "lmdb", CONFIG)
+    assert (tmp_path / TOPOLOGY_FILE).read_bytes() == encode_topology(TOPOLOGY)
+
+
+def test_a_node_starts_where_only_its_folders_can_be_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    honest = datadir.DiskFolder.replace
+
+    def replace(folder: datadir.DiskFolder, name: str, data: bytes) -> None:
+        if name == TOPOLOGY_FILE:
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        honest(folder, name, data)
+
+    monkeypatch.setattr(datadir.DiskFolder, "replace", replace)
+    assert open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG).close(0)
+    assert not (tmp_path / TOPOLOGY_FILE).exists()
+
+
+def test_a_directory_keeps_the_engine_that_it_began_with(tmp_path: Path) -> None:
+    member = TOPOLOGY.members[0]
+    opened = open_data(TOPOLOGY, member, tmp_path, "sqlite", CONFIG)
+    opened.store.put(KEY, b"value")
+    assert opened.close(0)
+    for _ in range(2):
+        with pytest.raises(SettingsInvalid, match=r"engine sqlite, not lmdb.*migrate-engine"):
+            open_data(TOPOLOGY, member, tmp_path, "", NodeConfig(engine="lmdb"))
+        opened = open_data(TOPOLOGY, member, tmp_path, "", CONFIG)
+        assert opened.engine.capabilities.name == "sqlite"
+        assert opened.store.clean_start
+        assert opened.store.get(KEY) == b"value"
+        assert opened.close(0)
+    assert not (tmp_path / "engine").exists()
+
+
+def test_other_packages_can_publish_engines(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    known = {
+        name: EntryPoint(name, f"kvorum.storage.engines.{place}", engine_registry.GROUP)
+        for name, place in (("paper", "sqlite:SqliteEngine"), ("wrong", "sqlite:DATA_FILE"))
+    }
+    monkeypatch.setattr(engine_registry, "published", lambda: known)
+    engine_registry.open_engine("paper", str(tmp_path), "").close()
+    with pytest.raises(SettingsInvalid, match="names no storage engine"):
+        engine_registry.find_engine("wrong")
+    with pytest.raises(SettingsInvalid, match=r"'stone' is unknown; there are lmdb, .*paper"):
+        engine_registry.find_engine("stone")

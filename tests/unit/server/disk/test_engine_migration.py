@@ -1,0 +1,123 @@
+"""The data of a stopped node moves between engines, and can be looked at without being changed."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.errors import InUse, SettingsInvalid
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.server.disk import engine_migration
+from kvorum.server.disk.datadir import OpenedData, open_data
+from kvorum.server.disk.engine_migration import migrate
+from kvorum.server.disk.inspect import look_into
+from kvorum.storage.flush import drain
+from tests.support.members import some_topology
+
+TOPOLOGY = some_topology()
+CONFIG = NodeConfig()
+RECORDS = {
+    engine_key(TOPOLOGY.hash_key, DEFAULT_TABLE_ID, b"%d" % n, b"s" * (n % 3 * 400)): bytes([n])
+    for n in range(200)
+}
+ENGINES = ("lmdb", "sqlite", "rocksdb")
+
+
+def opened(path: Path, engine: str = "") -> OpenedData:
+    return open_data(TOPOLOGY, TOPOLOGY.members[0], path, engine, CONFIG)
+
+
+def fill(path: Path, engine: str) -> bytes:
+    """Stop a node that has half of its records in the engine, and half in the log; its store id."""
+    node = opened(path, engine)
+    for number, (key, entry) in enumerate(RECORDS.items()):
+        node.store.put(key, entry)
+        if number == len(RECORDS) // 2:
+            assert drain(node.store.buffer)
+    store_id = node.store.store_id
+    assert node.close(1)
+    return store_id
+
+
+def note_nothing(copied: int, total: int) -> None:
+    pass
+
+
+def check(path: Path, engine: str, store_id: bytes) -> None:
+    node = opened(path)
+    assert node.engine.capabilities.name == engine
+    assert {key: node.store.get(key) for key in RECORDS} == RECORDS
+    assert node.store.store_id == store_id, "as clean a start as in the engine before"
+    assert node.close(1)
+
+
+def test_data_moves_from_each_engine_to_the_next(tmp_path: Path) -> None:
+    store_id = fill(tmp_path, "lmdb")
+    for before, after in zip(ENGINES, [*ENGINES[1:], ENGINES[0]], strict=True):
+        moved = migrate(tmp_path, after, CONFIG, note_nothing)
+        assert moved.engine == before
+        assert len([one for one in tmp_path.iterdir() if one.name.startswith("engine")]) == 1
+        check(tmp_path, after, store_id)
+    assert migrate(tmp_path, "lmdb", CONFIG, note_nothing).records == 0
+
+
+class Interrupted(Exception):
+    pass
+
+
+@pytest.mark.parametrize("runs_between", [False, True])
+def test_an_interrupted_move_goes_on_unless_the_node_has_run(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, runs_between: bool
+) -> None:
+    monkeypatch.setattr(engine_migration, "ROWS_MAX", 20)
+    store_id = fill(tmp_path, "lmdb")
+    check(tmp_path, "lmdb", store_id)  # which moves the log into the engine
+
+    def interrupt(after: int) -> Callable[[int, int], None]:
+        def on_progress(copied: int, total: int) -> None:
+            if copied >= after:
+                raise Interrupted
+
+        return on_progress
+
+    with pytest.raises(Interrupted):
+        migrate(tmp_path, "sqlite", CONFIG, interrupt(100))
+    if runs_between:
+        check(tmp_path, "lmdb", store_id)
+    moved = migrate(tmp_path, "sqlite", CONFIG, note_nothing)
+    assert moved.resumed != runs_between
+    assert (moved.records > len(RECORDS)) == runs_between
+    check(tmp_path, "sqlite", store_id)
+
+
+def test_only_the_data_of_a_stopped_node_is_touched(tmp_path: Path) -> None:
+    with pytest.raises(SettingsInvalid, match="not a node's data directory"):
+        migrate(tmp_path, "sqlite", CONFIG, note_nothing)
+    node = opened(tmp_path)
+    uses: list[Callable[[], object]] = [
+        lambda: migrate(tmp_path, "sqlite", CONFIG, note_nothing),
+        lambda: look_into(tmp_path, CONFIG),
+    ]
+    for use in uses:
+        with pytest.raises(InUse, match="in use by another process"):
+            use()
+    assert node.close(1)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_looking_changes_no_byte(tmp_path: Path, engine: str) -> None:
+    def files() -> dict[Path, tuple[int, bytes]]:
+        found = [one for one in tmp_path.rglob("*") if one.is_file()]
+        return {one: (one.stat().st_mtime_ns, one.read_bytes()) for one in found}
+
+    fill(tmp_path, engine)
+    before = files()
+    found = look_into(tmp_path, CONFIG)
+    assert files() == before
+    assert found.clean_stop
+    assert [(table.name, table.records) for table in found.tables] == [("default", len(RECORDS))]
+    assert found.last_position == len(RECORDS)
+    assert found.moved_position == len(RECORDS) // 2 + 1
+    assert not found.damaged

@@ -1,0 +1,235 @@
+"""The committer's threads: group commit, moves into the engine, and what they do when it fails."""
+
+from collections.abc import Callable, Iterator
+from queue import SimpleQueue
+from threading import Event
+from typing import Any
+
+import pytest
+
+from kvorum.server.disk.flush_threads import Committer
+from kvorum.simulator.runtime.disk import Disk, DiskFile
+from kvorum.storage.engine import Capabilities, EngineFailed, EngineFull, Ranges, Rows
+from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
+from kvorum.storage.filesystem import LogFile
+from kvorum.storage.wal import Log
+from kvorum.storage.wal_replay import replay
+from kvorum.storage.write_buffer import Buffer
+
+SLOW = Capabilities("slow", durable=True, trusted=False, instant=False)
+
+
+class SlowEngine(DurableMemoryEngine):
+    """Commits off the loop, when the gate is open, and fails as it is told."""
+
+    capabilities = SLOW
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.gate = Event()
+        self.gate.set()
+        self.failures: list[Exception] = []
+
+    def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
+        assert self.gate.wait(10)
+        if self.failures:
+            raise self.failures.pop()
+        super().commit(drops, deletes, puts)
+
+
+class GatedFile(DiskFile):
+    def sync(self) -> None:
+        system = self._system
+        assert isinstance(system, GatedFiles)
+        assert system.gate.wait(10)
+        system.syncs += 1
+        super().sync()
+
+
+class GatedFiles(Disk):
+    def __init__(self) -> None:
+        super().__init__()
+        self.gate = Event()
+        self.gate.set()
+        self.syncs = 0
+
+    def create(self, name: str) -> LogFile:
+        super().create(name)
+        return GatedFile(self, self._names[name])
+
+
+class Loop:
+    """A loop that runs what the threads bring, one job at a time, and counts."""
+
+    def __init__(self, engine: MemoryEngine, volatile: bool = False, freeze_bytes: int = 1000):
+        self.jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self.files = GatedFiles()
+        self.engine = engine
+        self.buffer = Buffer(engine, freeze_bytes, 10_000)
+        if not volatile:
+            found = replay(self.files, b"datadata", self.buffer.replayed)
+            self.buffer.attach(Log(self.files, b"datadata", bytes, found))
+        self.changes = 0
+        self.committer = Committer(self.buffer, self.jobs.put, self.changed)
+
+    def changed(self) -> None:
+        self.changes += 1
+
+    def turn(self, *keys: bytes) -> None:
+        for key in keys:
+            self.buffer.put(key, bytes(300))
+        self.buffer.end_turn()
+        self.committer.wake()
+
+    def run_until(self, happened: Callable[[], bool]) -> None:
+        while not happened():
+            self.jobs.get(timeout=10)()
+
+    def settle(self) -> None:
+        self.run_until(lambda: self.buffer.durable_position == self.buffer.position)
+
+
+Begin = Callable[..., Loop]
+
+
+@pytest.fixture
+def begin() -> Iterator[Begin]:
+    """Begins a loop, which ends with the test."""
+    made: list[Loop] = []
+
+    def begin(engine: MemoryEngine, **options: Any) -> Loop:
+        made.append(Loop(engine, **options))
+        return made[-1]
+
+    yield begin
+    for loop in made:
+        loop.files.gate.set()
+        if isinstance(loop.engine, SlowEngine):
+            loop.engine.gate.set()
+        loop.committer.stop()
+        if loop.buffer.log is not None:
+            loop.buffer.log.close()
+
+
+def test_writes_that_arrive_during_a_sync_share_the_next(begin: Begin) -> None:
+    loop = begin(SlowEngine(), freeze_bytes=1 << 20)
+    loop.turn()
+    loop.run_until(lambda: loop.changes == 1)  # the new segment itself
+    before = loop.files.syncs
+    loop.files.gate.clear()
+    loop.turn(b"first")
+    for number in range(20):
+        loop.turn(b"%d" % number)
+    assert loop.buffer.durable_position == 0
+    loop.files.gate.set()
+    loop.settle()
+    assert loop.files.syncs - before == 2
+    assert loop.buffer.durable_position == 21
+
+
+def test_a_slow_disk_stalls_neither_turns_nor_reads(begin: Begin) -> None:
+    engine = SlowEngine()
+    loop = begin(engine)
+    engine.gate.clear()
+    loop.turn(b"a", b"b", b"c")
+    loop.settle()
+    loop.run_until(lambda: loop.committer._moving)
+    loop.files.gate.clear()
+    for number in range(10):
+        loop.turn(b"%d" % number)
+        assert loop.buffer.get(b"%d" % number) == bytes(300)
+    assert loop.buffer.get(b"a") == bytes(300)
+    assert engine.records == {}
+    engine.gate.set()
+    loop.files.gate.set()
+    loop.run_until(lambda: b"9" in engine.records or b"0" in engine.records)
+
+
+def test_overlays_reach_the_engine_with_checksums_and_free_the_log(begin: Begin) -> None:
+    loop = begin(SlowEngine())
+    count = 0
+    while count < 40 or len(loop.engine.records) < 20:
+        # On a busy machine many turns share one overlay, so it may take more of them.
+        loop.turn(b"%d" % count)
+        loop.settle()
+        count += 1
+    loop.run_until(lambda: loop.buffer.frozen is None)
+    loop.run_until(lambda: len(loop.files.names()) == 1)
+    for number in range(count):
+        assert loop.buffer.get(b"%d" % number) == bytes(300)
+
+
+def test_a_full_engine_is_tried_again_until_there_is_space(begin: Begin) -> None:
+    engine = SlowEngine()
+    engine.failures = [EngineFull("no space"), EngineFull("no space")]
+    loop = begin(engine)
+    loop.turn(b"a", b"b", b"c")
+    loop.run_until(lambda: loop.buffer.complaint != "")
+    assert loop.buffer.complaint == "no space"
+    loop.run_until(lambda: loop.buffer.empty)
+    assert loop.buffer.complaint == ""
+    assert loop.buffer.refusal == ""
+
+
+def test_a_range_is_dropped_though_the_engine_was_away(begin: Begin) -> None:
+    """What is dropped is read first, and a read fails as a commit does."""
+    engine = SlowEngine()
+    engine.commit([], [], [(b"a", b"1"), (b"b", b"2")])
+    scan, absences = engine.scan, [EngineFull("away"), EngineFull("away")]
+
+    def scan_later(lo: bytes, hi: bytes, limit: int) -> Rows:
+        if absences:
+            raise absences.pop()
+        return scan(lo, hi, limit)
+
+    loop = begin(engine, freeze_bytes=1)
+    engine.scan = scan_later
+    loop.buffer.drop_range(b"a", b"c")
+    loop.turn()
+    loop.run_until(lambda: loop.buffer.complaint == "away")
+    loop.run_until(lambda: loop.buffer.empty)
+    assert engine.records == {}
+    assert loop.buffer.refusal == ""
+
+
+def test_what_keeps_an_engine_from_its_care_passes_or_is_told(begin: Begin) -> None:
+    engine = SlowEngine()
+    failures: list[Exception] = [EngineFailed("broken"), EngineFull("cannot be opened again yet")]
+
+    def trim() -> None:
+        raise failures.pop()
+
+    engine.trim = trim
+    loop = begin(engine)
+    loop.run_until(lambda: loop.buffer.failed != "")
+    assert loop.buffer.refusal == "the engine has failed: broken"
+
+
+def test_a_broken_engine_ends_acknowledging_with_its_reason(begin: Begin) -> None:
+    engine = SlowEngine()
+    engine.failures = [EngineFailed("broken page")]
+    loop = begin(engine)
+    loop.turn(b"a", b"b", b"c")
+    loop.run_until(lambda: loop.buffer.failed != "")
+    assert loop.buffer.refusal == "the engine has failed: broken page"
+    assert loop.buffer.get(b"a") == bytes(300)
+    loop.committer.wake()
+    assert not loop.committer._moving
+
+
+def test_a_volatile_node_moves_on_the_loop(begin: Begin) -> None:
+    loop = begin(MemoryEngine(), volatile=True)
+    loop.turn(b"a", b"b", b"c")
+    assert loop.engine.records == {}
+    loop.run_until(lambda: loop.buffer.empty)
+    assert loop.engine.records == dict.fromkeys((b"a", b"b", b"c"), bytes(300))
+    assert loop.buffer.durable_position == 0
+
+
+def test_a_stop_takes_in_what_was_under_way(begin: Begin) -> None:
+    loop = begin(SlowEngine(), freeze_bytes=1 << 20)
+    loop.turn(b"a")
+    loop.committer.stop()
+    assert loop.buffer.begin_sync() is not None or loop.buffer.durable_position == 1
+    loop.committer.wake()
+    assert not loop.committer._moving

@@ -1,0 +1,67 @@
+"""Connecting to a node's address."""
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable
+
+import pytest
+
+from kvorum.client.net.addresses import Address
+from kvorum.client.net.resolver import Unreachable
+from kvorum.server.net import connect as connecting
+
+NODE = Address("127.0.0.1", 7401)
+Answers = Callable[[int], socket.socket | OSError | None]
+
+
+def answer(monkeypatch: pytest.MonkeyPatch, answers: Answers) -> list[int]:
+    """Have attempts end as ``answers`` says of their number; None: what was sent is lost."""
+    attempts: list[int] = []
+
+    async def attempt(loop: object, endpoint: object) -> socket.socket:
+        attempts.append(len(attempts) + 1)
+        answered = answers(len(attempts))
+        if answered is None:
+            await asyncio.Event().wait()
+        if isinstance(answered, OSError):
+            raise answered
+        assert answered is not None
+        return answered
+
+    monkeypatch.setattr(connecting, "_connect_one", attempt)
+    return attempts
+
+
+def test_what_a_cut_has_swallowed_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as made:
+        attempts = answer(monkeypatch, lambda number: made if number == 3 else None)
+        assert asyncio.run(connecting.connect(NODE, 0.001)) is made
+    assert attempts == [1, 2, 3]
+
+
+def test_a_refusal_ends_the_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Though one that began before it still waits."""
+    refusal = OSError(errno.ECONNREFUSED, "Connection refused")
+    attempts = answer(monkeypatch, lambda number: refusal if number == 2 else None)
+    with pytest.raises(Unreachable, match="Connection refused") as raised:
+        asyncio.run(connecting.connect(NODE, 0.001))
+    assert raised.value.refused
+    assert attempts == [1, 2]
+
+
+def test_small_frames_leave_at_once() -> None:
+    """Else the second of two requests waits until the node has confirmed the first."""
+
+    async def connect() -> int:
+        with socket.create_server(("127.0.0.1", 0)) as listening:
+            port = listening.getsockname()[1]
+            connected = await connecting.connect(Address("127.0.0.1", port), 0.25)
+            loop = asyncio.get_running_loop()
+            transport, _ = await loop.create_connection(asyncio.Protocol, sock=connected)
+            found = transport.get_extra_info("socket")
+            no_delay = int(found.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
+            transport.abort()
+            return no_delay
+
+    assert asyncio.run(connect())

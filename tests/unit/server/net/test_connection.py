@@ -1,0 +1,407 @@
+"""What an accepted connection takes in while its answers wait to be read, and how it ends."""
+
+import asyncio
+from time import monotonic
+from typing import Any, cast
+
+import pytest
+from structlog.testing import capture_logs
+
+from kvorum.admin.cluster_client import Cluster
+from kvorum.admin.server import AdminPort
+from kvorum.client.ops.requests import decode_failure
+from kvorum.config import NodeConfig
+from kvorum.errors import NOT_OWNER
+from kvorum.http.server import IDLE_AFTER, HttpServer
+from kvorum.model.records.stored_record import record_of
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.node import Node
+from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
+from kvorum.server.net.connection import HELLO_SECONDS, Accepted, Connection, Listener
+from kvorum.server.net.outbound import Outgoing
+from kvorum.server.node_driver import Turns
+from kvorum.server.process import _Process
+from kvorum.wire.batch_client import OK
+from kvorum.wire.client_frames import get_frame, get_ok_frame, put_frame, unpack_request_number
+from kvorum.wire.codec import decode_control, decode_reply, encode
+from kvorum.wire.framing import GET_OK, PUT_OK, REFUSED, WELCOME, FrameReader, frame
+from kvorum.wire.messages import ROLE_FORWARD, STOPPING, Hello, Reject, TableAnswer, TableCreate
+from tests.support.fakes.admin import ADDRESS, standing_node
+from tests.support.fakes.http_node import FakeTransport, FakeTurns, HttpNode, request
+from tests.support.fakes.recording import OneNode, a_record
+from tests.support.processes.raw_client import client_hello
+
+BOUND = 1 << 20
+VALUE = b"v" * 300_000
+
+
+class Caller:
+    """A client's connection to one node; what the other members do is the test's affair."""
+
+    def __init__(
+        self, one: OneNode | None = None, hello: Hello | None = None,
+        listener: Listener | None = None,
+    ) -> None:  # fmt: skip
+        config = NodeConfig(client_output_bytes_max=BOUND)
+        self.one = one or OneNode(count=1, n=1, durable=False, config=config)
+        self.listener = listener or Listener(cast(Turns, FakeTurns(self.one)), config)
+        self.turns = cast(FakeTurns, self.listener.turns)
+        self.transport = FakeTransport()
+        self.connection: Accepted = self.listener.accept()
+        self.connection.connection_made(cast(Any, self.transport))
+        self.reader = FrameReader(1 << 30)
+        self.send(encode(hello or client_hello()))
+        assert [payload[0] for payload in self.take()] == [WELCOME]
+
+    def send(self, data: bytes) -> None:
+        self.connection.data_received(data)
+        self.turns.end()
+
+    def take(self) -> list[bytes]:
+        """What has been written since the last look."""
+        written, self.transport.written = self.transport.written, b""
+        return self.reader.feed(written)
+
+    def gets(self, count: int) -> bytes:
+        return b"".join(
+            get_frame(number, 0, DEFAULT_TABLE_ID, b"alice", b"", 0, 255)
+            for number in range(1, count + 1)
+        )
+
+    def put(self, number: int) -> bytes:
+        steady = self.one.node.handshakes.steady
+        return put_frame(
+            number, 0, DEFAULT_TABLE_ID, b"alice", b"", b"", b"book", b"", b"client 1", number,
+            steady, 1, 2, 0, 255, 0,
+        )  # fmt: skip
+
+
+@pytest.fixture
+def caller() -> Caller:
+    """A client of a node that holds a long value."""
+    caller = Caller()
+    caller.one.put(value=VALUE, w=1, durability=0)
+    return caller
+
+
+def test_what_asks_for_more_than_may_wait_is_held_and_answered_in_turn(caller: Caller) -> None:
+    caller.connection.data_received(caller.gets(20))
+    turns = 0
+    answers: list[bytes] = []
+    while caller.turns.arrived or caller.turns.put_off:
+        caller.turns.end()
+        written = len(caller.transport.written)
+        assert written < BOUND + len(VALUE) + 1000
+        answers += caller.take()
+        turns += 1
+        assert caller.transport.reading == (len(answers) == 20)
+    assert [payload[0] for payload in answers] == [GET_OK] * 20
+    assert turns == 5
+    assert not caller.connection.closed
+
+
+def test_what_arrives_in_a_turn_is_taken_together_at_its_end(caller: Caller) -> None:
+    for _ in range(2):
+        caller.connection.data_received(caller.gets(1))
+    assert caller.take() == []
+    caller.turns.end()
+    assert [payload[0] for payload in caller.take()] == [GET_OK] * 2
+
+
+def raise_for_requests(patch: pytest.MonkeyPatch, error: Exception) -> None:
+    def on_client(*_: object) -> None:
+        raise error
+
+    patch.setattr(Node, "on_client", on_client)
+
+
+def test_unexpected_input_ends_its_connection_and_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    caller = Caller()
+    other = Caller(caller.one)
+    error = ValueError("nobody thought of this")
+    with monkeypatch.context() as patch, capture_logs() as logged:
+        raise_for_requests(patch, error)
+        caller.send(caller.gets(1))
+    assert [repr(line["exc_info"]) for line in logged] == [repr(error)]
+    assert caller.connection.closed
+    assert caller.one.env.reported[-1][0] == "unexpected_input"
+    other.send(other.gets(1))
+    assert [payload[0] for payload in other.take()] == [GET_OK]
+
+
+def test_a_broken_invariant_is_the_whole_nodes_affair(monkeypatch: pytest.MonkeyPatch) -> None:
+    caller = Caller()
+    raise_for_requests(monkeypatch, AssertionError("a dot came twice"))
+    with pytest.raises(AssertionError, match="a dot came twice"):
+        caller.send(caller.gets(1))
+
+
+class ClosedUnsaid(FakeTransport):
+    """The transport of an attempt to connect that was given up as it succeeded."""
+
+    def write(self, data: bytes) -> None:
+        raise RuntimeError("the handler is closed")
+
+
+@pytest.mark.parametrize("is_aborted", [True, False])
+def test_a_connection_that_was_given_up_and_is_written_to_ends_alone(is_aborted: bool) -> None:
+    """On a busy machine a turn may end between the two."""
+    caller = Caller()
+    caller.connection.transport = cast(Any, ClosedUnsaid())
+    caller.connection.send(b"late")
+    if is_aborted:
+        caller.connection.abort()
+    caller.connection.flush()
+    assert (caller.connection.closed, caller.listener.clients_open) == (True, 0)
+
+
+def test_whoever_does_not_read_is_asked_for_no_more_and_goes_on_when_it_does(
+    caller: Caller,
+) -> None:
+    caller.send(caller.gets(20))
+    caller.connection.pause_writing()
+    caller.transport.unread = BOUND
+    caller.turns.end()
+    assert len(caller.take()) == 4
+    assert not caller.turns.put_off, "nothing goes on before something is read"
+    assert not caller.transport.reading
+
+    caller.transport.unread = 0
+    caller.connection.resume_writing()
+    while caller.turns.put_off:
+        caller.turns.end()
+    assert len(caller.take()) == 16
+    assert caller.transport.reading
+
+
+def test_whoever_reads_nothing_for_too_long_is_cut_off(caller: Caller) -> None:
+    caller.send(caller.gets(1))
+    caller.transport.unread = 100
+    caller.connection.pause_writing()
+    patience = caller.one.config.unread_timeout_ms / 1000
+    caller.transport.unread = 50
+    caller.turns.loop.ring(patience)
+    assert not caller.connection.closed, "it reads, if slowly"
+    caller.turns.loop.ring(patience)
+    assert caller.connection.closed
+    assert caller.one.env.reported[-1][0] == "client_cut_off"
+
+
+def test_whoever_reads_slowly_is_not_cut_off_for_what_it_is_sent_meanwhile(caller: Caller) -> None:
+    caller.transport.unread = 100
+    caller.connection.pause_writing()
+    write = caller.transport.write
+
+    def write_unread(data: bytes) -> None:
+        write(data)
+        caller.transport.unread += len(data)
+
+    caller.transport.write = write_unread
+    caller.send(caller.gets(1))
+    caller.transport.unread -= 1
+    caller.turns.loop.ring(caller.one.config.unread_timeout_ms / 1000)
+    assert not caller.connection.closed
+
+
+def test_answers_that_others_will_bring_are_foreseen() -> None:
+    one = OneNode(config=NodeConfig(client_output_bytes_max=BOUND)).connect()
+    one.put(value=VALUE, w=1, durability=0)
+    record = record_of(one.store.get(one.key()) or b"")
+    caller = Caller(one)
+    caller.send(caller.gets(20))
+    for answered in range(0, 20, 4):
+        assert caller.connection.in_flight == 4
+        assert caller.transport.reading == (answered == 16)
+        assert caller.take() == []
+        (member,) = [member for member in one.others if one.asked(member)]
+        one.answers(member, *[a_record(record)] * 4)
+        caller.turns.end()
+        assert [payload[0] for payload in caller.take()] == [GET_OK] * 4
+        caller.turns.end()
+    assert caller.connection.awaited_bytes == 0
+
+
+def test_what_could_not_be_foreseen_is_refused_rather_than_kept(caller: Caller) -> None:
+    answer = get_ok_frame(7, 0, 1, b"", b"", 1, VALUE)
+    for _ in range(20):
+        caller.connection.send(answer)
+    caller.turns.end()
+    kinds = [payload[0] for payload in caller.take()]
+    assert kinds == [GET_OK] * 7 + [REFUSED] * 13
+    assert not caller.connection.closed
+    assert caller.one.env.counters.overloads == 13
+
+
+def test_one_answer_may_be_longer_than_what_may_wait(caller: Caller) -> None:
+    caller.connection.send(get_ok_frame(7, 0, 1, b"", b"", 1, bytes(3 * BOUND)))
+    caller.turns.end()
+    assert [len(payload) > 3 * BOUND for payload in caller.take()] == [True]
+
+
+def test_a_client_is_told_why_its_connection_ends() -> None:
+    caller = Caller()
+    caller.send(frame(b"\x7f"))
+    (payload,) = caller.take()
+    reply = decode_reply(payload)
+    assert isinstance(reply, Reject)
+    assert (reply.code, reply.text) == ("malformed", caller.one.env.reported[-1][1]["reason"])
+    assert caller.one.env.counters.bad_frames == 1
+    assert caller.connection.closed
+
+
+def test_a_node_that_stops_begins_nothing_more_and_says_so() -> None:
+    """Clients called puts unknown that it had never looked at."""
+    one = OneNode(durable=False).connect()
+    caller = Caller(one)
+    caller.send(caller.put(1))
+    caller.listener.closing = True
+    caller.send(caller.put(2))
+    caller.listener.let_go()
+    assert not caller.connection.closed, "it is owed an answer"
+    for member in one.others:
+        one.answers(member, OK)
+    caller.listener.let_go()
+    assert not caller.connection.closed, "that answer is not on its way yet"
+    caller.turns.end()
+    caller.listener.let_go()
+    answer, goodbye = caller.take()
+    assert (answer[0], unpack_request_number(answer, 4)[0]) == (PUT_OK, 1)
+    assert decode_reply(goodbye) == Reject(STOPPING, "this node is stopping")
+    assert caller.connection.closed
+    assert one.env.counters.puts == 1
+
+
+def test_a_node_that_stops_sends_what_others_forward_to_other_owners() -> None:
+    """It went on with these until its end, and cut some off: unknown, to clients of the others."""
+    one = OneNode(durable=False).connect()
+    other = OneNode(2, topology=one.topology)
+    caller = Caller(one, other.node.handshakes.hello(one.me, ROLE_FORWARD))
+    caller.listener.closing = True
+    caller.send(caller.put(1) + caller.gets(1))
+    caller.listener.let_go()
+    answers = [decode_failure(payload)[0] for payload in caller.take()]
+    assert answers == [NOT_OWNER] * 2
+    assert one.env.counters.puts == one.env.counters.gets == 0
+    assert not caller.connection.closed
+    caller.listener.let_go(forwarders=True)
+    (goodbye,) = caller.take()
+    assert decode_reply(goodbye) == Reject(STOPPING, "this node is stopping")
+
+
+def test_the_client_that_has_been_idle_longest_makes_room_and_no_member_does() -> None:
+    one = OneNode(durable=False).connect()
+    other = OneNode(2, topology=one.topology)
+    member = Caller(one, other.node.handshakes.hello(one.me, ROLE_FORWARD))
+    listener = member.listener
+    waiting, idle = Caller(one, listener=listener), Caller(one, listener=listener)
+    waiting.send(waiting.put(1))
+    one.advance(1_000_000)
+    lately = Caller(one, listener=listener)
+    assert listener.clients_open == 3
+    gone = []
+    for _ in range(3):
+        listener.make_room("no files are left")
+        gone.append([each.connection.closed for each in (waiting, idle, lately, member)])
+    assert gone == [[False, True, False, False], [False, True, True, False], [True] * 3 + [False]]
+    assert decode_reply(idle.take()[-1]) == Reject(
+        STOPPING, "this node needs the connection for others"
+    )
+    assert listener.clients_open == 0
+
+
+def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller) -> None:
+    """The rest of a long one was lost with the process, and what was answered behind it."""
+    caller.send(caller.gets(1))
+    caller.transport.unread = 100
+    caller.listener.closing = True
+    caller.listener.let_go()
+    assert caller.listener.busy
+    assert not caller.connection.closed
+    caller.transport.unread = 0
+    assert not caller.listener.busy
+    caller.listener.let_go()
+    assert caller.connection.closed
+
+
+def finishing(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
+    """The end of the process that has this client, and these services."""
+    turns = cast(Any, caller.turns)
+    turns.loop = asyncio.get_running_loop()
+    turns.env.stop_reason = ""
+    process = _Process.__new__(_Process)
+    process._config = caller.one.config
+    process._http = [*services]
+    return asyncio.create_task(process._finish(turns, caller.listener))
+
+
+def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
+    """Long answers are packed in a thread, and the process did not wait for that."""
+
+    async def stop() -> None:
+        http = HttpNode()
+        http.one.put(value=VALUE, w=1, durability=0)
+        client = http.client()
+        client.send(request("GET", "/tables/default/keys/alice", Accept_Encoding="gzip"))
+        administration = AdminPort(standing_node(OneNode()), ADDRESS, cast(Cluster, object()))
+        administration.accept().connection_made(cast(Any, FakeTransport()))
+        end = finishing(Caller(http.one), administration, http.api)
+        assert not (await asyncio.wait([end], timeout=0.05))[0]
+        assert http.api._threads is not None
+        http.api._threads.shutdown()
+        for call in http.turns.loop.handed_over:
+            call()
+        (reply,) = client.take_now()
+        assert reply.status == 200
+        http.one.advance(IDLE_AFTER + 1)  # until when the client may ask once more
+        await end
+
+    asyncio.run(stop())
+
+
+def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
+    """It waited for puts and gets alone, and the change was unknown to who had asked for it."""
+
+    async def stop() -> None:
+        one = OneNode(durable=False).connect()
+        caller = Caller(one)
+        caller.send(encode(TableCreate(1, "carts")))
+        end = finishing(caller)
+        assert not (await asyncio.wait([end], timeout=0.05))[0]
+        one.advance(CONFIRM_PATIENCE)
+        caller.turns.end()
+        await end
+        assert isinstance(decode_control(caller.take()[0]), TableAnswer)
+
+    asyncio.run(stop())
+
+
+def test_a_node_reads_its_members_answers_while_they_do_not_read_what_it_asks() -> None:
+    """Else two that have much to say to each other would both wait for ever."""
+    transport = FakeTransport()
+    outgoing = Outgoing.__new__(Outgoing)
+    Connection.__init__(outgoing, cast(Turns, None), BOUND)
+    outgoing.transport = cast(Any, transport)
+    outgoing.pause_writing()
+    assert transport.reading
+    assert outgoing.paused
+    outgoing.resume_writing()
+    assert not outgoing.paused
+
+
+def test_who_waits_for_this_node_to_shake_hands_is_not_taken_for_slow() -> None:
+    one = OneNode(count=1, n=1, durable=False)
+    listener = Listener(cast(Turns, FakeTurns(one)), one.config)
+    turns = cast(FakeTurns, listener.turns)
+    kept_until = [monotonic()]
+
+    class Busy(FakeTransport):
+        def get_extra_info(self, name: str, default: Any = None) -> Any:
+            return kept_until[0] if name == "kept_until" else super().get_extra_info(name, default)
+
+    connection = listener.accept()
+    connection.connection_made(cast(Any, Busy()))
+    turns.loop.ring(HELLO_SECONDS)
+    assert not connection.closed
+    kept_until[0] -= HELLO_SECONDS + 1
+    turns.loop.ring(HELLO_SECONDS)
+    assert connection.closed

@@ -1,0 +1,63 @@
+"""The connections that a node opens to others, and how they end."""
+
+import socket
+from typing import Any, cast
+
+from kvorum.server.net.outbound import Outgoing
+from kvorum.wire.client_frames import put_ok_frame, unpack_request_number
+from kvorum.wire.codec import encode
+from kvorum.wire.framing import FrameReader
+from kvorum.wire.messages import STOPPING, Reject
+from tests.support.fakes.connectors import FakePeers
+from tests.support.fakes.http_node import FakeTransport, FakeTurns
+from tests.support.fakes.recording import OneNode
+
+
+class SocketTransport(FakeTransport):
+    """One that has a real socket, from which nobody has read yet."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.mine, self.theirs = socket.socketpair()
+        self.mine.setblocking(False)
+
+    def get_extra_info(self, name: str) -> Any:
+        return self.mine if name == "socket" else None
+
+
+def forwarding_to(one: OneNode, member: int) -> tuple[Outgoing, SocketTransport]:
+    """A connection that stands, for what ``one`` forwards to a member."""
+    turns = cast(Any, FakeTurns(one))
+    peers = FakePeers(one, lambda connector: Outgoing(turns, connector))
+    peers.keep(one.topology.members[member - 1 :])
+    assert peers.forward(member) is None
+    connection = peers.dialled[-1]
+    assert isinstance(connection, Outgoing)
+    connection.connector.on_welcomed(connection)
+    cast(Any, connection.session).is_welcomed = True
+    assert peers.forward(member) is connection
+    transport = SocketTransport()
+    connection.transport = cast(Any, transport)
+    one.env.forward_ports[member] = connection
+    one.node.forwarder.on_open(member, 0)
+    return connection, transport
+
+
+def test_what_an_owner_has_said_counts_though_a_write_fails_before_it_is_read() -> None:
+    """A busy node writes before it reads: what an owner had answered at its end was unknown."""
+    one = OneNode(count=4).connect()
+    key = one.owned_key(owned=False)
+    for _ in range(2):
+        one.put(key=key)
+    owner = one.env.forward_wanted[-1]
+    connection, transport = forwarding_to(one, owner)
+    connection.flush()
+    first, _ = FrameReader().feed(transport.written)
+    number = unpack_request_number(first, 4)[0]
+    with transport.mine, transport.theirs:
+        transport.theirs.sendall(
+            put_ok_frame(number, owner, 2, b"", b"") + encode(Reject(STOPPING, "it stops"))
+        )
+        connection.connection_lost(ConnectionResetError())
+    one.client.stored()
+    assert one.env.forward_wanted[-1] != owner, "what it has not begun goes to the next"

@@ -1,0 +1,45 @@
+"""The file that says who was refused, and who has asked for which change."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.errors import SettingsInvalid
+from kvorum.model.cluster.ring import Ring
+from kvorum.server.audit_log import AuditFile
+from kvorum.server.environment import REPORTS_PER_SECOND, ServerEnvironment
+from tests.support.members import some_topology
+
+
+def test_each_change_is_written_and_of_refusals_as_many_as_the_log_shows(tmp_path: Path) -> None:
+    env = ServerEnvironment(Ring(some_topology(1, 1)), NodeConfig(), 1)
+    file = tmp_path / "audit.json"
+    env.audit = AuditFile(file, "a")
+    count = 3 * REPORTS_PER_SECOND
+    for number in range(count):
+        env.report("login_refused", peer="10.0.0.9:1")
+        env.report("change_asked", user="shop", what="TableDrop", subject=f"t{number}")
+        env.report("peer_connected", member=2)
+        if number == 1:
+            file.rename(tmp_path / "moved.json")
+    assert len((tmp_path / "moved.json").read_text().splitlines()) == 4
+    lines = [json.loads(line) for line in file.read_text().splitlines()]
+    assert [line["subject"] for line in lines if line["event"] == "change_asked"] == [
+        f"t{number}" for number in range(2, count)
+    ]
+    assert len(lines) == count - 2 + REPORTS_PER_SECOND - 2
+    assert {line["node"] for line in lines} == {"a"}
+    assert file.stat().st_mode & 0o077 == 0
+
+
+def test_a_node_does_not_start_without_its_audit_file_and_goes_on_without(tmp_path: Path) -> None:
+    with pytest.raises(SettingsInvalid, match=r"--audit .*No such file"):
+        AuditFile(tmp_path / "missing" / "audit.json", "a")
+    folder = tmp_path / "gone"
+    folder.mkdir()
+    audit = AuditFile(folder / "audit.json", "a")
+    (folder / "audit.json").unlink()
+    folder.rmdir()
+    audit.write(0, "change_asked", {})

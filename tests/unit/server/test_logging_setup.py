@@ -1,0 +1,147 @@
+"""What a node's process writes to standard error, in a process of its own: the log is one's."""
+
+import json
+import subprocess
+import sys
+from typing import Any
+
+from tests.support.requirements import requires
+
+BEGIN = """
+import gc, logging, os, threading, warnings, structlog
+from kvorum.server.logging_setup import configure_logs, log_traceback
+configure_logs("a", {as_json})
+def fail(*_):
+    secret = "what a client stored"
+    raise ValueError("two\\nlines")
+"""
+# From here on standard error is a pipe that nobody reads; whoever waits for that is ended.
+UNREAD = """
+import signal
+signal.alarm(10)
+log = structlog.get_logger()
+before = os.dup(2)
+unread, pipe = os.pipe()
+os.dup2(pipe, 2)
+"""
+
+
+def written(code: str, *, as_json: bool = True) -> str:
+    program = BEGIN.format(as_json=as_json) + code
+    done = subprocess.run(
+        [sys.executable, "-W", "always", "-c", program],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.stdout == ""
+    return done.stderr
+
+
+def documents(code: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in written(code).splitlines()]
+
+
+def test_an_event_is_one_document_with_the_nodes_name() -> None:
+    (event,) = documents('structlog.get_logger().warning("peer_mute", peer="b", raw=b"x")')
+    assert (event["event"], event["level"], event["node"]) == ("peer_mute", "warning", "a")
+    assert (event["peer"], event["raw"]) == ("b", "b'x'")
+    assert event["timestamp"].endswith("Z")
+
+
+def test_each_exception_is_one_document_with_its_traceback() -> None:
+    events = documents(
+        """
+try:
+    fail()
+except ValueError as error:
+    log_traceback(error)
+one = threading.Thread(target=fail, name="mover")
+one.start()
+one.join()
+class Lost:
+    __del__ = fail
+Lost()
+gc.collect()
+try:
+    fail()
+except ValueError:
+    logging.exception("odd")
+fail()
+"""
+    )
+    names = [event["event"] for event in events]
+    assert names == ["traceback", "uncaught", "uncaught", "library", "uncaught"]
+    for event in events:
+        assert event["node"] == "a"
+        assert event["exception"].startswith("Traceback (most recent call last):")
+        assert event["exception"].endswith("ValueError: two\nlines")
+        assert "client stored" not in json.dumps(event)
+        if event["event"] != "library":
+            assert event["error"] == repr(ValueError("two\nlines"))
+
+
+def test_lines_of_libraries_are_documents() -> None:
+    told, warned = documents(
+        "logging.getLogger('asyncio').warning('slow %s', 1)\nwarnings.warn('old', stacklevel=1)"
+    )
+    assert (told["logger"], told["text"], told["level"]) == ("asyncio", "slow 1", "warning")
+    assert told.get("exception") is None
+    assert "UserWarning: old" in warned["text"]
+
+
+def test_people_get_a_plain_traceback_without_what_clients_stored() -> None:
+    text = written("fail()", as_json=False)
+    assert "uncaught" in text
+    assert "ValueError: two\nlines" in text
+    assert "client stored" not in text
+
+
+@requires("linux")
+def test_what_cannot_be_written_stops_nobody() -> None:
+    """As when the log's disk is full, or its reader has gone."""
+    (event,) = documents(
+        """
+log = structlog.get_logger()
+before = os.dup(2)
+os.dup2(os.open("/dev/full", os.O_WRONLY), 2)
+for _ in range(1000):
+    log.warning("lost")
+os.dup2(before, 2)
+log.warning("found")
+"""
+    )[-1:]
+    assert (event["event"], event["events_lost"]) == ("found", 1000)
+
+
+def test_nobody_waits_for_whoever_does_not_read_the_log() -> None:
+    """As under a supervisor that is stuck, once the pipe is full."""
+    events = documents(
+        UNREAD
+        + """
+for _ in range(2000):
+    log.warning("lost")
+os.dup2(before, 2)
+log.warning("found")
+log.warning("more")
+"""
+    )
+    assert [event["event"] for event in events] == ["found", "more"]
+    assert events[0]["events_lost"] > 0
+    assert "events_lost" not in events[1]
+
+
+def test_nobody_waits_for_room_for_a_long_event() -> None:
+    """A pipe may have room for a short one alone."""
+    events = documents(
+        UNREAD
+        + """
+for _ in range(30):
+    log.warning("long", text="x" * 10_000)
+read = os.read(unread, 1 << 20)
+log.warning("found")
+os.write(before, read + os.read(unread, 1 << 20))
+"""
+    )
+    assert len(events) > 2
+    assert len(events) + events[-1]["events_lost"] == 31

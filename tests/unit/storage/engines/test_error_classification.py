@@ -1,0 +1,55 @@
+"""Which failures pass: all but those that prove damage or wrong settings."""
+
+import errno
+import os
+
+import lmdb
+import pymysql
+import pytest
+
+from kvorum.storage.engine import EngineFull
+from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
+
+
+def system(number: int) -> OSError:
+    return OSError(number, os.strerror(number))
+
+
+@pytest.mark.parametrize(
+    ("error", "passes"),
+    [  # when the engine is opened, in a read, in a commit
+        (system(errno.ENOSPC), "yes yes yes"),
+        (system(errno.EMFILE), "yes yes yes"),
+        (system(errno.EIO), "yes no no"),
+        (system(errno.EACCES), "no yes no"),
+        (lmdb.MemoryError("mdb_env_open"), "yes yes yes"),
+        (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EDQUOT)}"), "yes yes yes"),
+        (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EIO)}"), "yes no no"),
+        (lmdb.CorruptedError("mdb_get"), "no no no"),
+        (Exception("Corruption: block checksum mismatch"), "no no no"),
+        (Exception("IO error: While open a file: Too many open files"), "yes yes yes"),
+        (pymysql.OperationalError(1290, "running with the --read-only option"), "yes yes yes"),
+        (pymysql.OperationalError(1213, "Deadlock found"), "yes yes yes"),
+        (pymysql.OperationalError(2003, "Can't connect (Permission denied)"), "yes yes yes"),
+        (pymysql.OperationalError(1045, "Access denied"), "no yes no"),
+        (pymysql.InterfaceError(0, ""), "yes yes yes"),
+        (pymysql.OperationalError(9999, "not known yet"), "yes yes yes"),
+        (pymysql.OperationalError(1877, "Table is corrupt"), "no no no"),
+    ],
+)
+def test_a_failure_passes_unless_it_proves_something(error: Exception, passes: str) -> None:
+    found = [
+        "yes" if isinstance(failure("it", doing, error), EngineFull) else "no"
+        for doing in (OPEN, READ, COMMIT)
+    ]
+    assert found == passes.split()
+
+
+def test_what_a_full_disk_may_have_caused_counts_as_that(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255))  # one block is free
+    monkeypatch.setattr(os, "statvfs", lambda folder: disk)
+    full = failure("it", COMMIT, system(errno.EIO), "folder")
+    assert isinstance(full, EngineFull)
+    assert str(full).startswith("it finds no space: ")
+    damaged = failure("it", COMMIT, lmdb.CorruptedError("mdb_get"), "folder")
+    assert not isinstance(damaged, EngineFull)

@@ -1,0 +1,79 @@
+"""The keys of a dict in order: right after any writes and removals, and cheap beside others."""
+
+from random import Random
+
+import pytest
+
+from kvorum.storage.sorted_keys import FRESH_MAX, PART_KEYS, KeyOrder
+
+
+class Compared(bytes):
+    """A key that counts how often it is compared."""
+
+    times = 0
+
+    def __lt__(self, other: bytes) -> bool:
+        Compared.times += 1
+        return bytes(self) < bytes(other)
+
+
+def test_a_few_keys_cost_the_same_beside_many_others() -> None:
+    """Going through all after each write takes half a second beside a million."""
+    random = Random(1)
+    records: dict[bytes, bytes] = {}
+    order = KeyOrder(records)
+
+    def add(count: int) -> None:
+        records.update((Compared(b"\1" + random.randbytes(8)), b"") for _ in range(count))
+
+    add(50_000)
+    assert order.between(b"\1\x80", b"\1\x81", 1_000) != []
+    add(100)
+    Compared.times = 0
+    assert order.between(b"\1\x80", b"\1\x80\1", 10) == sorted(
+        key for key in records if b"\1\x80" <= bytes(key) < b"\1\x80\1"
+    )
+    order.remove([next(iter(records))])
+    assert Compared.times < 5_000
+
+
+def test_no_scan_sorts_the_many_keys_of_one_drawer() -> None:
+    """They are the records of one partition key; sorting them takes a tenth of a second."""
+    random = Random(2)
+    records: dict[bytes, bytes] = {}
+    order = KeyOrder(records)
+    for _ in range(30):
+        for _ in range(FRESH_MAX):
+            records[Compared(b"\1\1" + random.randbytes(8))] = b""
+        Compared.times = 0
+        found = order.between(b"\1\1\x80", b"\2", 64)
+        assert Compared.times < 20 * FRESH_MAX
+    assert found == sorted(key for key in map(bytes, records) if key >= b"\1\1\x80")[:64]
+
+
+@pytest.mark.parametrize("letters", [b"ab", bytes(range(256))], ids=["dense", "sparse"])
+def test_it_is_what_sorting_all_would_give(letters: bytes) -> None:
+    random = Random(letters)
+    records: dict[bytes, bytes] = {}
+    order = KeyOrder(records)
+
+    def a_key() -> bytes:
+        return bytes(random.choices(letters, k=random.randrange(1, 12)))
+
+    for _ in range(300):
+        records.update((a_key(), b"") for _ in range(random.choice((0, 1, 5, 200))))
+        assert random.random() < 0.5 or list(order) == sorted(records)
+        lo, hi = a_key(), a_key()
+        wanted = sorted(key for key in records if lo <= key < hi)
+        limit = random.choice((0, 1, 3, 10_000))
+        assert order.between(lo, hi, limit) == wanted[:limit]
+        assert order.between(lo, hi, limit, reverse=True) == wanted[::-1][:limit]
+        if random.random() < 0.3:
+            before = len(records)
+            assert order.remove_between(lo, hi) == len(wanted)
+            assert len(records) == before - len(wanted)
+        elif random.random() < 0.5:
+            some = random.sample(sorted(records), min(len(records), random.choice((1, PART_KEYS))))
+            order.remove([*some, b"nobody"])
+            assert not any(key in records for key in some)
+    assert order.between(b"", b"\xff" * 13, 1 << 30) == sorted(records)

@@ -1,0 +1,16 @@
+"""The comparison of owners' copies that other tests rest on: it must notice one that is lacking."""
+
+import kvorum
+from kvorum.testing import Cluster
+from tests.support.replica_comparison import unlike
+
+
+def test_owners_that_agree_on_something_else_or_on_nothing_are_noticed() -> None:
+    with Cluster(), kvorum.connect() as client:
+        table = client.table("default")
+        table.put_many([("twice", b"one"), ("twice", b"two"), ("once", b"one")], w=3)
+        assert unlike(client, {"twice": ["two", "one"], "once": ["one"]}) == []
+        assert unlike(client, {"twice": ["one"], "once": ["two"], "never": ["one"]}) == [
+            "twice", "once", "never"
+        ]  # fmt: skip
+        assert unlike(client, {"twice": None, "once": None, "never": None}) == []
