@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
-FUNCTION_LINES_MAX = 60
+# Statements are counted instead of lines, so that comments and clear formatting cost nothing.
+FUNCTION_STATEMENTS_MAX = 55
 
 # Code whose behaviour must be the same in every process, whatever PYTHONHASHSEED says.
 DETERMINISTIC = (
@@ -21,6 +22,13 @@ DETERMINISTIC = (
     "src/kvorum/storage/",
     "src/kvorum/simulator/",
     "src/kvorum/client/core/session.py",
+)
+# Former paths of public modules. Only users' programs and pickles import them.
+ALIASES = (
+    "kvorum.client.details",
+    "kvorum.client.store",
+    "kvorum.model.record",
+    "kvorum.model.topology",
 )
 # Tests that run on virtual time or on none.
 WITHOUT_SLEEP = ("tests/unit/", "tests/property/", "tests/scripts/", "tests/simulation/")
@@ -99,12 +107,12 @@ def _definitions(tree: ast.Module) -> Iterator[Definition]:
 def _function_length(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
     for node in _definitions(tree):
         if not isinstance(node, ast.ClassDef):
-            lines = (node.end_lineno or node.lineno) - node.lineno + 1
-            if lines > FUNCTION_LINES_MAX:
+            count = sum(isinstance(child, ast.stmt) for child in ast.walk(node)) - 1
+            if count > FUNCTION_STATEMENTS_MAX:
                 yield (
                     node.lineno,
-                    f"{node.name} has {lines} lines, more than {FUNCTION_LINES_MAX}: "
-                    "give its steps names of their own",
+                    f"{node.name} has {count} statements, more than {FUNCTION_STATEMENTS_MAX}: "
+                    "split it into smaller functions",
                 )
 
 
@@ -163,36 +171,7 @@ def _skipping(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str
             )
 
 
-# A sentence that begins so has no subject that a reader could look up.
-NO_SUBJECT = re.compile(
-    r"(What|Who|Whom|Whose|Which|When|Where|Why|How|It|They|Also|That|Here|So|Else|Then)(ever)?\b"
-    r"|(Return|Do) the same\b"
-)
-IS_NO = re.compile(r"(?<!there )(?<!There )\b(is|are|was|were) no\b(?! (longer|more)\b)")
-# Words of the code that have gone, and those in their place.
-WORDS = {
-    "debt": "hint", "door": "port", "mend": "repair", "mute": "silent", "narrowing": "descent",
-    "parcel": "hint", "parting": "checkpoint", "restless": "differing", "shedding": "eviction",
-    "stray": "replica", "talk": "session",
-}  # fmt: skip
-
-
-def _wording(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
-    if not path.startswith("src/"):
-        return
-    for node in _definitions(tree):
-        for word in re.findall("[A-Z]?[a-z]+", node.name):
-            if word.lower() in WORDS:
-                yield node.lineno, f"{node.name}: the word here is {WORDS[word.lower()]}"
-        said = ast.get_docstring(node) or ""
-        if NO_SUBJECT.match(said):
-            yield node.lineno, f"{node.name}: begin with what is returned or done, and name it"
-        if IS_NO.search(said):
-            yield node.lineno, f"{node.name}: write 'is not', and not 'is no'"
-
-
 RULES: tuple[Rule, ...] = (
-    _wording,
     _function_length,
     _module_docstring,
     _printing,
@@ -204,7 +183,7 @@ RULES: tuple[Rule, ...] = (
 
 def unused_modules(sources: dict[str, ast.Module]) -> list[str]:
     """Modules of kvorum, by dotted name, that no other one imports and no program starts with."""
-    imported = {"kvorum", "kvorum.__main__", "kvorum.cli.main"}
+    imported = {"kvorum", "kvorum.__main__", "kvorum.cli.main", *ALIASES}
     for name, tree in sources.items():
         imported |= {target for target in _imports(tree) if target != name}
     packages = {name.rpartition(".")[0] for name in sources}

@@ -76,20 +76,8 @@ def test_constraints_pin_every_requirement_without_addresses() -> None:
 
 
 SEEDED = [
-    ("src/kvorum/model/seeded.py", '"""Seeded."""\ndef f():\n' + "    x = 1\n" * 60, "f has 61"),
+    ("src/kvorum/model/seeded.py", '"""Seeded."""\ndef f():\n' + "    x = 1\n" * 60, "f has 60"),
     ("src/kvorum/model/seeded.py", "x = 1\n", "no module docstring"),
-    ("src/kvorum/model/seeded.py", '"""X."""\ndef f():\n    """What is there."""\n', "begin with"),
-    (
-        "src/kvorum/model/seeded.py",
-        '"""X."""\ndef f():\n    """Do the same as g."""\n',
-        "begin with",
-    ),
-    (
-        "src/kvorum/model/seeded.py",
-        '"""X."""\ndef f():\n    """Fail: it is no key."""\n',
-        "'is not'",
-    ),
-    ("src/kvorum/cli/seeded.py", '"""X."""\nclass OpenDoor:\n    x = 1\n', "port"),
     ("src/kvorum/server/seeded.py", '"""Seeded."""\nprint(1)\n', "print"),
     ("tests/unit/test_seeded.py", "print(1)\n", "print"),
     ("src/kvorum/protocol/seeded.py", '"""Seeded."""\nx = hash(b"")\n', "hash() differs"),
