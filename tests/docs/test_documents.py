@@ -209,7 +209,8 @@ class Shell:
     [
         ("README.md", 8),
         ("docs/tutorial.md", 15),
-        ("docs/data.md", 6),
+        ("docs/concepts.md", 6),
+        ("docs/data.md", 11),
         ("docs/import.md", 5),
         ("docs/testing.md", 8),
         ("docs/operate/backup.md", 5),
