@@ -89,11 +89,13 @@ def _loaded(plan: Plan, builds: dict[str, Path], console: Console) -> list[dict[
 
         rows = [
             _in_turn(
-                plan, console, f"µs per operation, {CONNECTIONS}x1 {name}",
+                plan,
+                console,
+                f"µs per operation, {CONNECTIONS}x1 {name}",
                 lambda build, percent=percent: cost(build, percent),
             )
             for name, percent in LOADS.items()
-        ]  # fmt: skip
+        ]
         return [*rows, _in_turn(plan, console, "MiB of memory per node", memory)]
 
 
@@ -126,10 +128,15 @@ def _in_turn(
             found.append(cost(build))
     ratios = [after / before for before, after in zip(pure, compiled, strict=True)]
     return {
-        "figure": FIGURE, "measured": what, "rounds": plan.rounds,
-        "pure": statistics.median(pure), "compiled": statistics.median(compiled),
-        "ratio": statistics.median(ratios), "lowest": min(ratios), "highest": max(ratios),
-    }  # fmt: skip
+        "figure": FIGURE,
+        "measured": what,
+        "rounds": plan.rounds,
+        "pure": statistics.median(pure),
+        "compiled": statistics.median(compiled),
+        "ratio": statistics.median(ratios),
+        "lowest": min(ratios),
+        "highest": max(ratios),
+    }
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

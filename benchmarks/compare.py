@@ -154,15 +154,19 @@ def _rows(comparison: Comparison, found: Found) -> list[dict[str, Any]]:
         ratios = [after / before for before, after in zip(old, new, strict=True)]
         rows.append(
             {
-                "nodes": nodes, "shape": shape, "load": load, "rounds": len(ratios),
-                "old": names[0], "new": names[1],
+                "nodes": nodes,
+                "shape": shape,
+                "load": load,
+                "rounds": len(ratios),
+                "old": names[0],
+                "new": names[1],
                 "old_us_per_op": round(statistics.median(old), 2),
                 "new_us_per_op": round(statistics.median(new), 2),
                 "new_to_old": round(statistics.median(ratios), 3),
                 "new_to_old_lowest": round(min(ratios), 3),
                 "new_to_old_highest": round(max(ratios), 3),
             }
-        )  # fmt: skip
+        )
     return rows
 
 
@@ -175,9 +179,13 @@ def _show(rows: list[dict[str, Any]], comparison: Comparison, console: Console) 
         table.add_column(word, justify="right")
     for row in rows:
         table.add_row(
-            row["load"], row["shape"], row["nodes"], f"{row['old_us_per_op']:.2f}",
-            f"{row['new_us_per_op']:.2f}", f"{row['new_to_old']:.2f}",
-        )  # fmt: skip
+            row["load"],
+            row["shape"],
+            row["nodes"],
+            f"{row['old_us_per_op']:.2f}",
+            f"{row['new_us_per_op']:.2f}",
+            f"{row['new_to_old']:.2f}",
+        )
     console.print(table)
 
 

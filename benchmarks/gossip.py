@@ -53,13 +53,16 @@ def measure_quiet(count: int, loss_percent: int, node_hours: float, seed: int) -
     found = {name: world.total(name) - before[name] for name in names}
     hours = seconds * count / 3600
     return {
-        "figure": "quiet", "nodes": count, "loss_percent": loss_percent, "node_hours": hours,
+        "figure": "quiet",
+        "nodes": count,
+        "loss_percent": loss_percent,
+        "node_hours": hours,
         "false_suspicions_per_node_hour": found["suspicions"] / hours,
         "false_deaths_per_node_hour": found["deaths_declared"] / hours,
         "refutations_per_node_hour": found["refutations"] / hours,
         "bytes_per_node_second": (world.bytes_sent - bytes_before) / count / seconds,
         "cpu_us_per_node_second": cpu * 1_000_000 / count / seconds,
-    }  # fmt: skip
+    }
 
 
 def measure_crashes(count: int, crashes: int, silently: bool, seed: int) -> dict[str, Any]:
@@ -80,12 +83,15 @@ def measure_crashes(count: int, crashes: int, silently: bool, seed: int) -> dict
         world.run(BETWEEN_CRASHES + random.randrange(SECOND))
         assert world.all_believe(member, State.ALIVE)
     return {
-        "figure": "crash", "nodes": count, "silent": silently, "crashes": crashes,
+        "figure": "crash",
+        "nodes": count,
+        "silent": silently,
+        "crashes": crashes,
         "suspected_p50_seconds": percentile(suspected, 50),
         "known_p50_seconds": percentile(known, 50),
         "known_p99_seconds": percentile(known, 99),
         "known_to_all_p50_seconds": percentile(by_all, 50),
-    }  # fmt: skip
+    }
 
 
 def _crash(world: GossipWorld, member: int, silently: bool) -> dict[str, dict[int, int]]:
@@ -123,10 +129,12 @@ def measure_rumours(count: int, rumours: int, seed: int) -> dict[str, Any]:
             world.run(STEP)
         times.append(world.schedule.now - began)
     return {
-        "figure": "rumour", "nodes": count, "rumours": rumours,
+        "figure": "rumour",
+        "nodes": count,
+        "rumours": rumours,
         "known_to_all_p50_seconds": percentile(times, 50),
         "known_to_all_p99_seconds": percentile(times, 99),
-    }  # fmt: skip
+    }
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

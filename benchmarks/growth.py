@@ -182,10 +182,16 @@ def _row(curve: str, amount: int, there: Loaded, usual: Loaded, rounds: int) -> 
         ratios.append((put / max(usual_put, 1e-9), get / max(usual_get, 1e-9)))
     puts, gets = zip(*ratios, strict=True)
     return {
-        "figure": FIGURE, "of": curve, "amount": amount, "put": statistics.median(puts),
-        "put_lowest": min(puts), "put_highest": max(puts), "get": statistics.median(gets),
-        "get_lowest": min(gets), "get_highest": max(gets),
-    }  # fmt: skip
+        "figure": FIGURE,
+        "of": curve,
+        "amount": amount,
+        "put": statistics.median(puts),
+        "put_lowest": min(puts),
+        "put_highest": max(puts),
+        "get": statistics.median(gets),
+        "get_lowest": min(gets),
+        "get_highest": max(gets),
+    }
 
 
 def picture(rows: list[dict[str, Any]]) -> str:
@@ -203,9 +209,10 @@ def picture(rows: list[dict[str, Any]]) -> str:
     ]
     ratios = [row[what] for row in rows for what in ("put", "get")]
     return draw(
-        panels, log_axis("how many there are", [row["amount"] for row in rows]),
+        panels,
+        log_axis("how many there are", [row["amount"] for row in rows]),
         low_axis("CPU time per request, times the usual", ratios),
-    )  # fmt: skip
+    )
 
 
 def run(

@@ -67,11 +67,17 @@ def grow(name: str, plan: Plan) -> list[dict[str, Any]]:
         present = planned
         if count in plan.counts:
             report = judge_placement(members, present, N)
-            rows.append({
-                "figure": "growth", "shape": name, "members": count, "copies_moved": moves,
-                "least_possible": least, "balance": report.efficiency,
-                "balance_after_loss": report.after_loss,
-            })  # fmt: skip
+            rows.append(
+                {
+                    "figure": "growth",
+                    "shape": name,
+                    "members": count,
+                    "copies_moved": moves,
+                    "least_possible": least,
+                    "balance": report.efficiency,
+                    "balance_after_loss": report.after_loss,
+                }
+            )
             moves = least = 0
     return rows
 
@@ -83,9 +89,12 @@ def join_large(members: int, partitions: int) -> dict[str, Any]:
     planned = rebalance(some_members(members, ("",), (1,)), N, present)
     cpu = time.process_time() - cpu
     return {
-        "figure": "large", "members": members, "partitions": partitions,
-        "copies_moved": moved(present, planned), "cpu_seconds": cpu,
-    }  # fmt: skip
+        "figure": "large",
+        "members": members,
+        "partitions": partitions,
+        "copies_moved": moved(present, planned),
+        "cpu_seconds": cpu,
+    }
 
 
 def run(

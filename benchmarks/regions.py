@@ -116,11 +116,12 @@ def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[
     cluster.wait_until_alike(joined(wanted, near.left, far.left), 0.0)  # One look must do.
     requests = near.requests + far.requests
     return {
-        "figure": CUT, "cut_seconds": plan.cut_seconds,
+        "figure": CUT,
+        "cut_seconds": plan.cut_seconds,
         "writes": sum(each.kind != "get" and not each.error for each in requests),
         "failed": sum(bool(each.error) for each in requests),
         "equal_after_s": round(equal - healed, 1),
-    }  # fmt: skip
+    }
 
 
 class Sea:
@@ -129,10 +130,17 @@ class Sea:
     def __init__(self, plan: Plan) -> None:
         self.bytes = 0
         self.plan = simulator.Plan(
-            seed=1, members=2 * NODES, n=NODES, partitions=64, regions=REGIONS,
-            tables=(TablePlan(TABLE, 2, 2, Durability.ONE),), delay=100, jitter=200,
-            distances=(Distance(*REGIONS, plan.round_trip_ms * 500),), disk_delay=500,
-        )  # fmt: skip
+            seed=1,
+            members=2 * NODES,
+            n=NODES,
+            partitions=64,
+            regions=REGIONS,
+            tables=(TablePlan(TABLE, 2, 2, Durability.ONE),),
+            delay=100,
+            jitter=200,
+            distances=(Distance(*REGIONS, plan.round_trip_ms * 500),),
+            disk_delay=500,
+        )
         self.world = World(self.plan, Trace(), is_judged=False)
         self.world.start()
         self.spend(MEETING)
@@ -185,10 +193,12 @@ def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
             schedule.at(at, put, client, random.randrange(plan.keys))
     crossed = sea.spend(seconds * SECOND + SETTLING) - idle
     return {
-        "figure": SEA, "value_bytes": plan.value_bytes, "writes_a_second": plan.writes,
+        "figure": SEA,
+        "value_bytes": plan.value_bytes,
+        "writes_a_second": plan.writes,
         "bytes_a_put": round(crossed / (count * len(REGIONS))),
         "idle_bytes_a_second": round(idle / seconds),
-    }  # fmt: skip
+    }
 
 
 @contextmanager
@@ -217,13 +227,18 @@ def measure_latency(plan: Plan) -> list[dict[str, Any]]:
     for (what, kinds), percent in product(KINDS.items(), (50, 99)):
         pairs = [[latency(requests, kinds, percent) for requests in both] for both in rounds]
         ratios = [after / before for before, after in pairs]
-        rows.append({
-            "figure": NOTICED, "latency": f"{what}, p{percent}",
-            "one_region_ms": median(each[0] for each in pairs),
-            "two_regions_ms": median(each[1] for each in pairs),
-            "ratio": median(ratios), "from": min(ratios), "to": max(ratios),
-            "failed": sum(bool(e.error) for _, two in rounds for e in two if e.kind in kinds),
-        })  # fmt: skip
+        rows.append(
+            {
+                "figure": NOTICED,
+                "latency": f"{what}, p{percent}",
+                "one_region_ms": median(each[0] for each in pairs),
+                "two_regions_ms": median(each[1] for each in pairs),
+                "ratio": median(ratios),
+                "from": min(ratios),
+                "to": max(ratios),
+                "failed": sum(bool(e.error) for _, two in rounds for e in two if e.kind in kinds),
+            }
+        )
     return rows
 
 
@@ -254,12 +269,13 @@ def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
     ratios = sorted(two / one for one, two in zip(*found.values(), strict=True))
     return [
         {
-            "figure": COORDINATOR, "nodes": name,
+            "figure": COORDINATOR,
+            "nodes": name,
             "cpu_us": round(sorted(taken)[len(taken) // 2], 1),
             "ratio": round(ratios[len(ratios) // 2], 2) if name == "two regions" else 1.0,
         }
         for name, taken in found.items()
-    ]  # fmt: skip
+    ]
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

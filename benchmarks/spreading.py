@@ -97,11 +97,14 @@ def measure_plan(plan: Plan) -> dict[str, Any]:
     assert not objection(joined, filling)
     judged = time.process_time()
     return {
-        "figure": PLANNED, "members": plan.members, "partitions": plan.partitions,
-        "cpu_seconds": planned - began, "voter_cpu_seconds": judged - planned,
+        "figure": PLANNED,
+        "members": plan.members,
+        "partitions": plan.partitions,
+        "cpu_seconds": planned - began,
+        "voter_cpu_seconds": judged - planned,
         "change_bytes": len(encode(make_change(joined.epoch, joined.members, filling))),
         "document_bytes": len(encode_topology(filling)),
-    }  # fmt: skip
+    }
 
 
 @contextmanager
@@ -180,12 +183,17 @@ def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
             world.run(SECOND)  # Some have asked twice.
             sent += world.bytes_sent - before - idle * (took + SECOND)
             times.append(took)
-        rows.append({
-            "figure": KNOWN, "way": way, "members": plan.members, "partitions": plan.partitions,
-            "known_to_all_p50_seconds": percentile(times, 50),
-            "bytes_per_node": sent / plan.epochs / plan.members,
-            "idle_bytes_per_node_second": idle * SECOND / plan.members,
-        })  # fmt: skip
+        rows.append(
+            {
+                "figure": KNOWN,
+                "way": way,
+                "members": plan.members,
+                "partitions": plan.partitions,
+                "known_to_all_p50_seconds": percentile(times, 50),
+                "bytes_per_node": sent / plan.epochs / plan.members,
+                "idle_bytes_per_node_second": idle * SECOND / plan.members,
+            }
+        )
     return rows
 
 
@@ -197,9 +205,11 @@ def moved_on(topology: Topology, random: Random) -> Topology:
         fallbacks = entry.fallbacks or ()
         wanted = (*entry.owners[:-1], fallbacks[0])
         entries[number] = msgspec.structs.replace(
-            entry, owners=wanted, fallbacks=(*fallbacks[1:], entry.owners[-1]),
+            entry,
+            owners=wanted,
+            fallbacks=(*fallbacks[1:], entry.owners[-1]),
             epoch=topology.epoch + 1,
-        )  # fmt: skip
+        )
     return succeed(topology, 1, partitions=tuple(entries))
 
 

@@ -48,9 +48,12 @@ def run(tests: int, processes: int, console: Console, results: Path) -> list[dic
         seconds, after = time.monotonic() - start, getrusage(RUSAGE_CHILDREN)
     cpu = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     row = {
-        "figure": FIGURE, "tests": tests, "processes": processes, "seconds": seconds,
+        "figure": FIGURE,
+        "tests": tests,
+        "processes": processes,
+        "seconds": seconds,
         "cpu_seconds": cpu,
-    }  # fmt: skip
+    }
     show(FIGURE, [row], console)
     append("testing", [row], results)
     return [row]

@@ -49,9 +49,17 @@ class Far:
             for other in names[:place]
         )
         self.plan = Plan(
-            seed=1, members=6, n=N, partitions=32, tables=(TablePlan(TABLE, 2, 2, Durability.ONE),),
-            zones=names, distances=distances, delay=100, jitter=200, disk_delay=500,
-        )  # fmt: skip
+            seed=1,
+            members=6,
+            n=N,
+            partitions=32,
+            tables=(TablePlan(TABLE, 2, 2, Durability.ONE),),
+            zones=names,
+            distances=distances,
+            delay=100,
+            jitter=200,
+            disk_delay=500,
+        )
         self.world = World(self.plan, Trace(), is_judged=False)
         self.world.start()
         self._pass(MEETING)
@@ -100,11 +108,13 @@ def measure(shape: Shape, round_trip_ms: int, keys: int) -> dict[str, Any]:
             taken.append(microseconds)
             inside += far.is_inside(client, found)
     return {
-        "figure": "zones", "zones": shape.zones, "r": shape.r,
+        "figure": "zones",
+        "zones": shape.zones,
+        "r": shape.r,
         "clients_name_their_zone": "yes" if shape.is_near else "no",
         "percent_within_the_zone": round(100 * inside / len(taken)),
         "p50_ms": median(taken) / 1000,
-    }  # fmt: skip
+    }
 
 
 def run(round_trip_ms: int, keys: int, console: Console, results: Path) -> list[dict[str, Any]]:

@@ -140,9 +140,15 @@ def _node_options(names: Sequence[str], ports: Sequence[int], regions: Sequence[
 
 @contextmanager
 def kvorum_cluster(
-    engine: str, core: int | None, folder: Path, count: int = NODES, api: str = "",
-    source: Path | None = None, under: Sequence[str] = (), regions: Sequence[str] = ("",),
-) -> Iterator[Cluster]:  # fmt: skip
+    engine: str,
+    core: int | None,
+    folder: Path,
+    count: int = NODES,
+    api: str = "",
+    source: Path | None = None,
+    under: Sequence[str] = (),
+    regions: Sequence[str] = ("",),
+) -> Iterator[Cluster]:
     """Nodes of kvorum with their data below ``folder``, as a user would start them.
 
     They serve an ``api`` over HTTP, if it is given, by its option: ``--http``, ``--dynamodb``. They
@@ -222,9 +228,23 @@ def _try_put(connection: socket.socket, count: int) -> str:
         return f"the Hello was answered {payloads[0]!r}"
     wall = time.time_ns() // 1000
     put = put_frame(
-        0, 0, DEFAULT_TABLE_ID, b"ready", b"", b"", b"", b"", os.urandom(8), 1, wall, 1, count, 0,
-        DEFAULT, 0,
-    )  # fmt: skip
+        0,
+        0,
+        DEFAULT_TABLE_ID,
+        b"ready",
+        b"",
+        b"",
+        b"",
+        b"",
+        os.urandom(8),
+        1,
+        wall,
+        1,
+        count,
+        0,
+        DEFAULT,
+        0,
+    )
     answer = _ask(connection, reader, put)[0]
     if answer[0] == PUT_OK:
         return ""

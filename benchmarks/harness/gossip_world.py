@@ -72,12 +72,20 @@ class GossipNode(Environment):
         others = [member for member in range(1, world.count + 1) if member != me]
         self.members = Members(others, self.now)
         core: Any = SimpleNamespace(
-            members=self.members, rumours=Rumours(self.members, world.config.gossip_bytes_max),
+            members=self.members,
+            rumours=Rumours(self.members, world.config.gossip_bytes_max),
             abilities=world.abilities,
-            env=self, others=others, me=me, following=world.following_for(self),
-            tables=SameTables(), timers=self.timers, handshakes=self, clocks=self,
-            config=world.config, ring=SimpleNamespace(is_far=lambda member: False),
-        )  # fmt: skip
+            env=self,
+            others=others,
+            me=me,
+            following=world.following_for(self),
+            tables=SameTables(),
+            timers=self.timers,
+            handshakes=self,
+            clocks=self,
+            config=world.config,
+            ring=SimpleNamespace(is_far=lambda member: False),
+        )
         self.membership = core.membership = Membership(core)
         self.arm()
 

@@ -34,9 +34,15 @@ class Load:
     """A load generator bound to one cluster, pinned to a core of its own if one is given."""
 
     def __init__(
-        self, cluster: Cluster, core: int | None, keys: int, value_bytes: int, durability: int,
-        table: bytes = DEFAULT_TABLE_ID, nodes: bytes = b"",
-    ) -> None:  # fmt: skip
+        self,
+        cluster: Cluster,
+        core: int | None,
+        keys: int,
+        value_bytes: int,
+        durability: int,
+        table: bytes = DEFAULT_TABLE_ID,
+        nodes: bytes = b"",
+    ) -> None:
         """``nodes`` has the place of a port for each key that does not go to any node."""
         arguments = {
             "-p": ",".join(map(str, cluster.ports)),

@@ -46,8 +46,12 @@ class Store(NamedTuple):
 
 
 @contextmanager
-def started(core: int | None, commands: Sequence[Sequence[object]], folder: Path,
-               environment: dict[str, str] | None = None) -> Iterator[list[int]]:  # fmt: skip
+def started(
+    core: int | None,
+    commands: Sequence[Sequence[object]],
+    folder: Path,
+    environment: dict[str, str] | None = None,
+) -> Iterator[list[int]]:
     """Run servers until the end of the block; yield their process ids."""
     running: list[subprocess.Popen[bytes]] = []
     try:
@@ -57,10 +61,12 @@ def started(core: int | None, commands: Sequence[Sequence[object]], folder: Path
                     running.append(
                         subprocess.Popen(
                             [str(part) for part in command],
-                            stdout=log, stderr=log, cwd=folder,
+                            stdout=log,
+                            stderr=log,
+                            cwd=folder,
                             env=os.environ | (environment or {}),
                         )
-                    )  # fmt: skip
+                    )
         yield [process.pid for process in running]
     finally:
         for process in running:
@@ -148,11 +154,26 @@ def _etcd(core: int, folder: Path) -> Iterator[Cluster]:
     for each, (client, peer) in enumerate(zip(clients, peers, strict=True)):
         urls = [f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"]
         commands.append(
-            [server, "--name", f"n{each}", "--data-dir", folder / f"n{each}",
-             "--listen-client-urls", urls[0], "--advertise-client-urls", urls[0],
-             "--listen-peer-urls", urls[1], "--initial-advertise-peer-urls", urls[1],
-             "--initial-cluster", members, "--logger", "zap"]
-        )  # fmt: skip
+            [
+                server,
+                "--name",
+                f"n{each}",
+                "--data-dir",
+                folder / f"n{each}",
+                "--listen-client-urls",
+                urls[0],
+                "--advertise-client-urls",
+                urls[0],
+                "--listen-peer-urls",
+                urls[1],
+                "--initial-advertise-peer-urls",
+                urls[1],
+                "--initial-cluster",
+                members,
+                "--logger",
+                "zap",
+            ]
+        )
 
     def is_healthy() -> bool:
         for port in clients:
@@ -259,14 +280,31 @@ def _cassandra(core: int, folder: Path) -> Iterator[Cluster]:
     ports = free_ports(2 * NODES)
     native, storage = ports[:NODES], ports[NODES:]
     agent = next(Path(jars).glob("jamm-*.jar"))
-    with _joined_one_by_one(core, folder, native, storage, [
-        java, "-Xms512m", "-Xmx512m", "-XX:+UseG1GC", f"-javaagent:{agent}",
-        *(f"--add-{how}={name}=ALL-UNNAMED"
-          for name in OPENED_PACKAGES for how in ("opens", "exports")),
-        "-cp", f"{jars}/*",
-    ]) as pids:  # fmt: skip
-        _cql(native[0], "CREATE KEYSPACE bench WITH replication = "
-                        "{'class': 'SimpleStrategy', 'replication_factor': 3}")  # fmt: skip
+    with _joined_one_by_one(
+        core,
+        folder,
+        native,
+        storage,
+        [
+            java,
+            "-Xms512m",
+            "-Xmx512m",
+            "-XX:+UseG1GC",
+            f"-javaagent:{agent}",
+            *(
+                f"--add-{how}={name}=ALL-UNNAMED"
+                for name in OPENED_PACKAGES
+                for how in ("opens", "exports")
+            ),
+            "-cp",
+            f"{jars}/*",
+        ],
+    ) as pids:
+        _cql(
+            native[0],
+            "CREATE KEYSPACE bench WITH replication = "
+            "{'class': 'SimpleStrategy', 'replication_factor': 3}",
+        )
         _cql(native[0], "CREATE TABLE bench.kv (k text PRIMARY KEY, v blob)")
         for port in native:
             for text in (INSERT, SELECT):
@@ -290,12 +328,15 @@ def _joined_one_by_one(
             (own / "cassandra.yaml").write_text(text)
             (own / "logback.xml").write_text(LOGGING)
             command = [
-                *java, f"-Dcassandra.config=file://{own}/cassandra.yaml",
-                f"-Dcassandra.storagedir={own}", f"-Dcassandra.logdir={own}",
+                *java,
+                f"-Dcassandra.config=file://{own}/cassandra.yaml",
+                f"-Dcassandra.storagedir={own}",
+                f"-Dcassandra.logdir={own}",
                 f"-Dlogback.configurationFile={own}/logback.xml",
-                "-Dcassandra-foreground=yes", "-Dcassandra.ring_delay_ms=5000",
+                "-Dcassandra-foreground=yes",
+                "-Dcassandra.ring_delay_ms=5000",
                 "org.apache.cassandra.service.CassandraDaemon",
-            ]  # fmt: skip
+            ]
             pids += stack.enter_context(started(core, [command], own))
             wait_until(partial(_serves, native[each]), "Cassandra", CASSANDRA_PATIENCE_SECONDS)
         yield pids

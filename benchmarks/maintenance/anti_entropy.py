@@ -60,10 +60,15 @@ class Plan(NamedTuple):
     """What is run. Beside the first shape, each differs in one number only."""
 
     shapes: tuple[Shape, ...] = (
-        Shape(3, 64, 1_000), Shape(3, 64, 10_000), Shape(3, 64, 100_000),
-        Shape(3, 64, 1_000, tables=100), Shape(3, 1_024, 1_000), Shape(3, 16_384, 1_000),
-        Shape(9, 64, 1_000), Shape(24, 64, 1_000),
-    )  # fmt: skip
+        Shape(3, 64, 1_000),
+        Shape(3, 64, 10_000),
+        Shape(3, 64, 100_000),
+        Shape(3, 64, 1_000, tables=100),
+        Shape(3, 1_024, 1_000),
+        Shape(3, 16_384, 1_000),
+        Shape(9, 64, 1_000),
+        Shape(24, 64, 1_000),
+    )
     interval_ms: int = NodeConfig().exchange_interval_ms
     differences: int = 5
 
@@ -133,12 +138,17 @@ class Cluster:
     def __init__(self, shape: Shape, interval_ms: int) -> None:
         self.shape = shape
         plan = WorldPlan(
-            seed=1, members=shape.nodes, n=N, partitions=shape.partitions, steady=True,
+            seed=1,
+            members=shape.nodes,
+            n=N,
+            partitions=shape.partitions,
+            steady=True,
             tables=(TablePlan("default", 2, 2, Durability.NONE),),
             volatile=tuple(range(1, shape.nodes + 1)),
-            config=NodeConfig(exchange_interval_ms=interval_ms), freeze_bytes=1 << 30,
+            config=NodeConfig(exchange_interval_ms=interval_ms),
+            freeze_bytes=1 << 30,
             limit_bytes=1 << 31,
-        )  # fmt: skip
+        )
         self.world = World(plan, Trace(False))
         self.world.history.watch = _nobody_judges
         self.world.start()
@@ -202,10 +212,14 @@ def measure_equal(cluster: Cluster, meter: Meter, interval_ms: int) -> dict[str,
     assert cluster.at_rest
     seconds = duration / SECOND * cluster.shape.nodes
     return {
-        "figure": EQUAL, **cluster.shape._asdict(), "messages": meter.messages / rounds,
-        "bytes": meter.bytes / rounds, "cpu_us": meter.nanoseconds / 1000 / rounds,
-        "node_bytes_s": meter.bytes / seconds, "node_cpu_us_s": meter.nanoseconds / 1000 / seconds,
-    }  # fmt: skip
+        "figure": EQUAL,
+        **cluster.shape._asdict(),
+        "messages": meter.messages / rounds,
+        "bytes": meter.bytes / rounds,
+        "cpu_us": meter.nanoseconds / 1000 / rounds,
+        "node_bytes_s": meter.bytes / seconds,
+        "node_cpu_us_s": meter.nanoseconds / 1000 / seconds,
+    }
 
 
 def measure_difference(cluster: Cluster, meter: Meter, times: int) -> dict[str, Any]:
@@ -221,10 +235,13 @@ def measure_difference(cluster: Cluster, meter: Meter, times: int) -> dict[str, 
         took.append(cluster.world.schedule.now - began)
         cluster.run_until_at_rest()
     return {
-        "figure": DIFFERS, **cluster.shape._asdict(),
-        "messages": meter.messages / times, "bytes": meter.bytes / times,
-        "cpu_us": meter.nanoseconds / 1000 / times, "seconds": sum(took) / times / SECOND,
-    }  # fmt: skip
+        "figure": DIFFERS,
+        **cluster.shape._asdict(),
+        "messages": meter.messages / times,
+        "bytes": meter.bytes / times,
+        "cpu_us": meter.nanoseconds / 1000 / times,
+        "seconds": sum(took) / times / SECOND,
+    }
 
 
 def measure(shape: Shape, plan: Plan) -> list[dict[str, Any]]:

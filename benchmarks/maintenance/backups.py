@@ -139,10 +139,14 @@ def measure(plan: Plan, console: Console) -> dict[str, Any]:
             items = client.table("default").items()
             month.check(kept[0], {key: found.value for key, found in items})
         return {
-            "figure": FIGURE, "made": plan.hours, "kept": len(kept), "read_whole": read,
-            "megabytes": month.size() / 1e6, "times_data_and_changes": ratio,
+            "figure": FIGURE,
+            "made": plan.hours,
+            "kept": len(kept),
+            "read_whole": read,
+            "megabytes": month.size() / 1e6,
+            "times_data_and_changes": ratio,
             "longest_removal_s": removal,
-        }  # fmt: skip
+        }
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

@@ -53,10 +53,14 @@ def measure(engine: str, count: int, plan: Plan) -> dict[str, Any]:
         written = _bytes_written(processes) - bytes_before
         node_seconds = (time.monotonic() - began) * count
     return {
-        "figure": IDLE, "nodes": count, "engine": engine, "keys": plan.keys,
-        "seconds": plan.seconds, "cpu_ms": round(cpu * 1000 / node_seconds, 3),
+        "figure": IDLE,
+        "nodes": count,
+        "engine": engine,
+        "keys": plan.keys,
+        "seconds": plan.seconds,
+        "cpu_ms": round(cpu * 1000 / node_seconds, 3),
         "bytes": round(written / node_seconds, 1),
-    }  # fmt: skip
+    }
 
 
 def _cpu_seconds(pids: Iterable[int]) -> float:

@@ -84,12 +84,18 @@ def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
             settle(cluster.pids)
             beside = load.run(Step(CONNECTIONS, DEPTH, 100, 0.5, plan.seconds))
             rate, puts = plan.records / seconds, float(beside["ops_per_second"])
-            rows.append({
-                "figure": FIGURE, "build": "compiled" if plan.is_compiled else "pure",
-                "records": plan.records, "records_s": round(rate), "puts_s": round(puts),
-                "ratio": rate / puts, "command_cpu_us": command_cpu * 1e6 / plan.records,
-                "nodes_cpu_us": nodes_cpu * 1e6 / plan.records,
-            })  # fmt: skip
+            rows.append(
+                {
+                    "figure": FIGURE,
+                    "build": "compiled" if plan.is_compiled else "pure",
+                    "records": plan.records,
+                    "records_s": round(rate),
+                    "puts_s": round(puts),
+                    "ratio": rate / puts,
+                    "command_cpu_us": command_cpu * 1e6 / plan.records,
+                    "nodes_cpu_us": nodes_cpu * 1e6 / plan.records,
+                }
+            )
     return rows
 
 

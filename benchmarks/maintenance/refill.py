@@ -78,11 +78,15 @@ def measure(cluster: LocalCluster, plan: Plan) -> dict[str, Any]:
         taken = status.counters["replica_puts"]
     count = max(taken - before, 1)
     return {
-        "figure": FILL, "engine": plan.engine, "records": plan.records, "taken": taken,
-        "seconds": round(seconds, 2), "records_s": round(plan.records / seconds),
+        "figure": FILL,
+        "engine": plan.engine,
+        "records": plan.records,
+        "taken": taken,
+        "seconds": round(seconds, 2),
+        "records_s": round(plan.records / seconds),
         "cpu_us": round((_cpu_seconds(process) - cpu) * 1e6 / count, 1),
         "sender_cpu_us": round((sum(map(_cpu_seconds, others)) - sent) * 1e6 / count, 1),
-    }  # fmt: skip
+    }
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

@@ -112,15 +112,20 @@ def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
             beside = _times(plan, cluster, small)
     return [
         {
-            "figure": FIGURE, "build": "compiled" if plan.is_compiled else "pure", "read by": way,
-            "records": plan.records, "others": plan.others,
-            "ms alone": 1000 * alone[way][0], "ms beside": 1000 * beside[way][0],
+            "figure": FIGURE,
+            "build": "compiled" if plan.is_compiled else "pure",
+            "read by": way,
+            "records": plan.records,
+            "others": plan.others,
+            "ms alone": 1000 * alone[way][0],
+            "ms beside": 1000 * beside[way][0],
             "ratio": beside[way][0] / alone[way][0],
-            "CPU ms alone": 1000 * alone[way][1], "CPU ms beside": 1000 * beside[way][1],
+            "CPU ms alone": 1000 * alone[way][1],
+            "CPU ms beside": 1000 * beside[way][1],
             "CPU ratio": beside[way][1] / max(alone[way][1], TICK),
         }
         for way in alone
-    ]  # fmt: skip
+    ]
 
 
 def _times(plan: Plan, cluster: Cluster, small: _Small) -> dict[str, tuple[float, float]]:

@@ -88,10 +88,20 @@ def fill(addresses: list[str], plan: Plan) -> int:
     end = time.monotonic() + plan.load_seconds
     done = 0
     with subprocess.Popen(
-        [sys.executable, "-m", "kvorum", "import", "-", "--format=csv", "--nodes",
-         ",".join(addresses)],
-        stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True,
-    ) as process:  # fmt: skip
+        [
+            sys.executable,
+            "-m",
+            "kvorum",
+            "import",
+            "-",
+            "--format=csv",
+            "--nodes",
+            ",".join(addresses),
+        ],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        text=True,
+    ) as process:
         assert process.stdin is not None
         process.stdin.write("key,value\n")
         while done < wanted and time.monotonic() < end:
@@ -114,10 +124,13 @@ def latencies(visitors: list[Visitor], when: str) -> dict[str, Any]:
         visitor.failures = 0
     seconds.sort()
     return {
-        "figure": CLIENTS, "when": when, "operations": len(seconds), "failures": failures,
+        "figure": CLIENTS,
+        "when": when,
+        "operations": len(seconds),
+        "failures": failures,
         "p50_ms": round(seconds[len(seconds) // 2] * 1000, 1),
         "p99_ms": round(seconds[len(seconds) * 99 // 100] * 1000, 1),
-    }  # fmt: skip
+    }
 
 
 def has_joined(topology: Topology) -> bool:
@@ -131,9 +144,7 @@ def has_joined(topology: Topology) -> bool:
 def back_up(cluster: LocalCluster, folder: Path) -> None:
     """Copy all tables into a folder."""
     command = [sys.executable, "-m", "kvorum", "backup", str(folder), "--nodes"]
-    subprocess.run(
-        [*command, ",".join(cluster.addresses)], check=True, stdout=subprocess.DEVNULL
-    )  # fmt: skip
+    subprocess.run([*command, ",".join(cluster.addresses)], check=True, stdout=subprocess.DEVNULL)
 
 
 def fill_again(cluster: LocalCluster) -> None:
@@ -174,10 +185,15 @@ def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, A
             visitor.join()
         taken = client.status(NEW).records
     joined = {
-        "figure": JOIN, "build": "compiled" if plan.is_compiled else "pure",
-        "value_bytes": plan.value_bytes, "records": records, "taken": taken, "joined": done,
-        "seconds": round(seconds, 1), "records_s": round(taken / seconds),
-    }  # fmt: skip
+        "figure": JOIN,
+        "build": "compiled" if plan.is_compiled else "pure",
+        "value_bytes": plan.value_bytes,
+        "records": records,
+        "taken": taken,
+        "joined": done,
+        "seconds": round(seconds, 1),
+        "records_s": round(taken / seconds),
+    }
     return [joined, *noticed]
 
 

@@ -54,12 +54,17 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         loads = [
             stack.enter_context(
                 Load(
-                    cluster, cores[-1], plan.keys, VALUE_BYTES, durability, table,
+                    cluster,
+                    cores[-1],
+                    plan.keys,
+                    VALUE_BYTES,
+                    durability,
+                    table,
                     first_owners(topology, table, plan.keys),
                 )
             )
             for table, durability in tables.items()
-        ]  # fmt: skip
+        ]
         for load in loads:
             load.fill()
         for number in range(1, plan.rounds + 1):
@@ -102,8 +107,12 @@ def _row(load: str, costs: list[tuple[float, float]]) -> dict[str, Any]:
     """Return medians, and those of the ratios of each round."""
     ratios = [atomic / default for default, atomic in costs]
     return {
-        "figure": FIGURE, "load": load, "rounds": len(costs),
+        "figure": FIGURE,
+        "load": load,
+        "rounds": len(costs),
         "default_us": statistics.median(default for default, _ in costs),
         "atomic_us": statistics.median(atomic for _, atomic in costs),
-        "ratio": statistics.median(ratios), "lowest": min(ratios), "highest": max(ratios),
-    }  # fmt: skip
+        "ratio": statistics.median(ratios),
+        "lowest": min(ratios),
+        "highest": max(ratios),
+    }

@@ -55,8 +55,10 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
             done = subprocess.run(
                 [sys.executable, "-m", "benchmarks.harness.client_loads", *map(str, arguments)],
                 env=os.environ | {"PYTHONPATH": f"{source}:{ROOT}"},
-                stdout=subprocess.PIPE, text=True, check=True,
-            )  # fmt: skip
+                stdout=subprocess.PIPE,
+                text=True,
+                check=True,
+            )
     taken: dict[str, dict[str, list[float]]] = {}
     for line in done.stdout.splitlines():
         client, request, cost = line.split("|")

@@ -158,9 +158,23 @@ class _Trio:
         for index, key in enumerate(self.keys):
             self.counter += 1
             frame = put_frame(
-                index, 0, self.table, key, b"", self.client.contexts[index], VALUE, b"",
-                b"bench%03d" % index, self.counter, WALL, lowest, 0, self.durability, DEFAULT, 0,
-            )  # fmt: skip
+                index,
+                0,
+                self.table,
+                key,
+                b"",
+                self.client.contexts[index],
+                VALUE,
+                b"",
+                b"bench%03d" % index,
+                self.counter,
+                WALL,
+                lowest,
+                0,
+                self.durability,
+                DEFAULT,
+                0,
+            )
             coordinator.on_client(self.client, frame[4:])
         self._end_turn(coordinator)
 

@@ -68,13 +68,15 @@ def measure(engine: str, plan: Plan) -> list[dict[str, Any]]:
                 used.setdefault(name, []).append(cpu_seconds(processes) - before)
     return [
         {
-            "figure": FIGURE, "build": "compiled" if plan.is_compiled else "pure",
-            "engine": engine, "request": name,
+            "figure": FIGURE,
+            "build": "compiled" if plan.is_compiled else "pure",
+            "engine": engine,
+            "request": name,
             "cpu_ms": 1000 * median(seconds) / plan.requests,
             "times_a_put": median(seconds) / max(median(used["put"]), 1e-9),
         }
         for name, seconds in used.items()
-    ]  # fmt: skip
+    ]
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

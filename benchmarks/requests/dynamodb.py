@@ -148,10 +148,23 @@ def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
     before = cpu_seconds(processes)
     ports = [str(port) for port in cluster.http_ports]
     done = subprocess.run(
-        ["wrk", "-t3", f"-c{plan.connections}", f"-d{plan.seconds}s", "-s", SCRIPT,
-         f"http://127.0.0.1:{ports[0]}", "--", operation, str(plan.keys), *ports],
-        capture_output=True, text=True, check=True,
-    )  # fmt: skip
+        [
+            "wrk",
+            "-t3",
+            f"-c{plan.connections}",
+            f"-d{plan.seconds}s",
+            "-s",
+            SCRIPT,
+            f"http://127.0.0.1:{ports[0]}",
+            "--",
+            operation,
+            str(plan.keys),
+            *ports,
+        ],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     used = cpu_seconds(processes) - before
     result = json.loads(done.stdout.strip().splitlines()[-1])
     if result["errors"] or not result["operations"]:

@@ -132,17 +132,35 @@ def _frame(case: str, key: bytes, turn: int) -> bytes:
     if case == "gets":
         return get_frame(1, 0, DEFAULT_TABLE_ID, key, b"", 0, DEFAULT)
     return put_frame(
-        1, READ_FIRST, DEFAULT_TABLE_ID, key, b"", b"", VALUE, b"", key.ljust(8), turn,
-        time.time_ns() // 1000, turn, 0, Durability.NONE, DEFAULT, 0,
-    )  # fmt: skip
+        1,
+        READ_FIRST,
+        DEFAULT_TABLE_ID,
+        key,
+        b"",
+        b"",
+        VALUE,
+        b"",
+        key.ljust(8),
+        turn,
+        time.time_ns() // 1000,
+        turn,
+        0,
+        Durability.NONE,
+        DEFAULT,
+        0,
+    )
 
 
 def _counted(case: str, turns: int, source: Path) -> int:
     command = [
         *VALGRIND,
         *(f"--toggle-collect={name}" for name in NODE),
-        sys.executable, "-c", PROGRAM, case, str(turns),
-    ]  # fmt: skip
+        sys.executable,
+        "-c",
+        PROGRAM,
+        case,
+        str(turns),
+    ]
     environment = os.environ | {"PYTHONPATH": f"{source}:{ROOT}", "PYTHONHASHSEED": "0"}
     done = subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
     return _collected(done.stderr)

@@ -121,8 +121,10 @@ def _theirs(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iter
         with pinned(load_core):
             process = subprocess.Popen(
                 [*command, *(frame.hex() or "-" for frame in frames)],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-            )  # fmt: skip
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
         stack.enter_context(process)
         assert process.stdin is not None
         assert process.stdout is not None
@@ -173,8 +175,10 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
                 console.log(f"round {number} of {plan.rounds}: {name}")
                 taken = found.setdefault(name, {"put": [], "get": [], "paced": []})
                 for what, (operation, rate) in {
-                    "put": ("put", 0.0), "get": ("get", 0.0), "paced": ("put", plan.rate)
-                }.items():  # fmt: skip
+                    "put": ("put", 0.0),
+                    "get": ("get", 0.0),
+                    "paced": ("put", plan.rate),
+                }.items():
                     taken[what].append(loaded.run(operation, rate))
                     settle(loaded.pids)
     if REFERENCE in missing:
@@ -183,9 +187,11 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
 
 
 def _row(
-    name: str, own: dict[str, list[dict[str, Any]]], reference: dict[str, list[dict[str, Any]]],
+    name: str,
+    own: dict[str, list[dict[str, Any]]],
+    reference: dict[str, list[dict[str, Any]]],
     loaded: Loaded,
-) -> dict[str, Any]:  # fmt: skip
+) -> dict[str, Any]:
     cost = "server_cpu_us_per_op"
     row: dict[str, Any] = {"store": name, "rounds": len(own["put"])}
     for what in ("put", "get"):
@@ -202,8 +208,16 @@ def _row(
 
 def table(rows: list[dict[str, Any]], plan: Plan) -> str:
     """Return the rows as a table for ``README.md``."""
-    heads = ("", "put, CPU", "range", "puts/s", "get, CPU", "gets/s",
-             f"p50, p99, p99.9 at {plan.rate:.0f} puts/s", "memory a key")  # fmt: skip
+    heads = (
+        "",
+        "put, CPU",
+        "range",
+        "puts/s",
+        "get, CPU",
+        "gets/s",
+        f"p50, p99, p99.9 at {plan.rate:.0f} puts/s",
+        "memory a key",
+    )
     lines = [heads, ("---", *("---:" for _ in heads[1:]))]
     for row in sorted(rows, key=lambda row: float(row["put_ratio"])):
         lines.append(

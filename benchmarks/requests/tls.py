@@ -145,11 +145,16 @@ def _rows(costs: dict[tuple[str, str], list[float]], kinds: list[str]) -> list[d
             ratios = [one / other for one, other in zip(found, plain, strict=True)]
             rows.append(
                 {
-                    "figure": FIGURE, "load": load, "nodes": kind, "rounds": len(found),
-                    "cpu_us": statistics.median(found), "ratio": statistics.median(ratios),
-                    "lowest": min(ratios), "highest": max(ratios),
+                    "figure": FIGURE,
+                    "load": load,
+                    "nodes": kind,
+                    "rounds": len(found),
+                    "cpu_us": statistics.median(found),
+                    "ratio": statistics.median(ratios),
+                    "lowest": min(ratios),
+                    "highest": max(ratios),
                 }
-            )  # fmt: skip
+            )
     return rows
 
 

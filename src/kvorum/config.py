@@ -175,8 +175,11 @@ MEANINGS: Final[dict[str, str]] = {
 
 # All other numbers must be above 0.
 _MAY_BE_ZERO: Final = (
-    "sort_key_bytes_max", "hint_bytes_max", "hint_bytes_per_peer_max", "replace_after_s",
-)  # fmt: skip
+    "sort_key_bytes_max",
+    "hint_bytes_max",
+    "hint_bytes_per_peer_max",
+    "replace_after_s",
+)
 
 # Nothing, all, or what browsers send in the header Origin.
 _ORIGIN: Final = re.compile(r"|\*|[a-z][a-z0-9+.-]*://[a-z0-9.:\[\]_-]+")

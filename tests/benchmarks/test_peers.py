@@ -37,8 +37,11 @@ def load(store: Store, answers: bytes) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
             [program("peerload"), store.framing, *numbers, *frames],
             input="put 1 0 0.05 0\n",
-            capture_output=True, text=True, timeout=60, check=False,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
         thread.join(10)
     return done
 

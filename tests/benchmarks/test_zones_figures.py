@@ -10,10 +10,11 @@ from benchmarks.zones import run
 def test_gets_of_clients_that_name_their_zone_stay_there(tmp_path: Path) -> None:
     found = {
         (row["zones"], row["r"], row["clients_name_their_zone"]): (
-            row["percent_within_the_zone"], row["p50_ms"]
+            row["percent_within_the_zone"],
+            row["p50_ms"],
         )
         for row in run(80, 20, Console(quiet=True), tmp_path)
-    }  # fmt: skip
+    }
     assert found[3, 1, "yes"][0] == 100
     assert found[3, 1, "yes"][1] < 2, "no packet has left the zone"
     assert found[3, 1, "no"][0] < 50

@@ -40,7 +40,7 @@ class Project:
         self._network = subprocess.Popen(
             ["unshare", "--net", "--mount", "sh", "-c", enter, "sh", str(self._hosts)],
             stdout=subprocess.PIPE,
-        )  # fmt: skip
+        )
         assert self._network.stdout is not None
         assert self._network.stdout.read(1) == b"\n"
 

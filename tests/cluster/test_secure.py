@@ -134,9 +134,12 @@ def test_programs_of_the_manual_run_with_the_login_of_a_writer(secure: RunningCl
         login = login_of(secure, owner.change_user("writer", "add", rights={"*": "write"}))
         for program in programs:
             done = subprocess.run(
-                [sys.executable, "-c", program], env=os.environ | {"KVORUM_NODES": login},
-                capture_output=True, text=True, check=False,
-            )  # fmt: skip
+                [sys.executable, "-c", program],
+                env=os.environ | {"KVORUM_NODES": login},
+                capture_output=True,
+                text=True,
+                check=False,
+            )
             assert done.stdout.splitlines() == re.findall(r"# prints (.*)", program), done.stderr
         owner.create_table("web", resolution="map")
         with kvorum.connect(login) as client:
@@ -189,9 +192,12 @@ def test_keys_change_without_a_pause(secure: RunningCluster, shop: str) -> None:
 
 
 def greet_as(
-    cluster: RunningCluster, folder: Path, caller: ClusterFile | None, name: str,
+    cluster: RunningCluster,
+    folder: Path,
+    caller: ClusterFile | None,
+    name: str,
     now: datetime.datetime | None = None,
-) -> Welcome | Reject:  # fmt: skip
+) -> Welcome | Reject:
     """What node a answers to somebody who wants to be member c, with a certificate for ``name``."""
     context = ssl.create_default_context(cadata=pem_of(ca_of(cluster)))
     context.check_hostname = False
@@ -316,9 +322,11 @@ def command_lines(group: int) -> str:
 
 
 def test_no_secret_is_in_anything_that_is_written_or_shown(
-    secure: RunningCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
+    secure: RunningCluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
     capfdbinary: pytest.CaptureFixture[bytes],
-) -> None:  # fmt: skip
+) -> None:
     """It stands last: by now the nodes have met all that the other tests do."""
     with secure.connect() as client:
         boss = login_of(secure, client.change_user("boss", "add", rights={"*": "admin"}))

@@ -92,8 +92,11 @@ def terminal_closed(
     with output.open("wb") as said:
         process = subprocess.Popen(
             [sys.executable, "-c", AT_TERMINAL, *command],
-            stdin=theirs, stdout=said, stderr=said, start_new_session=True,
-        )  # fmt: skip
+            stdin=theirs,
+            stdout=said,
+            stderr=said,
+            start_new_session=True,
+        )
     os.close(theirs)
     try:
         try:

@@ -36,8 +36,10 @@ KEYS = 8  # of each kind, so that both nodes own some
 CHANGES = 3  # of each seat before and after the program that follows them has stopped
 CART = {"book": 2, "pen": 1}
 ANY_LOGIN = {
-    "region_name": "eu-west-1", "aws_access_key_id": "any", "aws_secret_access_key": "any",
-}  # fmt: skip
+    "region_name": "eu-west-1",
+    "aws_access_key_id": "any",
+    "aws_secret_access_key": "any",
+}
 
 
 class PastNodes:
@@ -72,12 +74,25 @@ class PastNodes:
 
     def start(self) -> None:
         for name in "ab":
-            self.processes[name] = subprocess.Popen([
-                sys.executable, "-c", IN_THE_PAST, str(self._behind), "serve", "--name", name,
-                "--topology", self.folder / "topology.json", "--data", self.folder / name,
-                "--secure", self.secure, "--allow-insecure-network",
-                *(["--dynamodb", self.dynamodb] if name == "a" else []),
-            ])  # fmt: skip
+            self.processes[name] = subprocess.Popen(
+                [
+                    sys.executable,
+                    "-c",
+                    IN_THE_PAST,
+                    str(self._behind),
+                    "serve",
+                    "--name",
+                    name,
+                    "--topology",
+                    self.folder / "topology.json",
+                    "--data",
+                    self.folder / name,
+                    "--secure",
+                    self.secure,
+                    "--allow-insecure-network",
+                    *(["--dynamodb", self.dynamodb] if name == "a" else []),
+                ]
+            )
 
     def stop(self) -> None:
         """End what still runs."""
@@ -189,18 +204,22 @@ def _write_dynamodb(nodes: PastNodes) -> dict[str, Any]:
     """Write items, and follow half of their changes."""
     tables, streams = nodes.aws("dynamodb"), nodes.aws("dynamodbstreams")
     tables.create_table(
-        TableName="orders", BillingMode="PAY_PER_REQUEST",
+        TableName="orders",
+        BillingMode="PAY_PER_REQUEST",
         KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
         AttributeDefinitions=[
             {"AttributeName": "id", "AttributeType": "S"},
             {"AttributeName": "city", "AttributeType": "S"},
         ],
-        GlobalSecondaryIndexes=[{
-            "IndexName": "cities", "Projection": {"ProjectionType": "ALL"},
-            "KeySchema": [{"AttributeName": "city", "KeyType": "HASH"}],
-        }],
+        GlobalSecondaryIndexes=[
+            {
+                "IndexName": "cities",
+                "Projection": {"ProjectionType": "ALL"},
+                "KeySchema": [{"AttributeName": "city", "KeyType": "HASH"}],
+            }
+        ],
         StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"},
-    )  # fmt: skip
+    )
     tables.get_waiter("table_exists").wait(TableName="orders")
     for number in range(2 * KEYS):
         item = {"id": {"S": f"order {number}"}, "city": {"S": "Bern"}, "n": {"N": f"{number}.50"}}
@@ -212,10 +231,11 @@ def _write_dynamodb(nodes: PastNodes) -> dict[str, Any]:
     )["ShardIterator"]
     records = read_stream(streams, place, 2 * KEYS)
     return {
-        "arn": arn, "shard": shard["ShardId"],
+        "arn": arn,
+        "shard": shard["ShardId"],
         "after": records[KEYS - 1]["dynamodb"]["SequenceNumber"],
         "numbers": [record["dynamodb"]["SequenceNumber"] for record in records[KEYS:]],
-    }  # fmt: skip
+    }
 
 
 def read_stream(streams: Any, place: str, count: int) -> list[dict[str, Any]]:

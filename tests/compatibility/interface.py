@@ -306,14 +306,16 @@ def offered() -> Interface:
         topology = f"{folder}/topology.json"
         subprocess.run(
             [*kvorum, "init", topology, "--node", f"a={native}"],
-            check=True, stdout=subprocess.DEVNULL,
-        )  # fmt: skip
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         serve = ["serve", "--name", "a", "--topology", topology, "--engine", "memory"]
         read, told = os.pipe()
         node = subprocess.Popen(
             [*kvorum, *serve, "--http", data, "--admin", admin, "--ready-fd", str(told)],
-            pass_fds=(told,), stdout=sys.stderr,
-        )  # fmt: skip
+            pass_fds=(told,),
+            stdout=sys.stderr,
+        )
         os.close(told)
         try:
             with open(read, "rb") as ready:

@@ -66,8 +66,10 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
         plain.put(names["brief"], b"book", ttl_seconds=A_DAY)
         plain.put(names["lasting"], b"book", ttl_seconds=A_CENTURY)
         plain.put(names["large"], names["large"].encode() * 6_000)  # by a connection of its own
-        places += [("newest" if kind == "newest" else "default", each.encode(), b"")
-                   for kind, each in names.items()]  # fmt: skip
+        places += [
+            ("newest" if kind == "newest" else "default", each.encode(), b"")
+            for kind, each in names.items()
+        ]
         for sort_key in (b"\x00\xff", b"long " * 100):
             places.append(("default", f"{phase} sorted {number}".encode(), sort_key))
             plain.put(places[-1][1], b"book", sort_key=sort_key)
@@ -75,11 +77,16 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
     for table, key, sort_key in places:
         answer = client.table(table).get(key, sort_key=sort_key)
         expired = b" brief " in key
-        found.append({
-            "table": table, "key": key.decode(), "sort_key": sort_key.hex(),
-            "values": [] if expired else shown(answer.values), "unseen": [],
-            "context": answer.context.hex(),
-        })  # fmt: skip
+        found.append(
+            {
+                "table": table,
+                "key": key.decode(),
+                "sort_key": sort_key.hex(),
+                "values": [] if expired else shown(answer.values),
+                "unseen": [],
+                "context": answer.context.hex(),
+            }
+        )
         assert len(answer.values) == (2 if b" siblings " in key else b" deleted " not in key)
         assert datetime.fromtimestamp(answer.siblings[0].clock / 1e6, UTC).year == YEAR
     return found

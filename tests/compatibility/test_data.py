@@ -60,5 +60,6 @@ def test_every_record_is_there_and_its_context_is_accepted(
             table.put(**place, value=b"cup", context=bytes.fromhex(one["context"]))
             assert shown(table.get(**place).values) == sorted(["cup", *one["unseen"]]), place
         assert {table.name: table.resolution for table in client.tables()} == {
-            "default": "siblings", "newest": "lww",
-        }  # fmt: skip
+            "default": "siblings",
+            "newest": "lww",
+        }

@@ -110,18 +110,22 @@ def test_dynamodb_tables_keep_items_indexes_and_streams(
         expected["stream"],
     )
     query = {
-        "TableName": "orders", "IndexName": "cities", "KeyConditionExpression": "city = :city",
+        "TableName": "orders",
+        "IndexName": "cities",
+        "KeyConditionExpression": "city = :city",
         "ExpressionAttributeValues": {":city": {"S": "Bern"}},
-    }  # fmt: skip
+    }
     assert {item["n"]["N"] for item in tables.query(**query)["Items"]} == {
         f"{number}.5" for number in range(2 * KEYS)
     }
     assert tables.describe_table(TableName="orders")["Table"]["LatestStreamArn"] == stream["arn"]
     tables.delete_item(TableName="orders", Key={"id": {"S": "order 0"}})
     place = streams.get_shard_iterator(
-        StreamArn=stream["arn"], ShardId=stream["shard"],
-        ShardIteratorType="AFTER_SEQUENCE_NUMBER", SequenceNumber=stream["after"],
-    )["ShardIterator"]  # fmt: skip
+        StreamArn=stream["arn"],
+        ShardId=stream["shard"],
+        ShardIteratorType="AFTER_SEQUENCE_NUMBER",
+        SequenceNumber=stream["after"],
+    )["ShardIterator"]
     records = read_stream(streams, place, KEYS + 1)
     numbers = [record["dynamodb"]["SequenceNumber"] for record in records]
     assert numbers[:-1] == stream["numbers"]

@@ -27,10 +27,29 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
     assert sorted(ask("status", "--counters", "--members")["nodes"]) == ["a", "b", "c"]
     assert shell.run("status", "-N", nodes).code == 0
     ask(
-        "bench", "--keys", "10", "--value-bytes", "10", "--read-share", "0.5", "--distribution",
-        "uniform", "--connections", "1", "--pipeline", "1", "--processes", "1", "--seconds", "0.1",
-        "--table", "bench", "--durability", "none", "--keep",
-    )  # fmt: skip
+        "bench",
+        "--keys",
+        "10",
+        "--value-bytes",
+        "10",
+        "--read-share",
+        "0.5",
+        "--distribution",
+        "uniform",
+        "--connections",
+        "1",
+        "--pipeline",
+        "1",
+        "--processes",
+        "1",
+        "--seconds",
+        "0.1",
+        "--table",
+        "bench",
+        "--durability",
+        "none",
+        "--keep",
+    )
     use_copies_set_aside(shell, ask)
     if "kvorum backup" in offered:
         use_elements_and_seats(ask)
@@ -45,15 +64,44 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
 
 def use_tables(shell: CommandLine, nodes: str, ask: Any) -> None:
     ask(
-        "table", "create", "typed", "--r", "2", "--w", "2", "--resolution", "siblings",
-        "--durability", "quorum", "--sloppy", "--ttl", "0", "--max-siblings", "10",
-        "--max-record-bytes", "100000",
-    )  # fmt: skip
+        "table",
+        "create",
+        "typed",
+        "--r",
+        "2",
+        "--w",
+        "2",
+        "--resolution",
+        "siblings",
+        "--durability",
+        "quorum",
+        "--sloppy",
+        "--ttl",
+        "0",
+        "--max-siblings",
+        "10",
+        "--max-record-bytes",
+        "100000",
+    )
     ask("table", "create", "last", "--resolution", "lww", "--strict")
     ask(
-        "table", "set", "typed", "--durability", "all", "--r", "1", "--w", "1", "--sloppy",
-        "--ttl", "86400", "--max-siblings", "5", "--max-record-bytes", "200000",
-    )  # fmt: skip
+        "table",
+        "set",
+        "typed",
+        "--durability",
+        "all",
+        "--r",
+        "1",
+        "--w",
+        "1",
+        "--sloppy",
+        "--ttl",
+        "86400",
+        "--max-siblings",
+        "5",
+        "--max-record-bytes",
+        "200000",
+    )
     ask("table", "set", "typed", "--strict")
     shown = ask("table", "show", "typed")
     assert (shown["r"], shown["max_siblings"], shown["sloppy"]) == (1, 5, False)
@@ -71,9 +119,24 @@ def use_keys(shell: CommandLine, nodes: str, ask: Any) -> None:
     file = shell.folder / "value"
     file.write_text("lamp")
     ask(
-        "put", "alice", "book", *typed, "--ttl", "3600", "--content-type", "text/plain", "--w", "2",
-        "--durability", "one", "--sloppy", "--retry", "--via", "--timeout", "60",
-    )  # fmt: skip
+        "put",
+        "alice",
+        "book",
+        *typed,
+        "--ttl",
+        "3600",
+        "--content-type",
+        "text/plain",
+        "--w",
+        "2",
+        "--durability",
+        "one",
+        "--sloppy",
+        "--retry",
+        "--via",
+        "--timeout",
+        "60",
+    )
     ask("put", "alice", "-", *typed, "--blind", given="pen")
     found = ask("get", "alice", *typed, "--r", "2", "--sloppy", "--via", "--timeout", "60")
     assert sorted(value["text"] for value in found["values"]) == ["book", "pen"]
@@ -90,15 +153,37 @@ def use_keys(shell: CommandLine, nodes: str, ask: Any) -> None:
     ask("trace", "get", "alice", *typed, "--r", "2", "--via", "--timeout", "60")
     context = ask("get", "alice", *typed)["context"]
     ask(
-        "trace", "put", "alice", "cup", *typed, "--context", context, "--w", "2", "--via",
-        "--timeout", "60",
-    )  # fmt: skip
+        "trace",
+        "put",
+        "alice",
+        "cup",
+        *typed,
+        "--context",
+        context,
+        "--w",
+        "2",
+        "--via",
+        "--timeout",
+        "60",
+    )
     ask("trace", "put", "alice", "mug", *typed, "--blind")
     context = ask("get", "alice", *typed)["context"]
     ask(
-        "delete", "alice", *typed, "--context", context, "--w", "2", "--durability", "one",
-        "--sloppy", "--retry", "--via", "--timeout", "60",
-    )  # fmt: skip
+        "delete",
+        "alice",
+        *typed,
+        "--context",
+        context,
+        "--w",
+        "2",
+        "--durability",
+        "one",
+        "--sloppy",
+        "--retry",
+        "--via",
+        "--timeout",
+        "60",
+    )
     ask("get", "alice", *typed, code=NOT_FOUND)
     assert shell.run("delete", *hexadecimal, "--blind", "--strict").code == 0
 
@@ -130,9 +215,24 @@ def use_elements_and_seats(ask: Any) -> None:
     ask("get", "12A", *seats, "--context", found["context"], "--wait", "0.1")
     ask("get", "12A", *seats, "--wait", "0.1")
     ask(
-        "touch", "alice", "--table", "default", "--sort-key", "", "--ttl", "3600", "--w", "2",
-        "--durability", "one", "--sloppy", "--retry", "--via", "--timeout", "60",
-    )  # fmt: skip
+        "touch",
+        "alice",
+        "--table",
+        "default",
+        "--sort-key",
+        "",
+        "--ttl",
+        "3600",
+        "--w",
+        "2",
+        "--durability",
+        "one",
+        "--sloppy",
+        "--retry",
+        "--via",
+        "--timeout",
+        "60",
+    )
     ask("touch", "616c696365", "--hex-key", "-t", "default", "--strict")
 
 
@@ -150,9 +250,21 @@ def use_files(shell: CommandLine, nodes: str, ask: Any) -> None:
     ask("import", rows, "--table", "default", "--format", "jsonl", "--from-start")
     (shell.folder / "cells.csv").write_text("id,day,n,until\npump,3,30,2100-01-31T12:00:00Z\n")
     ask(
-        "import", cells, "--key", "id", "--sort-key", "day", "--expires-at", "until", "--numbers",
-        "n", "--format", "csv", "--encoding", "utf-8",
-    )  # fmt: skip
+        "import",
+        cells,
+        "--key",
+        "id",
+        "--sort-key",
+        "day",
+        "--expires-at",
+        "until",
+        "--numbers",
+        "n",
+        "--format",
+        "csv",
+        "--encoding",
+        "utf-8",
+    )
     ask("import", cells, "--key", "id", "--value", "n", "--from-start")
     copy = str(shell.folder / "backup")
     ask("backup", copy, "--incomplete")
@@ -192,8 +304,21 @@ def ask_for_help(shell: CommandLine) -> None:
         ("remove", "b", "--lost", "--fewer-copies", *cluster),
         ("plan", "--leave", "b", *cluster),
         ("topology", "recover", "--without", "b", "--yes", "--write", "file", *cluster),
-        ("bench-engine", "lmdb", "--data", "x", "--records", "1000", "--value-bytes", "9",
-         "--seconds", "1", "--plot", "x.svg", *config),
+        (
+            "bench-engine",
+            "lmdb",
+            "--data",
+            "x",
+            "--records",
+            "1000",
+            "--value-bytes",
+            "9",
+            "--seconds",
+            "1",
+            "--plot",
+            "x.svg",
+            *config,
+        ),
         ("migrate-engine", "x", "--to", "sqlite", *config),
         ("inspect", "x", *config),
         ("settings", *config),
@@ -205,16 +330,46 @@ def ask_for_help(shell: CommandLine) -> None:
         ("user", "key", "shop", "--new", "--end", "1", *cluster),
         ("user", "list", *cluster),
         ("user", "remove", "shop", *cluster),
-        ("up", "--scale", "4", "--fewer-copies", "--dynamodb", "--dynamodb-port", "8000",
-         "--secure"),
-        ("serve", "--join", "127.0.0.1:7401", "--listen", "127.0.0.1:7402", "--zone", "x",
-         "--weight", "2", "--cores", "2", "--dynamodb", "127.0.0.1:8000", "--secure", "x",
-         "--certificate", "x", "--key", "x", "--audit", "x"),
+        (
+            "up",
+            "--scale",
+            "4",
+            "--fewer-copies",
+            "--dynamodb",
+            "--dynamodb-port",
+            "8000",
+            "--secure",
+        ),
+        (
+            "serve",
+            "--join",
+            "127.0.0.1:7401",
+            "--listen",
+            "127.0.0.1:7402",
+            "--zone",
+            "x",
+            "--weight",
+            "2",
+            "--cores",
+            "2",
+            "--dynamodb",
+            "127.0.0.1:8000",
+            "--secure",
+            "x",
+            "--certificate",
+            "x",
+            "--key",
+            "x",
+            "--audit",
+            "x",
+        ),
         ("bench", "--distribution", "zipfian"),
-        *((command, "--table", "a", *cluster)
-          for command in ("touch", "add", "keys", "range", "export", "import", "restore", "watch")),
+        *(
+            (command, "--table", "a", *cluster)
+            for command in ("touch", "add", "keys", "range", "export", "import", "restore", "watch")
+        ),
         *((command, *cluster) for command in ("backup", "topology")),
-    ):  # fmt: skip
+    ):
         done = shell.run(*words, "--help")
         assert done.code == 0, (words, done)
 
@@ -250,29 +405,86 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
     config = shell.folder / "settings.toml"
     config.write_text("clients_max = 100\n")
     done = shell.run(
-        "init", file, "--node", f"a={node.address},zone=x,weight=2", "--n", "1", "--partitions",
-        "8", "--r", "1", "--w", "1", "--durability", "one", "--force", "--json",
-    )  # fmt: skip
+        "init",
+        file,
+        "--node",
+        f"a={node.address},zone=x,weight=2",
+        "--n",
+        "1",
+        "--partitions",
+        "8",
+        "--r",
+        "1",
+        "--w",
+        "1",
+        "--durability",
+        "one",
+        "--force",
+        "--json",
+    )
     assert done.code == 0, done
     port = node.address.rpartition(":")[2]
     common = ("--config", str(config), "--data", f"{shell.folder}/data")
     for engine, log in (("lmdb", "--log-json"), ("memory", "--json")):
         done = shell.run(
-            "serve", "--name", "a", "--topology", file, "--engine", engine, *common, log,
-            "--http", str(node.http), "--admin", str(node.admin), "--allow-insecure-network",
-        )  # fmt: skip
+            "serve",
+            "--name",
+            "a",
+            "--topology",
+            file,
+            "--engine",
+            engine,
+            *common,
+            log,
+            "--http",
+            str(node.http),
+            "--admin",
+            str(node.admin),
+            "--allow-insecure-network",
+        )
         assert done.code == IN_USE, done
     done = shell.run(
-        "up", "--nodes", "1", "--engine", "memory", *common, "--port", port, "--http-port", "0",
-        "--admin-port", "0", "--partitions", "8", "--json",
-    )  # fmt: skip
+        "up",
+        "--nodes",
+        "1",
+        "--engine",
+        "memory",
+        *common,
+        "--port",
+        port,
+        "--http-port",
+        "0",
+        "--admin-port",
+        "0",
+        "--partitions",
+        "8",
+        "--json",
+    )
     assert done.code == IN_USE, done
     assert shell.run("demo", "--keep", "--json", "--help").code == 0
     done = shell.run(
-        "simulate", "--seeds", "1", "--from", "1", "--seed", "1", "--plan", "plan", "--trace",
-        "--shrink", "--output", "plan", "--minutes", "1", "--processes", "1", "--require-points",
-        "--no-require-points", "--json", "--help",
-    )  # fmt: skip
+        "simulate",
+        "--seeds",
+        "1",
+        "--from",
+        "1",
+        "--seed",
+        "1",
+        "--plan",
+        "plan",
+        "--trace",
+        "--shrink",
+        "--output",
+        "plan",
+        "--minutes",
+        "1",
+        "--processes",
+        "1",
+        "--require-points",
+        "--no-require-points",
+        "--json",
+        "--help",
+    )
     assert done.code == 0, done
     assert shell.run("simulate", "--no-such-option", "--help").code == 2
 

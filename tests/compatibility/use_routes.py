@@ -31,10 +31,16 @@ class Api:
         self.used: dict[str, set[str]] = {}
 
     def ask(
-        self, route: str, status: int = 200, *, place: dict[str, str] | None = None,
-        query: dict[str, str] | None = None, headers: dict[str, str] | None = None,
-        body: Any = None, kind: str = "application/json",
-    ) -> Answer:  # fmt: skip
+        self,
+        route: str,
+        status: int = 200,
+        *,
+        place: dict[str, str] | None = None,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+        body: Any = None,
+        kind: str = "application/json",
+    ) -> Answer:
         """Make a request of this route, as in ``GET /tables/{table}``; it must end so."""
         method, _, path = route.partition(" ")
         query, headers = query or {}, headers or {}
@@ -98,8 +104,13 @@ def use_data_port(api: Api, offered: Promises) -> None:
         use_known_writes(api)
 
     for number in range(3):
-        api.ask(f"PUT {KEY}", 204, place={**place, "key": f"listed {number}"}, body=b"x",
-                 kind="text/plain")  # fmt: skip
+        api.ask(
+            f"PUT {KEY}",
+            204,
+            place={**place, "key": f"listed {number}"},
+            body=b"x",
+            kind="text/plain",
+        )
     listing = {"prefix": "listed", "limit": "2"}
     first = api.ask("GET /tables/{table}/keys", place=place, query=listing).json()
     assert len(first["keys"]) == 2
@@ -114,9 +125,14 @@ def use_key(api: Api, path: str, place: dict[str, str]) -> None:
     traced = {"X-Kvorum-Trace": "1"}
     for _ in range(2):
         stored = api.ask(
-            f"PUT {path}", 204, place=place, query={**WRITE, "ttl_seconds": "3600"}, body=b"book",
-            kind="text/plain", headers={**traced, "X-Kvorum-Put-Id": put_id},
-        )  # fmt: skip
+            f"PUT {path}",
+            204,
+            place=place,
+            query={**WRITE, "ttl_seconds": "3600"},
+            body=b"book",
+            kind="text/plain",
+            headers={**traced, "X-Kvorum-Put-Id": put_id},
+        )
     assert stored.headers["x-kvorum-put-id"] == put_id
     assert {"x-kvorum-acks", "x-kvorum-w", "x-kvorum-trace"} <= stored.headers.keys()
     found = api.ask(f"GET {path}", place=place, query=READ, headers=traced)
@@ -130,30 +146,44 @@ def use_key(api: Api, path: str, place: dict[str, str]) -> None:
     siblings = several.json()["siblings"]
     assert sorted(each["value"]["text"] for each in siblings) == ["book", "pen"]
     context = {"X-Kvorum-Context": several.headers["x-kvorum-context"]}
-    stored = api.ask(f"PUT {path}", 204, place=place, body=b"lamp", headers=context,
-                      kind="text/plain")  # fmt: skip
+    stored = api.ask(
+        f"PUT {path}", 204, place=place, body=b"lamp", headers=context, kind="text/plain"
+    )
     assert api.ask(f"GET {path}", place=place).body == b"lamp"
     put_id = new_put_id()
     context = {"X-Kvorum-Context": stored.headers["x-kvorum-context"]}
     api.ask(
-        f"DELETE {path}", 204, place=place, query=WRITE,
+        f"DELETE {path}",
+        204,
+        place=place,
+        query=WRITE,
         headers={**traced, **context, "X-Kvorum-Put-Id": put_id},
-    )  # fmt: skip
+    )
     assert api.ask(f"GET {path}", 404, place=place).json()["code"] == "deleted"
 
 
 def use_batch(api: Api, place: dict[str, str]) -> None:
     route = "POST /tables/{table}/batch"
     put = {
-        "op": "put", "key": "batched", "sort_key": "x", "value": {"text": "book"}, "w": 2,
-        "content_type": "text/plain", "durability": "one", "sloppy": True, "ttl_seconds": 3600,
+        "op": "put",
+        "key": "batched",
+        "sort_key": "x",
+        "value": {"text": "book"},
+        "w": 2,
+        "content_type": "text/plain",
+        "durability": "one",
+        "sloppy": True,
+        "ttl_seconds": 3600,
         "put_id": new_put_id(),
-    }  # fmt: skip
+    }
     get = {"op": "get", "key": {"text": "batched"}, "sort_key": {"text": "x"}, "r": 2}
     encoded = {
-        "op": "put", "key": {"base64": "AP8="}, "sort_key": {"base64": "/w=="}, "replace": True,
+        "op": "put",
+        "key": {"base64": "AP8="},
+        "sort_key": {"base64": "/w=="},
+        "replace": True,
         "value": {"base64": "AP8="},
-    }  # fmt: skip
+    }
     written = api.ask(
         route, place=place, query={"timeout_ms": "60000"}, body={"requests": [put, encoded]}
     ).json()["results"]
@@ -170,24 +200,37 @@ def use_batch(api: Api, place: dict[str, str]) -> None:
 def use_ranges(api: Api, place: dict[str, str]) -> None:
     for day in ("1", "2"):
         api.ask(
-            f"PUT {SORTED_KEY}", 204, place={**place, "key": "pump", "sort_key": day},
-            query={"replace": "true"}, body=b"x", kind="text/plain",
-        )  # fmt: skip
+            f"PUT {SORTED_KEY}",
+            204,
+            place={**place, "key": "pump", "sort_key": day},
+            query={"replace": "true"},
+            body=b"x",
+            kind="text/plain",
+        )
     part = {"key": "pump", "start": "1", "end": "3", "reverse": "true", "values": "true"}
     found = api.ask(
         "GET /tables/{table}/keys", place=place, query={**part, "r": "2", "sloppy": "true"}
     )
     assert len(found.json()["keys"]) == 2
-    api.ask(f"PUT {KEY}", 204, place={**place, "key": "pump"}, query={"replace": "true"}, body=b"x",
-             kind="text/plain")  # fmt: skip
+    api.ask(
+        f"PUT {KEY}",
+        204,
+        place={**place, "key": "pump"},
+        query={"replace": "true"},
+        body=b"x",
+        kind="text/plain",
+    )
     for path in (KEY, SORTED_KEY):
         where = {**place, "key": "pump", "sort_key": "1"}
         for method in ("GET", "HEAD"):
             api.ask(f"{method} {path}", place=where, query={"wait": "1"})
         api.ask(
-            f"PATCH {path}", 204, place=where, query={**WRITE, "ttl_seconds": "3600"},
+            f"PATCH {path}",
+            204,
+            place=where,
+            query={**WRITE, "ttl_seconds": "3600"},
             headers={"X-Kvorum-Put-Id": new_put_id(), "X-Kvorum-Trace": "1"},
-        )  # fmt: skip
+        )
 
 
 def use_elements(api: Api) -> None:
@@ -223,9 +266,11 @@ def use_seats(api: Api) -> None:
         api.ask(f"DELETE {path}", 412, place=place, headers=guarded)
         api.ask(f"DELETE {path}", 412, place=place, headers={"If-None-Match": "*"})
     api.ask(
-        "GET /tables/{table}/changes", place=place, query={"wait": "0"},
+        "GET /tables/{table}/changes",
+        place=place,
+        query={"wait": "0"},
         headers={"Last-Event-ID": ""},
-    )  # fmt: skip
+    )
 
 
 def use_known_writes(api: Api) -> None:
@@ -252,18 +297,36 @@ def use_administration_port(api: Api, offered: Promises) -> None:
     if "POST /api/elements" in offered:
         use_element_editor(api)
     for path in (
-        "/", "/health", "/health/live", "/health/ready", "/openapi.json", "/api/about",
-        "/api/topology", "/api/status", "/api/overview", "/api/repairs", "/api/tables",
-        "/browse", "/style.css", "/shared.js", "/cluster.js", "/data.js",
-    ):  # fmt: skip
+        "/",
+        "/health",
+        "/health/live",
+        "/health/ready",
+        "/openapi.json",
+        "/api/about",
+        "/api/topology",
+        "/api/status",
+        "/api/overview",
+        "/api/repairs",
+        "/api/tables",
+        "/browse",
+        "/style.css",
+        "/shared.js",
+        "/cluster.js",
+        "/data.js",
+    ):
         assert api.ask(f"GET {path}").body
     assert b"kvorum_puts_total" in api.ask("GET /metrics").body
     api.ask("GET /api/events", query={"after": "0"})
     api.ask("GET /api/history", query={"after": "0"})
     put = {
-        "table": "default", "key": "63617274", "key_encoding": "hex", "sort_key": "78",
-        "value": "book", "value_encoding": "text", "content_type": "text/plain",
-    }  # fmt: skip
+        "table": "default",
+        "key": "63617274",
+        "key_encoding": "hex",
+        "sort_key": "78",
+        "value": "book",
+        "value_encoding": "text",
+        "content_type": "text/plain",
+    }
     api.ask("POST /api/key", body=put)
     place = {"table": "default", "key": "cart", "sort_key": "x", "encoding": "text"}
     found = api.ask("GET /api/key", query=place).json()
@@ -278,7 +341,13 @@ def use_administration_port(api: Api, offered: Promises) -> None:
     assert api.ask("GET /api/records", query=some).json()
     api.ask("POST /api/key", body={**put, "ttl_seconds": 3600, "value": "lamp"})
     found = api.ask("GET /api/key", query=place).json()
-    api.ask("POST /api/delete", body={
-        "table": "default", "key": "cart", "sort_key": "x", "encoding": "text",
-        "context": found["context"],
-    })  # fmt: skip
+    api.ask(
+        "POST /api/delete",
+        body={
+            "table": "default",
+            "key": "cart",
+            "sort_key": "x",
+            "encoding": "text",
+            "context": found["context"],
+        },
+    )

@@ -107,9 +107,10 @@ def test_nodes_and_commands_run(
 
 KEY = {"p": {"S": "a"}}
 ITEM = KEY | {
-    "n": {"N": "1.50"}, "m": {"M": {"a": {"L": [{"BOOL": True}, {"NS": ["1", "2e1"]}]}}},
+    "n": {"N": "1.50"},
+    "m": {"M": {"a": {"L": [{"BOOL": True}, {"NS": ["1", "2e1"]}]}}},
     "b": {"B": "AAE="},
-}  # fmt: skip
+}
 # In their order. Requests with a null are read in a way of their own; the last three are refused.
 CALLS = (
     ("CreateTable", table("tab", "p", "n:N", GlobalSecondaryIndexes=[index("by-n", "n")])),

@@ -72,8 +72,14 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
         assert checked("/api/events")
         assert checked("/api/history")["without"]
         wait_until(lambda: checked("/api/repairs")["owed"], "hints are kept, and not shown")
-        for path in ("/health", "/health/live", "/health/ready", "/api/about", "/api/topology",
-                     "/api/tables"):  # fmt: skip
+        for path in (
+            "/health",
+            "/health/live",
+            "/health/ready",
+            "/api/about",
+            "/api/topology",
+            "/api/tables",
+        ):
             assert checked(path)
 
 

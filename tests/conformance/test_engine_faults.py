@@ -29,8 +29,10 @@ FLIPS = 12
 def start(*arguments: str) -> "subprocess.Popen[str]":
     return subprocess.Popen(
         [sys.executable, "-m", "tests.support.processes.engine_child", *arguments],
-        stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[2],
-    )  # fmt: skip
+        stdout=subprocess.PIPE,
+        text=True,
+        cwd=Path(__file__).parents[2],
+    )
 
 
 def write_until_killed(name: str, place: str) -> int:
@@ -337,9 +339,11 @@ def test_a_failing_disk_gives_no_wrong_value_and_acknowledges_nothing(
         shim.loaded(place),
         subprocess.Popen(
             [sys.executable, "-c", FAILING_DISK, name, str(place)],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
         ) as child,
-    ):  # fmt: skip
+    ):
         assert child.stdout.readline() == "ready\n"
         for failing, request, answer in (
             (READS, "read", "right" if name == "lmdb" else "EngineFailed"),  # It maps its file.
@@ -366,8 +370,10 @@ def test_a_full_disk_loses_nothing_and_is_got_over(name: str, tmp_path: Path) ->
     try:
         with subprocess.Popen(
             [sys.executable, "-c", SMALL_DISK, name, str(tmp_path / "engine")],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-        ) as child:  # fmt: skip
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as child:
             written, kept = json.loads(child.stdout.readline())
             assert 0 < written < 100
             assert kept

@@ -417,8 +417,10 @@ def test_the_topology_status_and_explain(client: Any, key: str) -> None:
     assert (status.name, status.member, status.n) == ("b", 2, 3)
     assert client.status(3).name == "c"
     assert {name: answer.name for name, answer in client.statuses().items()} == {
-        "a": "a", "b": "b", "c": "c",
-    }  # fmt: skip
+        "a": "a",
+        "b": "b",
+        "c": "c",
+    }
     with pytest.raises(kvorum.BadRequest, match="no member 'z'"):
         client.status("z")
     client.table("default").put(key, b"book", w=3)

@@ -26,8 +26,10 @@ FAULT_SECONDS = 5.0
 CALM_SECONDS = 3.0
 # After each of them writes go on within so many seconds.
 FAULTS: list[tuple[Callable[[NetworkCluster, str], None], float]] = [
-    (kill, 1.0), (pause, 3.0), (cut_off, 3.0),
-]  # fmt: skip
+    (kill, 1.0),
+    (pause, 3.0),
+    (cut_off, 3.0),
+]
 
 Line = dict[str, Any]
 
@@ -113,10 +115,17 @@ def test_rivals_have_one_history_whatever_befalls_their_leader(tmp_path: Path) -
     file = tmp_path / "told"
     with network_cluster() as cluster, file.open("w") as telling, FairClock() as clock:
         rivals = subprocess.Popen(
-            [*cluster.hosts.enter(CLIENT), sys.executable, "-m", "tests.support.processes.contending_clients",
-             ",".join(cluster.addresses), str(CLIENTS)],
-            stdin=subprocess.PIPE, stdout=telling,
-        )  # fmt: skip
+            [
+                *cluster.hosts.enter(CLIENT),
+                sys.executable,
+                "-m",
+                "tests.support.processes.contending_clients",
+                ",".join(cluster.addresses),
+                str(CLIENTS),
+            ],
+            stdin=subprocess.PIPE,
+            stdout=telling,
+        )
         told = Told(file)
         try:
             wait_until(lambda: len(told.added()) > CLIENTS, "nobody adds")

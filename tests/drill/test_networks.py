@@ -114,8 +114,9 @@ class Phase(NamedTuple):
         """What it did to the clients; for people."""
         parts = []
         for part, start, end in (
-            ("fault", self.start, self.healed), ("healing", self.healed, self.end)
-        ):  # fmt: skip
+            ("fault", self.start, self.healed),
+            ("healing", self.healed, self.end),
+        ):
             some = probes.during(start, end)
             gap = probes.longest_gap(start, end)
             errors = [each.error for each in some if each.error]

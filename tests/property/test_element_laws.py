@@ -134,9 +134,16 @@ def test_each_replica_shows_what_was_written_but_for_what_its_writers_replaced(
         change = b"".join(part_of(resolution, *part) for part in parts.items())
         now = next(clock)
         made, dot = changed(
-            copy.record, read.record, resolution, decode_change(change, resolution),
-            make_dot(copy.actor, copy.counter + 1), now, 0, NO_PUT_ID, now,
-        )  # fmt: skip
+            copy.record,
+            read.record,
+            resolution,
+            decode_change(change, resolution),
+            make_dot(copy.actor, copy.counter + 1),
+            now,
+            0,
+            NO_PUT_ID,
+            now,
+        )
         copy.merge(read)
         copy.record = made
         copy.counter = int.from_bytes(dot[12:], "big")

@@ -25,11 +25,14 @@ def some_hints(draw: st.DrawFn, count: int) -> list[Hint]:
     records = draw(histories())
     return [
         hint(
-            draw(st.sampled_from(records)), draw(st.integers(1, 5)), draw(st.integers(0, 5)),
-            draw(st.integers(0, 9)), draw(st.sets(st.integers(1, 4), min_size=1, max_size=4)),
+            draw(st.sampled_from(records)),
+            draw(st.integers(1, 5)),
+            draw(st.integers(0, 5)),
+            draw(st.integers(0, 9)),
+            draw(st.sets(st.integers(1, 4), min_size=1, max_size=4)),
         )
         for _ in range(count)
-    ]  # fmt: skip
+    ]
 
 
 @given(some_hints(1))

@@ -80,10 +80,17 @@ def test_the_short_way_writes_what_the_long_way_writes(story: list[tuple]) -> No
             for replica in (short, long):
                 outcomes.append(
                     replica.mint(
-                        KEY, PARTITION_KEY, SIBLINGS, context_of(kind, replica, kept), tombstone,
-                        ttl, number.to_bytes(16, "big"), b"t" * ttl, data,
+                        KEY,
+                        PARTITION_KEY,
+                        SIBLINGS,
+                        context_of(kind, replica, kept),
+                        tombstone,
+                        ttl,
+                        number.to_bytes(16, "big"),
+                        b"t" * ttl,
+                        data,
                     )
-                )  # fmt: skip
+                )
             assert told(short, outcomes[0]) == told(long, outcomes[1])
             if keeps and short.read()[:20] == long.read()[:20]:
                 kept.append(short.read())

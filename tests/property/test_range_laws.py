@@ -58,13 +58,21 @@ def read(cluster: Cluster, at: int, query: RangeQuery) -> RangeAnswer:
 
 @settings(max_examples=40)
 @given(
-    writes=writes, at=st.sampled_from(MEMBERS), start=sort_keys, end=st.none() | sort_keys,
-    reverse=st.booleans(), limit=st.integers(1, 4),
-)  # fmt: skip
+    writes=writes,
+    at=st.sampled_from(MEMBERS),
+    start=sort_keys,
+    end=st.none() | sort_keys,
+    reverse=st.booleans(),
+    limit=st.integers(1, 4),
+)
 def test_pages_equal_the_gets_of_their_keys(
-    writes: list[tuple[int, bytes, int]], at: int, start: bytes, end: bytes | None, reverse: bool,
+    writes: list[tuple[int, bytes, int]],
+    at: int,
+    start: bytes,
+    end: bytes | None,
+    reverse: bool,
     limit: int,
-) -> None:  # fmt: skip
+) -> None:
     cluster = Cluster()
     for member in MEMBERS:
         cluster.stop(member)

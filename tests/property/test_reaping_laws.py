@@ -82,9 +82,8 @@ class Owners:
         if not held:
             return []
         return [
-            value.data for value in map(Value, split_values(record_of(held)))
-            if not value.tombstone
-        ]  # fmt: skip
+            value.data for value in map(Value, split_values(record_of(held))) if not value.tombstone
+        ]
 
     # Clients.
 
@@ -105,9 +104,17 @@ class Owners:
         put_id = self.count.to_bytes(16, "big")
         try:
             mint(
-                one.node.minter, self.key, PARTITION_KEY, table, context, tombstone, 0, put_id,
-                b"", data,
-            )  # fmt: skip
+                one.node.minter,
+                self.key,
+                PARTITION_KEY,
+                table,
+                context,
+                tombstone,
+                0,
+                put_id,
+                b"",
+                data,
+            )
         except NotWritten:
             return
         if not tombstone:

@@ -133,9 +133,15 @@ def test_sets_are_compared_in_place_as_when_taken_apart(one: list[bytes], two: l
     expected = set(two) <= set(one)
     assert newer.covers_all(older) == expected
     assert expected == descends(
-        b"\0" * 5 + newer_bytes, 5, newer_entries, newer_runs,
-        b"\0" * 9 + older_bytes, 9, older_entries, older_runs,
-    )  # fmt: skip
+        b"\0" * 5 + newer_bytes,
+        5,
+        newer_entries,
+        newer_runs,
+        b"\0" * 9 + older_bytes,
+        9,
+        older_entries,
+        older_runs,
+    )
 
 
 @given(dot_lists, dot_lists, dots)
@@ -353,8 +359,13 @@ def test_the_shortcut_of_the_last_writer_is_the_slow_path(
             new = value(actor + (runs[-1][1] + 1).to_bytes(4, "big"), b"new")
             said = Value(new)
             write = (
-                said.clock, said.expiry, said.put_id, said.tombstone, said.content_type, said.data
-            )  # fmt: skip
+                said.clock,
+                said.expiry,
+                said.put_id,
+                said.tombstone,
+                said.content_type,
+                said.data,
+            )
             held = pack_copy(last, partition_key, record)
             context = context_of_seen(bytes(33), seen, 0)
             made = rewritten(held, partition_key, context, *write)

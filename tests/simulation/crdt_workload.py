@@ -113,9 +113,12 @@ class Run:
             addresses = [world.address_of(each.name) for each in world.machines.values()]
             for number in range(CLIENTS):
                 shell = SimulatedShell(
-                    world, FIRST_CLIENT + number, addresses, b"client %d" % number,
+                    world,
+                    FIRST_CLIENT + number,
+                    addresses,
+                    b"client %d" % number,
                     self.plan.client_timeout,
-                )  # fmt: skip
+                )
                 shell.session.routes.only_given = self.plan.only_given
                 self.shells.append(shell)
                 shell.call_session(lambda session: session.start())
@@ -153,9 +156,16 @@ class Run:
             answer(read)
 
         def changed(
-            record: bytes, read: bytes, resolution: Resolution, elements: dict[bytes, bytes],
-            dot: bytes, clock: int, expiry: int, put_id: bytes, wall: int,
-        ) -> tuple[bytes, bytes]:  # fmt: skip
+            record: bytes,
+            read: bytes,
+            resolution: Resolution,
+            elements: dict[bytes, bytes],
+            dot: bytes,
+            clock: int,
+            expiry: int,
+            put_id: bytes,
+            wall: int,
+        ) -> tuple[bytes, bytes]:
             seen = {
                 value[:16]: value for each in (record, read) if each for value in split_values(each)
             }
@@ -168,9 +178,10 @@ class Run:
                 for place, name in enumerate(names)
             }
             replaced = {
-                each for each, value in seen.items()
+                each
+                for each, value in seen.items()
                 if not Value(value).tombstone and name_of(value, resolution) in elements
-            }  # fmt: skip
+            }
             removed = elements.keys() - names
             self.mints.setdefault(put_id, []).append(Mint(written, removed, replaced))
             return result, last

@@ -21,9 +21,14 @@ EXCESS: Final = max(QUESTION_COST + LEAVES_MAX // 4, QUESTION_COST + READ_LEAST 
 def written_without(lacking: int, seed: int = 5) -> World:
     """Two nodes; while one of them was down the other has taken all records."""
     plan = Plan(
-        seed=seed, members=2, n=2, partitions=1, keys=RECORDS, value_bytes=400,
+        seed=seed,
+        members=2,
+        n=2,
+        partitions=1,
+        keys=RECORDS,
+        value_bytes=400,
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
-    )  # fmt: skip
+    )
     world = World(plan, Trace())
     world.struck = True  # A node is down, and some writes ask for both.
     world.start()
@@ -98,10 +103,15 @@ def test_the_node_that_takes_records_is_charged_for_them(
 def test_what_two_regions_have_written_alone_crosses_once() -> None:
     """Both find that they differ while the other one's first question is on its way."""
     plan = Plan(
-        seed=5, members=2, n=1, partitions=1, keys=RECORDS, regions=("eu", "us"),
+        seed=5,
+        members=2,
+        n=1,
+        partitions=1,
+        keys=RECORDS,
+        regions=("eu", "us"),
         distances=(Distance("eu", "us", 40_000),),
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
-    )  # fmt: skip
+    )
     world = World(plan, Trace())
     world.struck = True
     world.start()

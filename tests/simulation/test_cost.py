@@ -40,10 +40,17 @@ class Lone:
 
     def __init__(self, message_cost: int = 0, unit_cost: int = 0) -> None:
         plan = Plan(
-            seed=1, members=1, n=1, partitions=1, keys=9, steady=True, volatile=(1,),
+            seed=1,
+            members=1,
+            n=1,
+            partitions=1,
+            keys=9,
+            steady=True,
+            volatile=(1,),
             tables=(TablePlan("default", 1, 1, Durability.NONE),),
-            message_cost=message_cost, unit_cost=unit_cost,
-        )  # fmt: skip
+            message_cost=message_cost,
+            unit_cost=unit_cost,
+        )
         self.world = World(plan, Trace())
         self.world.start()
         self.clients = [self.world.add_client() for _ in range(2)]

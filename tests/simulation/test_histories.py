@@ -98,9 +98,13 @@ def reaps_without_whoever_is_away(patch: Patch) -> None:
         others = [each for each in owners if each != me]
         if keys and others:
             round_ = Round(
-                partition, ring.partition_epoch(partition), keys, tuple(owners), others,
+                partition,
+                ring.partition_epoch(partition),
+                keys,
+                tuple(owners),
+                others,
                 core.env.now,
-            )  # fmt: skip
+            )
             self._rounds[partition] = round_
             for member in others:
                 core.env.send(member, GenerationQuery(partition))

@@ -26,13 +26,20 @@ MILLISECOND = 1_000
 def small_plan(**changes: Any) -> Plan:
     """Three nodes, one client that reads and writes, and nothing else."""
     plan = Plan(
-        seed=7, members=3, n=3, partitions=8, clients=1, duration=4 * SECOND, jitter=1_000,
-        tables=(TablePlan("default", 2, 2, Durability.ONE),), client_timeout=2 * SECOND,
+        seed=7,
+        members=3,
+        n=3,
+        partitions=8,
+        clients=1,
+        duration=4 * SECOND,
+        jitter=1_000,
+        tables=(TablePlan("default", 2, 2, Durability.ONE),),
+        client_timeout=2 * SECOND,
         work=tuple(
             PlannedWork(at, 1, ("put", "update")[at // 100_000 % 2], "default", 0, at)
             for at in range(0, 3 * SECOND, 100 * MILLISECOND)
         ),
-    )  # fmt: skip
+    )
     return replace(plan, **changes)
 
 

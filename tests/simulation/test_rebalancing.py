@@ -90,9 +90,12 @@ class Mover:
     def turn(self, passed: int = 0, but_for: tuple[int, ...] = ()) -> None:
         entry = self.stage.world.ring.topology.partitions[self.partition]
         self.decide(
-            but_for, owners=entry.next_owners, next_owners=(), last_owners=entry.owners,
+            but_for,
+            owners=entry.next_owners,
+            next_owners=(),
+            last_owners=entry.owners,
             passed=passed,
-        )  # fmt: skip
+        )
 
     def move(self, *owners: int) -> None:
         """Take all steps until these own it, and nobody else has anything of it."""
@@ -223,9 +226,13 @@ def counts_exchanges_of_older_epochs(patch: Patch) -> None:
     honest = CatchUp.settle
 
     def settle(
-        self: CatchUp, member: int, numbers: list[int], losses: int = -1, epoch: int = LATEST,
+        self: CatchUp,
+        member: int,
+        numbers: list[int],
+        losses: int = -1,
+        epoch: int = LATEST,
         whole: Collection[int] = (),
-    ) -> int:  # fmt: skip
+    ) -> int:
         return honest(self, member, numbers, losses, LATEST, whole)
 
     patch.setattr(CatchUp, "settle", settle)

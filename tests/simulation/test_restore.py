@@ -36,9 +36,14 @@ def put_of(key: bytes, record: bytes) -> Put[Any]:
 def calm_world() -> tuple[World, SimulatedClient]:
     """Four nodes that know each other, and a client that knows them."""
     plan = Plan(
-        seed=1, members=4, n=3, partitions=8, keys=9, steady=True,
+        seed=1,
+        members=4,
+        n=3,
+        partitions=8,
+        keys=9,
+        steady=True,
         tables=(TablePlan("default", 2, 2, Durability.ONE),),
-    )  # fmt: skip
+    )
     world = World(plan, Trace())
     world.start()
     world.schedule.run_until(SECOND)

@@ -59,10 +59,18 @@ class LoadedCluster:
         self._sent = 0
         self.latencies: list[tuple[int, int]] = []  # when a request was made, and what it took
         self._plan = plan = Plan(
-            seed=seed, members=3, n=3, partitions=8, keys=records, delay=200, jitter=50,
-            disk_delay=1_000, tables=(TablePlan("default", 2, 2, Durability.ONE),), value_bytes=100,
+            seed=seed,
+            members=3,
+            n=3,
+            partitions=8,
+            keys=records,
+            delay=200,
+            jitter=50,
+            disk_delay=1_000,
+            tables=(TablePlan("default", 2, 2, Durability.ONE),),
+            value_bytes=100,
             config=config or NodeConfig(background_share_min_percent=FLOOR_PERCENT),
-        )  # fmt: skip
+        )
         self.world = World(plan, Trace())
         self.world.start()
         self._clients = [self._client() for _ in range(CLIENTS)]

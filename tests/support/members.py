@@ -19,9 +19,11 @@ ENTROPY = bytes(range(ENTROPY_BYTES))
 
 
 def some_members(
-    count: int, zones: Sequence[str] = ("",), weights: Sequence[int] = (1,),
+    count: int,
+    zones: Sequence[str] = ("",),
+    weights: Sequence[int] = (1,),
     regions: Sequence[str] = ("",),
-) -> tuple[Member, ...]:  # fmt: skip
+) -> tuple[Member, ...]:
     """Return members 1..count named a, b, ..., over the zones, weights and regions in turn."""
     return tuple(
         Member(
@@ -38,14 +40,20 @@ def some_members(
 
 
 def some_topology(
-    count: int = 3, n: int = 3, partitions: int = 8, zones: Sequence[str] = ("",),
+    count: int = 3,
+    n: int = 3,
+    partitions: int = 8,
+    zones: Sequence[str] = ("",),
     regions: Sequence[str] = ("",),
-) -> Topology:  # fmt: skip
+) -> Topology:
     """Return a topology of ``count`` members that is the same in every run."""
     return make_topology(
-        some_members(count, zones, regions=regions), n, partitions, ENTROPY,
+        some_members(count, zones, regions=regions),
+        n,
+        partitions,
+        ENTROPY,
         default_durability=Durability.ONE,
-    )  # fmt: skip
+    )
 
 
 def next_epoch(topology: Topology, **changes: Any) -> Topology:

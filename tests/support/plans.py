@@ -16,20 +16,35 @@ def draw_cuts(seed: int) -> Plan:
     """Draw a plan of five fast nodes with cuts of every shape, pauses and restarts."""
     random = Random(f"{seed}/cuts")
     plan = Plan(
-        seed=seed, members=5, n=3, partitions=16,
+        seed=seed,
+        members=5,
+        n=3,
+        partitions=16,
         tables=(TablePlan("default", 2, 2, Durability.ONE),),
-        delay=300, jitter=500, disk_delay=1_000, clients=5, keys=60, value_bytes=20,
-        duration=8 * SECOND, client_timeout=5 * SECOND, prompt=True, points=("connection.goes_on",),
-    )  # fmt: skip
+        delay=300,
+        jitter=500,
+        disk_delay=1_000,
+        clients=5,
+        keys=60,
+        value_bytes=20,
+        duration=8 * SECOND,
+        client_timeout=5 * SECOND,
+        prompt=True,
+        points=("connection.goes_on",),
+    )
     plan.started_by_hand = seed % 2 == 0
     plan.work = tuple(
         PlannedWork(
-            at, client, random.choice(("get", "put")), "default", random.randrange(plan.keys),
+            at,
+            client,
+            random.choice(("get", "put")),
+            "default",
+            random.randrange(plan.keys),
             random.randrange(DICE),
         )
         for at in range(0, plan.duration, WORK_INTERVAL)
         for client in range(1, plan.clients + 1)
-    )  # fmt: skip
+    )
     faults: list[PlannedFault] = []
     at = SECOND
     while at < plan.duration - 2 * SECOND:

@@ -24,9 +24,14 @@ def dot(store: int, counter: int, stamp: int = 1) -> bytes:
 
 
 def value(
-    under: bytes, data: bytes = b"v", clock: int = 1, expiry: int = 0, put_id: bytes = b"",
-    tombstone: bool = False, content_type: bytes = b"",
-) -> bytes:  # fmt: skip
+    under: bytes,
+    data: bytes = b"v",
+    clock: int = 1,
+    expiry: int = 0,
+    put_id: bytes = b"",
+    tombstone: bool = False,
+    content_type: bytes = b"",
+) -> bytes:
     """An encoded value; its put id, unless given, is its own."""
     return pack_value(under, clock, expiry, put_id or under, tombstone, content_type, data)
 

@@ -183,9 +183,12 @@ class Stage:
         self._exchange = options.get("exchange", "")
         n = int(options.get("n", "3"))
         table = TablePlan(
-            "default", int(options.get("r", "2")), int(options.get("w", "2")),
-            Durability[options.get("durability", "one").upper()], False,
-        )  # fmt: skip
+            "default",
+            int(options.get("r", "2")),
+            int(options.get("w", "2")),
+            Durability[options.get("durability", "one").upper()],
+            False,
+        )
         config = NodeConfig(replace_after_s=0)  # Nothing is decided that no story is about.
         if "hints" in options:
             room = int(options["hints"])
@@ -198,11 +201,22 @@ class Stage:
             self._tables[name] = replace(table, name=name, atomic=True)
         tables = tuple(self._tables.values())
         plan = Plan(
-            seed=int(options.get("seed", "1")), members=len(words), n=n, partitions=8, volatile=(),
-            tables=tables, config=config, freeze_bytes=1 << 20, limit_bytes=4 << 20,
-            delay=MILLISECOND, jitter=0, disk_delay=5 * MILLISECOND, client_timeout=20_000_000,
-            steady=True, regions=tuple(filter(None, options.get("regions", "").split(","))),
-        )  # fmt: skip
+            seed=int(options.get("seed", "1")),
+            members=len(words),
+            n=n,
+            partitions=8,
+            volatile=(),
+            tables=tables,
+            config=config,
+            freeze_bytes=1 << 20,
+            limit_bytes=4 << 20,
+            delay=MILLISECOND,
+            jitter=0,
+            disk_delay=5 * MILLISECOND,
+            client_timeout=20_000_000,
+            steady=True,
+            regions=tuple(filter(None, options.get("regions", "").split(","))),
+        )
         if "joins" in options:
             plan.regions, plan.founds_region = ("", options["joins"]), True
         self.run = Run(plan)
@@ -223,9 +237,13 @@ class Stage:
     def _do_table(self, words: list[str], options: dict[str, str]) -> None:
         default = self._tables["default"]
         table = TablePlan(
-            words[0], default.r, default.w, default.durability, "lww" in words[1:],
+            words[0],
+            default.r,
+            default.w,
+            default.durability,
+            "lww" in words[1:],
             ttl_seconds=int(options.get("ttl", "0")),
-        )  # fmt: skip
+        )
         self._tables[table.name] = table
         assert self.run.ask(self.client, self.run.creation(table))
         self._pass(MEET)
@@ -292,9 +310,14 @@ class Stage:
         self._write(kind, words[0], words[1], b"", words, options)
 
     def _write(
-        self, kind: str, node: str, name: str, value: bytes, words: list[str],
+        self,
+        kind: str,
+        node: str,
+        name: str,
+        value: bytes,
+        words: list[str],
         options: dict[str, str],
-    ) -> None:  # fmt: skip
+    ) -> None:
         operation = self._operation(kind, name)
         context = self._context(words)
         w = int(options["w"]) if "w" in options else None

@@ -61,9 +61,11 @@ def test_a_node_may_be_as_it_is_by_default_or_without_sort_keys_or_hints(
 def test_frames_have_room_for_what_may_be_sent() -> None:
     config = NodeConfig()
     longest_put = (
-        config.value_bytes_max + config.context_bytes_max + config.partition_key_bytes_max
+        config.value_bytes_max
+        + config.context_bytes_max
+        + config.partition_key_bytes_max
         + config.sort_key_bytes_max
-    )  # fmt: skip
+    )
     assert config.client_frame_bytes_max > longest_put
     assert config.frame_bytes_max >= 2 * config.value_bytes_max
     tiny = NodeConfig(value_bytes_max=1, context_bytes_max=1)

@@ -144,8 +144,18 @@ def test_a_node_of_the_unit_can_be_let_onto_the_network() -> None:
 
 
 def test_the_container_runs_one_node_as_nobody_special() -> None:
-    known = {"FROM", "COPY", "RUN", "USER", "VOLUME", "EXPOSE", "STOPSIGNAL", "HEALTHCHECK",
-             "ENTRYPOINT", "ENV"}  # fmt: skip
+    known = {
+        "FROM",
+        "COPY",
+        "RUN",
+        "USER",
+        "VOLUME",
+        "EXPOSE",
+        "STOPSIGNAL",
+        "HEALTHCHECK",
+        "ENTRYPOINT",
+        "ENV",
+    }
     found = instructions()
     assert {name for name, _ in found} <= known
     by_name = dict(found)

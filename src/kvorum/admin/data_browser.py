@@ -157,9 +157,10 @@ async def delete(api: "Api", request: Request) -> Answer:
     wish: DeleteWish = request.body
     client = await api.cluster.client()
     stored = await client.table(wish.table).delete(
-        decoded(wish.key, wish.encoding, "key"), context_from_text(wish.context),
+        decoded(wish.key, wish.encoding, "key"),
+        context_from_text(wish.context),
         sort_key=decoded(wish.sort_key, wish.encoding, "sort_key"),
-    )  # fmt: skip
+    )
     return json_response(stored_document(wish.key, stored, client.topology))
 
 
@@ -168,8 +169,9 @@ async def change(api: "Api", request: Request) -> Answer:
     wish: ChangeWish = request.body
     client = await api.cluster.client()
     place = (
-        decoded(wish.key, wish.encoding, "key"), decoded(wish.sort_key, wish.encoding, "sort_key"),
-    )  # fmt: skip
+        decoded(wish.key, wish.encoding, "key"),
+        decoded(wish.sort_key, wish.encoding, "sort_key"),
+    )
     before, after = wish.before, wish.after
     if isinstance(before, int) and isinstance(after, int):
         stored = await client.counters(wish.table)[place].add(after - before)

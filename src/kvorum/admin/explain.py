@@ -17,8 +17,10 @@ from kvorum.wire.messages import ExplainAnswer, LocalRecord
 Durable = Literal["yes", "not yet", "never", "unknown"]
 # What several values under one key are, by the table's resolution.
 SEVERAL: Final = {
-    Resolution.SET: "elements", Resolution.MAP: "fields", Resolution.COUNTER: "parts of a sum",
-}  # fmt: skip
+    Resolution.SET: "elements",
+    Resolution.MAP: "fields",
+    Resolution.COUNTER: "parts of a sum",
+}
 
 
 class ShownValue(Version, kw_only=True):
@@ -118,9 +120,14 @@ def judge(
         durability = "never" if replica.volatile else "yes" if replica.on_disk else "not yet"
         values = _values_of(record, resolution)
     return ShownReplica(
-        member_name(topology, replica.member), state, durability == "yes", durability,
-        replica.own_dot.hex(), values, replica.text,
-    )  # fmt: skip
+        member_name(topology, replica.member),
+        state,
+        durability == "yes",
+        durability,
+        replica.own_dot.hex(),
+        values,
+        replica.text,
+    )
 
 
 def _values_of(record: bytes, resolution: int) -> list[ShownValue]:

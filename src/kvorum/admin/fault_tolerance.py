@@ -99,9 +99,12 @@ def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
 
 
 def _stopped(
-    tables: list[TableDescription | TableSettings], copies: int, owners: int, nodes: int,
+    tables: list[TableDescription | TableSettings],
+    copies: int,
+    owners: int,
+    nodes: int,
     everywhere: bool,
-) -> str:  # fmt: skip
+) -> str:
     """Return what fails if so many ``owners`` of a partition and ``nodes`` in all answer."""
     names = []
     for table in tables:
@@ -116,9 +119,10 @@ def _stopped(
         return ""
     if len(names) == len(tables):
         return (
-            "nothing can be read or written" if everywhere
+            "nothing can be read or written"
+            if everywhere
             else "some keys can be neither read nor written"
-        )  # fmt: skip
+        )
     shown = ", ".join(names[:NAMES_MAX])
     if len(names) > NAMES_MAX:
         shown += f" and {len(names) - NAMES_MAX} more tables"

@@ -31,8 +31,10 @@ from kvorum.wire.messages import StatusAnswer
 PREFIX: Final = "kvorum_"
 MICROSECONDS: Final = 1_000_000
 FAMILIES: Final[dict[str, Any]] = {
-    "gauge": GaugeMetricFamily, "counter": CounterMetricFamily, "histogram": HistogramMetricFamily,
-}  # fmt: skip
+    "gauge": GaugeMetricFamily,
+    "counter": CounterMetricFamily,
+    "histogram": HistogramMetricFamily,
+}
 
 
 class Gauge(NamedTuple):

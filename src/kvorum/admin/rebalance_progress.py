@@ -96,9 +96,11 @@ def _gone(topology: Topology, silent: list[int]) -> list[int]:
     """Return the members that are to hold nothing; all of a region that leaves are among them."""
     views = views_of(topology)
     staying = [
-        member.id for view in views for member in view.members
+        member.id
+        for view in views
+        for member in view.members
         if member.id not in gone_members(view, silent)
-    ]  # fmt: skip
+    ]
     return [member.id for member in topology.members if member.id not in staying]
 
 

@@ -75,9 +75,11 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
     )
     unheard = tuple(_unheard_at(topology, name, there))
     told = [
-        one for answer in answers.values() for one in answer.regions
+        one
+        for answer in answers.values()
+        for one in answer.regions
         if one.name == region_name(name)
-    ]  # fmt: skip
+    ]
     behind = lag_into(topology, answers, name)
     return Region(
         name=region_name(name),
@@ -120,9 +122,11 @@ def _unheard_at(topology: Topology, name: str, there: dict[int, StatusAnswer]) -
     if not there or any(answer.uptime < CONNECTS_WITHIN for answer in there.values()):
         return []
     reached = {
-        peer.member for answer in there.values() for peer in answer.peers
+        peer.member
+        for answer in there.values()
+        for peer in answer.peers
         if peer.connected and not peer.silent
-    }  # fmt: skip
+    }
     heard = {member.region for member in topology.members if member.id in reached}
     return [region_name(each) for each in topology.regions if each not in heard and each != name]
 

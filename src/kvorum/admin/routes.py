@@ -111,9 +111,11 @@ _table = query("table", schema_of(TableName), "``default`` if none is named")
 _encoding = query("encoding", schema_of(Encoding), "how the keys are written")
 _ONE_KEY: Final = (_key, _table, query("sort_key", schema_of(str), "if the key has one"), _encoding)
 _KEYS: Final = (
-    _table, _encoding, query("prefix", schema_of(str), "only keys that begin so"),
+    _table,
+    _encoding,
+    query("prefix", schema_of(str), "only keys that begin so"),
     query("after", schema_of(str), "where an earlier answer says that the next one begins"),
-)  # fmt: skip
+)
 _RECORDS: Final = (
     _key, _table, _encoding, query("start", schema_of(str), "the first sort key"),
     query("end", schema_of(str), "the end of the sort keys, excluded"),
@@ -228,8 +230,13 @@ def _described(one: Operation) -> Document:
 def _schemas() -> Document:
     found = [one for methods in ROUTES.values() for one in methods.values()]
     schemas = schemas_of(
-        Problem, SilentNode, SpeakingNode, SilentOverview, NodeOverview,
-        *(one.shows for one in found), *(one.takes for one in found),
-    )  # fmt: skip
+        Problem,
+        SilentNode,
+        SpeakingNode,
+        SilentOverview,
+        NodeOverview,
+        *(one.shows for one in found),
+        *(one.takes for one in found),
+    )
     schemas["Bytes"] |= {"minProperties": 1, "maxProperties": 1}
     return schemas

@@ -43,9 +43,11 @@ class Worked(Exchange):
     __slots__ = ("_answer", "_task", "_turn")
 
     def __init__(
-        self, connection: HttpConnection, answer: Callable[[bytes], Awaitable[Answer]],
+        self,
+        connection: HttpConnection,
+        answer: Callable[[bytes], Awaitable[Answer]],
         turn: asyncio.Lock,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``turn`` is shared by all requests that are to begin one after the other."""
         super().__init__(connection)
         self._answer = answer

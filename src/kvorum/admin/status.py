@@ -142,18 +142,20 @@ def new_members(topology: Topology, statuses: Statuses) -> list[str]:
     owners = dict.fromkeys(owner for entry in topology.partitions for owner in entry.owners)
     dead = [peer.name for one in answers.values() for peer in one.peers if peer.belief == "dead"]
     return [
-        member.name for member in topology.members
+        member.name
+        for member in topology.members
         if member.id not in owners and not member.state
         if member.name in answers or member.name not in dead
-    ]  # fmt: skip
+    ]
 
 
 def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
     """Return members that others need not reach: they do not answer, or have just started."""
     absent = [
-        name for name, answer in statuses.items()
+        name
+        for name, answer in statuses.items()
         if isinstance(answer, KvorumError) or answer.uptime < CONNECTS_WITHIN
-    ]  # fmt: skip
+    ]
     return [*absent, *new_members(topology, statuses)]
 
 

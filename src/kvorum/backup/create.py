@@ -22,9 +22,13 @@ from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 
 def make_backup(
-    client: Client, folder: Path, software: str, takes_short: bool = False,
-    progress: Progress = lambda percent, records: None, now: Clock = now_in_utc,
-) -> tuple[Path, Manifest]:  # fmt: skip
+    client: Client,
+    folder: Path,
+    software: str,
+    takes_short: bool = False,
+    progress: Progress = lambda percent, records: None,
+    now: Clock = now_in_utc,
+) -> tuple[Path, Manifest]:
     """Back up the cluster; return the path of the manifest, and what it says.
 
     What earlier backups in ``folder`` have, also an interrupted one, is not copied again. If this

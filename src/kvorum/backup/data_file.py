@@ -273,6 +273,7 @@ def _rows_of(body: bytes) -> Iterator[Row]:
         record_at = partition_key_at + partition_key_length
         position = record_at + record_length
         yield Row(
-            body[key_at:partition_key_at], body[partition_key_at:record_at],
+            body[key_at:partition_key_at],
+            body[partition_key_at:record_at],
             body[record_at:position],
-        )  # fmt: skip
+        )

@@ -116,27 +116,35 @@ def decode_copies(answer: LocalAnswer) -> list[LocalCopy]:
     """Return one node's own copies. Raises ``MessageInvalid``."""
     return [
         LocalCopy(
-            _alive(copy.record), copy.record is not None, copy.quarantined, copy.on_disk,
-            tuple(copy.hint_for), _alive(copy.hint), copy.hint_age / 1_000_000,
+            _alive(copy.record),
+            copy.record is not None,
+            copy.quarantined,
+            copy.on_disk,
+            tuple(copy.hint_for),
+            _alive(copy.hint),
+            copy.hint_age / 1_000_000,
         )
         for copy in answer.copies
-    ]  # fmt: skip
+    ]
 
 
 def decode_aside(answer: AsideAnswer) -> list[AsideCopy]:
     """Return the copies that one node has set aside. Raises ``MessageInvalid``."""
     return [
         AsideCopy(
-            copy.key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET], copy.partition_key,
+            copy.key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET],
+            copy.partition_key,
             copy.key[SORT_KEY_OFFSET:],
             tuple(
                 sibling_of(version, None if version.tombstone else version.data)
                 for version in _versions(copy.record)
             ),
-            tuple(copy.hint_for), copy.key, record_digest(copy.record),
+            tuple(copy.hint_for),
+            copy.key,
+            record_digest(copy.record),
         )
         for copy in answer.copies
-    ]  # fmt: skip
+    ]
 
 
 def _alive(record: bytes | None) -> tuple[bytes, ...]:

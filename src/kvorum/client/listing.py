@@ -146,9 +146,14 @@ class RecordWalk:
     )  # fmt: skip
 
     def __init__(
-        self, table: str, prefix: Key, r: int | None, sloppy: bool | None, codec: Codec[Any],
+        self,
+        table: str,
+        prefix: Key,
+        r: int | None,
+        sloppy: bool | None,
+        codec: Codec[Any],
         plain: bool,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """With ``plain``, records that have a sort key are left out."""
         self._table = table
         self._r = r
@@ -197,10 +202,17 @@ def range_query(
 ) -> RangeQuery:
     """Return the question for the records of a key between two sort keys."""
     return RangeQuery(
-        0, b"", key_bytes(key), b"" if start is None else sort_key_bytes(start),
-        None if end is None else sort_key_bytes(end), bool(reverse), PAGE_ROWS, True,
-        quorum("r", r), sloppy_code(sloppy),
-    )  # fmt: skip
+        0,
+        b"",
+        key_bytes(key),
+        b"" if start is None else sort_key_bytes(start),
+        None if end is None else sort_key_bytes(end),
+        bool(reverse),
+        PAGE_ROWS,
+        True,
+        quorum("r", r),
+        sloppy_code(sloppy),
+    )
 
 
 class RangeWalk:

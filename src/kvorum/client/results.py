@@ -116,9 +116,15 @@ class Found(Generic[V]):
                  "data", "replicas")  # fmt: skip
 
     def __init__(
-        self, versions: list[Value], context: bytes, flags: int, coordinator: int,
-        replicas: tuple[int, ...], codec: Codec[Any] = BYTES, key: bytes = b"",
-    ) -> None:  # fmt: skip
+        self,
+        versions: list[Value],
+        context: bytes,
+        flags: int,
+        coordinator: int,
+        replicas: tuple[int, ...],
+        codec: Codec[Any] = BYTES,
+        key: bytes = b"",
+    ) -> None:
         """``flags`` are those of the node's answer (``wire/client_frames.py``)."""
         self._versions = versions
         self._codec = codec
@@ -272,9 +278,13 @@ class Found(Generic[V]):
 def sibling_of(version: Value, value: V | None) -> Sibling[V]:
     """Return what is known of one version, whose decoded value is ``value``."""
     return Sibling(
-        value, version.dot, version.clock, version.expiry,
-        version.content_type.decode("utf-8", "replace"), version.put_id,
-    )  # fmt: skip
+        value,
+        version.dot,
+        version.clock,
+        version.expiry,
+        version.content_type.decode("utf-8", "replace"),
+        version.put_id,
+    )
 
 
 def oldest_first(found: Found[V]) -> list[Sibling[V]]:

@@ -67,9 +67,11 @@ def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
     if not isinstance(limits, Mapping):
         raise BadRequest(f'limits={limits!r}: must be as {{"requests": 500, "bytes": 2_000_000}}')
     try:
-        return limit_pairs({
-            name: whole(f"limit {name}", number(name, limit), 0, RATE_MAX, str(RATE_MAX))
-            for name, limit in limits.items()
-        })  # fmt: skip
+        return limit_pairs(
+            {
+                name: whole(f"limit {name}", number(name, limit), 0, RATE_MAX, str(RATE_MAX))
+                for name, limit in limits.items()
+            }
+        )
     except ValueError as error:
         raise BadRequest(str(error)) from None

@@ -97,9 +97,12 @@ class Call(Exchange):
     )  # fmt: skip
 
     def __init__(
-        self, api: "DynamoApi", connection: HttpConnection, headers: Headers,
+        self,
+        api: "DynamoApi",
+        connection: HttpConnection,
+        headers: Headers,
         operation: Operation,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(connection)
         self.api = api
         self.counts: DynamoCounts | None = None  # Where the result is counted, if anywhere.
@@ -368,10 +371,13 @@ class Call(Exchange):
         connection.write(
             b"%b%b%bContent-Length: %d\r\n%b\r\n"
             % (
-                STATUS_LINES[200], self.api.date_line(), fields_of(self.api, checksum), size,
+                STATUS_LINES[200],
+                self.api.date_line(),
+                fields_of(self.api, checksum),
+                size,
                 b"Connection: close\r\n" if self.close else b"",
             )
-        )  # fmt: skip
+        )
         for part in parts:
             connection.write(part)
             yield from self._share(len(part))
@@ -421,9 +427,14 @@ class Call(Exchange):
         return lambda number: get_frame(number, SLICE, table, start, end, reverse, DEFAULT)
 
     def change(
-        self, table: bytes, key: tuple[bytes, bytes], function: bytes, argument: bytes,
-        put_id: bytes = b"", age: int = 0,
-    ) -> Question:  # fmt: skip
+        self,
+        table: bytes,
+        key: tuple[bytes, bytes],
+        function: bytes,
+        argument: bytes,
+        put_id: bytes = b"",
+        age: int = 0,
+    ) -> Question:
         """Return the question that has the leader change a value by one of its functions.
 
         With a ``next_put_id``, the change is made once, however often a client repeats its call.
@@ -436,10 +447,24 @@ class Call(Exchange):
         sent = self.connection.turns.node.handshakes.steady - age
         partition_key, sort_key = key
         return lambda number: put_frame(
-            number, TOMBSTONE | CHANGE, table, partition_key, sort_key, b"", argument, function,
-            put_id[:8], int.from_bytes(put_id[8:], "little"), sent, 0, 0, DEFAULT, DEFAULT, 0,
+            number,
+            TOMBSTONE | CHANGE,
+            table,
+            partition_key,
+            sort_key,
+            b"",
+            argument,
+            function,
+            put_id[:8],
+            int.from_bytes(put_id[8:], "little"),
+            sent,
+            0,
+            0,
+            DEFAULT,
+            DEFAULT,
+            0,
             AGAIN if self.is_repeated else 0,
-        )  # fmt: skip
+        )
 
     @property
     def host(self) -> str:
@@ -565,10 +590,12 @@ def answer_of(api: "DynamoApi", status: int, body: bytes) -> Answer:
 def fields_of(api: "DynamoApi", checksum: int) -> bytes:
     """Return the headers of an answer whose body has this CRC."""
     api.answered += 1
-    return (
-        b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n"
-        % (api.answered, checksum, api.page_fields, JSON_TYPE)
-    )  # fmt: skip
+    return b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n" % (
+        api.answered,
+        checksum,
+        api.page_fields,
+        JSON_TYPE,
+    )
 
 
 def failure_of(api: "DynamoApi", failure: Failure, status: int = 0) -> Answer:

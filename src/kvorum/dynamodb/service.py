@@ -98,10 +98,11 @@ PAGE_FIELDS: Final = (
     b"Access-Control-Expose-Headers: x-amzn-RequestId,x-amz-crc32,Date\r\n"
 )
 PAGES_REFUSED: Final = Answer(
-    403, PLAIN,
+    403,
+    PLAIN,
     b"The node's setting dynamodb_cors_origin names the origin whose web pages may call this port,"
     b" or * for all\n",
-)  # fmt: skip
+)
 NOTHING_HERE: Final = Answer(404, PLAIN, b"DynamoDB's API takes POST requests at /\n")
 
 

@@ -24,9 +24,13 @@ NAMES: Final = tuple(sorted([*MEASURED, *SIMULATED, GROWTH]))
 
 
 def run_experiments(
-    names: Collection[str] = NAMES, seed: int = 1, effort: float = 1.0, nodes: int = USUAL_MOST,
-    regions: int = 1, tell: Callable[[str], None] = lambda _: None,
-) -> Iterator[Section]:  # fmt: skip
+    names: Collection[str] = NAMES,
+    seed: int = 1,
+    effort: float = 1.0,
+    nodes: int = USUAL_MOST,
+    regions: int = 1,
+    tell: Callable[[str], None] = lambda _: None,
+) -> Iterator[Section]:
     """Yield the results of experiments as they come; ``effort`` is their length, 1.0 as usual.
 
     The largest cluster of ``GROWTH`` has so many ``nodes`` in each of its ``regions``. ``tell`` is

@@ -29,10 +29,17 @@ def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
     """Put a load on nodes, half of it reads unless the options say otherwise."""
     given: dict[str, Any] = {"read_share": 0.5, "durability": None, **options}
     load = Load(
-        addresses=addresses, table=DEFAULT_TABLE, keys=KEYS, value_bytes=VALUE_BYTES,
-        distribution="zipfian", connections=CONNECTIONS, pipeline=PIPELINE, processes=1,
-        seconds=max(seconds, LEAST_SECONDS), **given,
-    )  # fmt: skip
+        addresses=addresses,
+        table=DEFAULT_TABLE,
+        keys=KEYS,
+        value_bytes=VALUE_BYTES,
+        distribution="zipfian",
+        connections=CONNECTIONS,
+        pipeline=PIPELINE,
+        processes=1,
+        seconds=max(seconds, LEAST_SECONDS),
+        **given,
+    )
     (measured,) = run_load(load)
     return measured
 
@@ -59,8 +66,9 @@ def evaluate_day(addresses: list[str], effort: float) -> Section:
     values = [value for points in lines.values() for _, value in points]
     picture = draw(
         [Panel("", lines, {"paper, 99.9th percentile": 200.0})],
-        Axis("Hour of the day", [0, 6, 12, 18, 23]), log_axis("Latency in ms", [*values, 200.0]),
-    )  # fmt: skip
+        Axis("Hour of the day", [0, 6, 12, 18, 23]),
+        log_axis("Latency in ms", [*values, 200.0]),
+    )
     return Section(
         "6.1",
         "Latencies over a day",

@@ -112,10 +112,15 @@ def measure(plan: Plan) -> list[dict[str, Any]]:
                 mean([by_shares(members, partitions, Random(draw)) for draw in draws]),
                 by_plan(members, partitions),
             )
-            rows.append({
-                "figure": FIGURE, "members": members, "tokens": members * pieces,
-                "partitions": partitions, **dict(zip(WAYS, even, strict=True)),
-            })  # fmt: skip
+            rows.append(
+                {
+                    "figure": FIGURE,
+                    "members": members,
+                    "tokens": members * pieces,
+                    "partitions": partitions,
+                    **dict(zip(WAYS, even, strict=True)),
+                }
+            )
     return rows
 
 

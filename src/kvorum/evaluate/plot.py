@@ -95,7 +95,7 @@ def draw(panels: Sequence[Panel], x_axis: Axis, y_axis: Axis) -> str:
 
 def _panel(
     panel: Panel, left: int, width: int, x_axis: Axis, y_axis: Axis, is_first: bool
-) -> list[str]:  # fmt: skip
+) -> list[str]:
     parts = [_text(left + width / 2, TOP - 10, panel.title, more=' font-weight="bold"')]
     for tick in y_axis.ticks:
         y = TOP + HEIGHT * (1 - y_axis.place(tick))

@@ -90,9 +90,16 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
     _count_visits(crowd, by_one_node, WARM_SECONDS * effort, seconds)
     crowd.go()
     return Size(
-        nodes, by_owners, by_one_node, robots, efficiency(list(loads.values())), idle,
-        measure_news(crowd), cpu, used / nodes,
-    )  # fmt: skip
+        nodes,
+        by_owners,
+        by_one_node,
+        robots,
+        efficiency(list(loads.values())),
+        idle,
+        measure_news(crowd),
+        cpu,
+        used / nodes,
+    )
 
 
 def _add_visitors(crowd: Crowd, tally: Tally, clients: Sequence[SimulatedShell]) -> None:
@@ -128,9 +135,12 @@ def measure_sizes(
 
 
 def evaluate_growth(
-    seed: int, effort: float, most: int = USUAL_MOST, regions: int = 1,
+    seed: int,
+    effort: float,
+    most: int = USUAL_MOST,
+    regions: int = 1,
     tell: Callable[[str], None] = lambda _: None,
-) -> list[Section]:  # fmt: skip
+) -> list[Section]:
     """Return two sections; if that is interrupted, with the sizes that are done.
 
     ``most`` is the number of nodes in each region of the largest cluster.
@@ -162,10 +172,15 @@ def _latencies_of(sizes: Sequence[Size], title: str) -> Section:
         [_row(size) for size in sizes],
         _picture(sizes),
         (
-            "Nodes", "By owners, mean", "99th percentile", "Any node, mean", "99th percentile",
-            "Robots see several versions", "Efficiency",
+            "Nodes",
+            "By owners, mean",
+            "99th percentile",
+            "Any node, mean",
+            "99th percentile",
+            "Robots see several versions",
+            "Efficiency",
         ),
-    )  # fmt: skip
+    )
 
 
 def _row(size: Size) -> Sequence[str]:
@@ -223,20 +238,31 @@ def _costs_of(sizes: Sequence[Size], title: str) -> Section:
         "nodes or more.",
         [
             (
-                str(size.nodes), milliseconds(size.idle.cpu * 1e6),
-                f"{size.idle.sent_bytes:.0f} bytes", milliseconds(size.request_cpu * 1e6),
-                f"{size.memory / 1e6:.1f} MB", f"{size.idle.connections:.0f}",
-                f"{size.news.death:.1f} s", f"{size.news.join:.2f} s",
+                str(size.nodes),
+                milliseconds(size.idle.cpu * 1e6),
+                f"{size.idle.sent_bytes:.0f} bytes",
+                milliseconds(size.request_cpu * 1e6),
+                f"{size.memory / 1e6:.1f} MB",
+                f"{size.idle.connections:.0f}",
+                f"{size.news.death:.1f} s",
+                f"{size.news.join:.2f} s",
                 f"{size.news.leave:.1f} s",
             )
             for size in sizes
         ],
         _cost_picture(sizes),
         (
-            "Nodes", "Idle, CPU in a second", "Sent in a second", "CPU for a request", "Memory",
-            "Connections", "A death is known to all after", "A join", "A leave",
+            "Nodes",
+            "Idle, CPU in a second",
+            "Sent in a second",
+            "CPU for a request",
+            "Memory",
+            "Connections",
+            "A death is known to all after",
+            "A join",
+            "A leave",
         ),
-    )  # fmt: skip
+    )
 
 
 def _cost_picture(sizes: Sequence[Size]) -> str:

@@ -48,12 +48,18 @@ class Crowd:
         """
         names = tuple([f"r{number}" for number in range(1, regions + 1)]) if regions > 1 else ()
         plan = Plan(
-            seed=seed, members=nodes, n=3,
+            seed=seed,
+            members=nodes,
+            n=3,
             partitions=1 << (PARTITIONS_EACH * nodes // regions - 1).bit_length(),
-            tables=(TablePlan(DEFAULT_TABLE, 2, 2, Durability.ONE),), delay=100, jitter=200,
-            regions=names, distances=tuple([Distance(*two, SEA) for two in combinations(names, 2)]),
-            disk_delay=500, message_cost=message_cost,
-        )  # fmt: skip
+            tables=(TablePlan(DEFAULT_TABLE, 2, 2, Durability.ONE),),
+            delay=100,
+            jitter=200,
+            regions=names,
+            distances=tuple([Distance(*two, SEA) for two in combinations(names, 2)]),
+            disk_delay=500,
+            message_cost=message_cost,
+        )
         self.world = World(plan, Trace(), is_judged=False)
         self.world.start()
         self.world.schedule.run_until(MEETING)
@@ -73,9 +79,12 @@ class Crowd:
             first = self._next_host % max(1, len(near) - GIVEN + 1)
             given = near[first : first + GIVEN]
         shell = SimulatedShell(
-            world, self._next_host, [Address(one.host, one.port) for one in given],
-            self.random.randbytes(8), CLIENT_TIMEOUT,
-        )  # fmt: skip
+            world,
+            self._next_host,
+            [Address(one.host, one.port) for one in given],
+            self.random.randbytes(8),
+            CLIENT_TIMEOUT,
+        )
         self._next_host += 1
         shell.session.routes.only_given = member != 0
         shell.call_session(lambda session: session.start())
@@ -100,9 +109,13 @@ class Visitor:
     __slots__ = ("_at", "_client", "_crowd", "_keys", "_pause", "_request", "_tally")
 
     def __init__(
-        self, crowd: Crowd, client: SimulatedShell, tally: Tally, keys: Sequence[str],
+        self,
+        crowd: Crowd,
+        client: SimulatedShell,
+        tally: Tally,
+        keys: Sequence[str],
         pause_seconds: float,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """The key of each visit is drawn from ``keys``. The pause is exponentially distributed."""
         self._crowd = crowd
         self._client = client

@@ -114,9 +114,16 @@ class GetAfter(GetCoordinator):
     __slots__ = ("began_at", "context", "far", "is_last", "next_at", "pause", "rests")
 
     def __init__(
-        self, core: Core, client: ClientPort, request: int, table: RequestSettings, key: bytes,
-        partition_key: bytes, replicas: ReplicaSet, context: bytes,
-    ) -> None:  # fmt: skip
+        self,
+        core: Core,
+        client: ClientPort,
+        request: int,
+        table: RequestSettings,
+        key: bytes,
+        partition_key: bytes,
+        replicas: ReplicaSet,
+        context: bytes,
+    ) -> None:
         super().__init__(core, client, request, table, key, partition_key, replicas)
         self.context = context
         self.began_at = self.started_at  # of the first round
@@ -129,9 +136,15 @@ class GetAfter(GetCoordinator):
 
     def _anew(self, replicas: ReplicaSet) -> GetCoordinator:
         successor = GetAfter(
-            self.core, self.client, self.request, self.table, self.key, self.partition_key,
-            replicas, self.context,
-        )  # fmt: skip
+            self.core,
+            self.client,
+            self.request,
+            self.table,
+            self.key,
+            self.partition_key,
+            replicas,
+            self.context,
+        )
         successor.began_at = self.began_at
         successor.pause = min(2 * self.pause, PAUSE_MOST)
         successor.next_at = self.env.now + successor.pause
@@ -327,9 +340,15 @@ class After(NodePart):
             raise Overloaded(FULL)
         client.in_flight += 1
         get = GetAfter(
-            core, client, query.request, table, key, partition_key, self._replicas(key),
+            core,
+            client,
+            query.request,
+            table,
+            key,
+            partition_key,
+            self._replicas(key),
             query.context,
-        )  # fmt: skip
+        )
         get.want(query.r, query.sloppy)
         requests.begin_get(get)
         core.look_after_requests()

@@ -243,15 +243,33 @@ class Tracer(NodePart):
         _check(query)
         if query.put:
             frame = put_frame(
-                query.request, 0, query.table_id, query.partition_key, query.sort_key,
-                query.context, query.value, b"", query.client, 1,
-                self._core.handshakes.steady, 1, query.quorum, DEFAULT, DEFAULT, 0,
-            )  # fmt: skip
+                query.request,
+                0,
+                query.table_id,
+                query.partition_key,
+                query.sort_key,
+                query.context,
+                query.value,
+                b"",
+                query.client,
+                1,
+                self._core.handshakes.steady,
+                1,
+                query.quorum,
+                DEFAULT,
+                DEFAULT,
+                0,
+            )
         else:
             frame = get_frame(
-                query.request, 0, query.table_id, query.partition_key, query.sort_key,
-                query.quorum, DEFAULT,
-            )  # fmt: skip
+                query.request,
+                0,
+                query.table_id,
+                query.partition_key,
+                query.sort_key,
+                query.quorum,
+                DEFAULT,
+            )
         self.start_trace(client, query.request, frame[LENGTH_BYTES:])
 
     def on_request(self, client: ClientPort, request: int, payload: bytes) -> None:

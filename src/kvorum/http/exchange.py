@@ -159,9 +159,13 @@ class Exchange(ABC):
             self.output = STATUS_LINES[status] + server.date_line() + fields + ending
         else:
             self.output = b"%b%b%bContent-Length: %d\r\n%b%b" % (
-                STATUS_LINES[status], server.date_line(), fields, len(body), ending,
+                STATUS_LINES[status],
+                server.date_line(),
+                fields,
+                len(body),
+                ending,
                 b"" if self.head_only else body,
-            )  # fmt: skip
+            )
         self.body = b""
         self.done = True
         if not connection.advancing:

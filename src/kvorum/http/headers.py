@@ -8,8 +8,11 @@ from kvorum.http.errors import HttpProblem
 
 # Of curl --data, of text in fetch, of bytes in aiohttp, and of those that name none.
 DEFAULT_TYPES: Final = (
-    b"application/x-www-form-urlencoded", b"text/plain", b"application/octet-stream", b"",
-)  # fmt: skip
+    b"application/x-www-form-urlencoded",
+    b"text/plain",
+    b"application/octet-stream",
+    b"",
+)
 Headers = dict[bytes, bytes]
 # What proxies put into the ETag of an answer that they compress, and leave in a condition. Apache
 # does so unless DeflateAlterETag says otherwise.

@@ -83,12 +83,16 @@ def table_fields(
 ) -> dict[str, Any]:
     """Return the fields of a table; ``name_of`` names a member, ``unknown`` stands for no size."""
     return dict(
-        name=table.name, id=table.table_id.hex(), **table.options, limits=table.limits,
-        conflict=table.conflict, unreached=[*map(name_of, table.unreached)],
+        name=table.name,
+        id=table.table_id.hex(),
+        **table.options,
+        limits=table.limits,
+        conflict=table.conflict,
+        unreached=[*map(name_of, table.unreached)],
         records=unknown if table.records is None else table.records,
         record_bytes=unknown if table.record_bytes is None else table.record_bytes,
         about=table.about,
-    )  # fmt: skip
+    )
 
 
 def schemas_of(*kinds: Any) -> dict[str, Any]:
@@ -112,9 +116,12 @@ def schema_of(kind: Any) -> dict[str, Any]:
 
 
 def operation(
-    name: str, summary: str, answers: Document, parameters: Sequence[Document] = (),
+    name: str,
+    summary: str,
+    answers: Document,
+    parameters: Sequence[Document] = (),
     body: Document | None = None,
-) -> Document:  # fmt: skip
+) -> Document:
     """Return what stands for one method of a path."""
     found: Document = {"operationId": name, "summary": summary, "responses": answers}
     if parameters:

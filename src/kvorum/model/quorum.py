@@ -114,9 +114,16 @@ def put_verdict(
 
 
 def moving_verdict(
-    sets: tuple[int, ...], acked: int, on_disk: int, pending: int, diskless: int, missed: int,
-    sloppy: bool, w: int, disk_needed: int,
-) -> int:  # fmt: skip
+    sets: tuple[int, ...],
+    acked: int,
+    on_disk: int,
+    pending: int,
+    diskless: int,
+    missed: int,
+    sloppy: bool,
+    w: int,
+    disk_needed: int,
+) -> int:
     """Return the verdict on a put while its partition moves: each of the ``sets`` must take it.
 
     ``w`` is counted down to the size of a set. If the table is ``sloppy``, any other node that has

@@ -34,10 +34,11 @@ from kvorum.server.process import RunningNode
 
 # For programs whose address of DynamoDB leads here; their SDKs show the message.
 FOR_DYNAMODB: Final = Answer(
-    400, JSON_FIELDS,
+    400,
+    JSON_FIELDS,
     b'{"__type":"UnknownOperationException","message":"This is the port of kvorum\'s own HTTP API. '
-    b'DynamoDB\'s API has another one: 8000, or what --dynamodb says"}\n',
-)  # fmt: skip
+    b"DynamoDB's API has another one: 8000, or what --dynamodb says\"}\n",
+)
 
 
 class RestApi(HttpServer):

@@ -16,8 +16,11 @@ from kvorum.text_encoding import from_base64url
 
 # No request has two of them.
 SINGLE: Final = (
-    b"x-kvorum-after", b"x-kvorum-context", b"x-kvorum-put-id", b"x-kvorum-trace",
-)  # fmt: skip
+    b"x-kvorum-after",
+    b"x-kvorum-context",
+    b"x-kvorum-put-id",
+    b"x-kvorum-trace",
+)
 # Those that a write must heed. If-Modified-Since and If-Range are for reads (RFC 9110, 13.1).
 CONDITIONS: Final = (b"if-match", b"if-none-match", b"if-unmodified-since")
 # The length of an atomic table's ETag: a context without dots as base64url, in quotes.

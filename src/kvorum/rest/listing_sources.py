@@ -107,9 +107,17 @@ class KeyRecords(Rows):
         if self.position:
             start, end = (start, self.position) if self._reverse else (self.position, end)
         return RangeQuery(
-            0, table, self._key, start, end, self._reverse, min(limit, PAGE_ROWS_MAX),
-            self._values, self._r, self._sloppy,
-        )  # fmt: skip
+            0,
+            table,
+            self._key,
+            start,
+            end,
+            self._reverse,
+            min(limit, PAGE_ROWS_MAX),
+            self._values,
+            self._r,
+            self._sloppy,
+        )
 
     def read_page(self, answer: Control) -> list[Row]:
         assert isinstance(answer, RangeAnswer)

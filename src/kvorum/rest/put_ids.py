@@ -42,16 +42,38 @@ class SentPut:
         return 0 if self._open is None else next(iter(self._open))
 
     def frame(
-        self, number: int, flags: int, table: bytes, key: bytes, sort_key: bytes, context: bytes,
-        value: bytes, content_type: bytes, options: Options,
-    ) -> bytes:  # fmt: skip
+        self,
+        number: int,
+        flags: int,
+        table: bytes,
+        key: bytes,
+        sort_key: bytes,
+        context: bytes,
+        value: bytes,
+        content_type: bytes,
+        options: Options,
+    ) -> bytes:
         """Return the put as a native client would send it."""
         client, counter, first_sent = self.put_id
         return put_frame(
-            number, flags, table, key, sort_key, context, value, content_type, client, counter,
-            first_sent, self.lowest_open, options.w, options.durability, options.sloppy,
-            options.ttl_seconds * 1_000_000, AGAIN if self._open is None else 0,
-        )  # fmt: skip
+            number,
+            flags,
+            table,
+            key,
+            sort_key,
+            context,
+            value,
+            content_type,
+            client,
+            counter,
+            first_sent,
+            self.lowest_open,
+            options.w,
+            options.durability,
+            options.sloppy,
+            options.ttl_seconds * 1_000_000,
+            AGAIN if self._open is None else 0,
+        )
 
     def conclude(self, frame: bytes) -> bytes:
         """End the put with the node's response, and return the response to give to the caller.

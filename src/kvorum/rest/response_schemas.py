@@ -132,9 +132,14 @@ def problem_document(code: str, detail: str, put_id: str = "") -> Problem:
     """Return the document for one of ``KINDS``."""
     kind = KINDS[code]
     return Problem(
-        f"urn:kvorum:problem:{code}", kind.title, kind.status, code, detail, kind.action,
+        f"urn:kvorum:problem:{code}",
+        kind.title,
+        kind.status,
+        code,
+        detail,
+        kind.action,
         put_id or UNSET,
-    )  # fmt: skip
+    )
 
 
 def problem_body(code: str, detail: str, put_id: str = "") -> bytes:

@@ -154,9 +154,14 @@ def answer_get(frame: bytes, names: Names, condition: bytes | None, wants_json: 
     if flags >> RESOLUTION_SHIFT == Resolution.ATOMIC:
         dot = b""  # The context alone names the value.
     return _answer_one(
-        context, dot, frame[type_at:data_at], frame[data_at : data_at + length], clock, readers,
+        context,
+        dot,
+        frame[type_at:data_at],
+        frame[data_at : data_at + length],
+        clock,
+        readers,
         condition,
-    )  # fmt: skip
+    )
 
 
 def _reach_lines(flags: int) -> bytes:
@@ -174,16 +179,23 @@ def _context_line(context: bytes) -> bytes:
 
 
 def _answer_one(
-    context: bytes, dots: bytes, content_type: bytes, value: bytes, clock: int, readers: bytes,
+    context: bytes,
+    dots: bytes,
+    content_type: bytes,
+    value: bytes,
+    clock: int,
+    readers: bytes,
     condition: bytes | None,
-) -> Answer:  # fmt: skip
+) -> Answer:
     etag = etag_of(context, dots)
     # What was stored by another port may hold anything; here it would end the header line.
     shown = content_type if content_type and is_plain(content_type) else OCTETS
     if condition is not None and etag_matches(condition, etag):
         fields = b"ETag: %b\r\nCache-Control: no-cache\r\n%b%b" % (
-            etag, _context_line(context), readers,
-        )  # fmt: skip
+            etag,
+            _context_line(context),
+            readers,
+        )
         if worth_packing(b"Content-Type: " + shown, len(value)):
             fields += b"Vary: Accept-Encoding\r\n"  # As the answer with the value has it.
         return Answer(304, fields)
@@ -215,7 +227,7 @@ def _answer_none(known: bool, fallback_read: bool, context: bytes, readers: byte
 
 def _answer_several(
     frame: bytes, condition: bytes | None, wants_json: bool, readers: bytes, context: bytes
-) -> Answer:  # fmt: skip
+) -> Answer:
     found = decode_found(frame[LENGTH_BYTES:])
     siblings = found.siblings
     if not found.values:
@@ -232,17 +244,23 @@ def _answer_several(
     etag = etag_of(context, dots)
     if wants_json:
         document = Siblings(
-            [sibling_document(each) for each in siblings], to_base64url(context).decode(),
-            etag.decode(), MERGE,
-        )  # fmt: skip
+            [sibling_document(each) for each in siblings],
+            to_base64url(context).decode(),
+            etag.decode(),
+            MERGE,
+        )
         content_type = JSON
         body = msgspec.json.encode(document) + b"\n"
     else:
         boundary, body = multipart(siblings)
         content_type = b'multipart/mixed; boundary="%b"' % boundary
     fields = b"Content-Type: %b\r\nETag: %b\r\nVary: Accept\r\n%b%b%b" % (
-        content_type, etag, _context_line(context), readers, VALUE_TAIL,
-    )  # fmt: skip
+        content_type,
+        etag,
+        _context_line(context),
+        readers,
+        VALUE_TAIL,
+    )
     return Answer(300, fields, body, compressible=True)
 
 
@@ -258,9 +276,14 @@ def _answer_elements(
     siblings = found.siblings
     body = msgspec.json.encode(document_of(found)) + b"\n"
     return _answer_one(
-        context, b"".join([each.dot for each in siblings]), JSON, body,
-        max(each.clock for each in siblings), readers, condition,
-    )  # fmt: skip
+        context,
+        b"".join([each.dot for each in siblings]),
+        JSON,
+        body,
+        max(each.clock for each in siblings),
+        readers,
+        condition,
+    )
 
 
 def sibling_document(sibling: Sibling) -> response_schemas.Sibling:

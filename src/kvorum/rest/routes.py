@@ -162,9 +162,13 @@ def _problems(*codes: str) -> Document:
 
 
 def _described(
-    name: str, summary: str, answers: Document, codes: tuple[str, ...] = (),
-    parameters: Sequence[Document] = (), body: Document | None = None,
-) -> Document:  # fmt: skip
+    name: str,
+    summary: str,
+    answers: Document,
+    codes: tuple[str, ...] = (),
+    parameters: Sequence[Document] = (),
+    body: Document | None = None,
+) -> Document:
     answers = answers | _problems("bad_query", *codes)
     return operation(name, summary, answers, parameters, body)
 
@@ -186,9 +190,10 @@ _READ_HEADERS: Final[Document] = {
 }  # fmt: skip
 _STEPS: Final[Document] = {
     "X-Kvorum-Trace": {
-        "description": "a step of a traced request", "schema": {"type": "string"},
+        "description": "a step of a traced request",
+        "schema": {"type": "string"},
     },
-}  # fmt: skip
+}
 _ETAG: Final[Document] = {"ETag": {"required": True, "schema": {"type": "string"}}}
 _WRITE_HEADERS: Final[Document] = {
     "X-Kvorum-Context": {"required": True, "schema": schema_of(Context)},
@@ -204,15 +209,22 @@ _FOUND: Final[Document] = {
     status: {"description": text, "headers": _READ_HEADERS | _STEPS | _ETAG} | content
     for status, text, content in (
         ("200", "the value", {"content": {"*/*": {"schema": {}}}}),
-        ("300", "siblings", {"content": {
-            "multipart/mixed": {"schema": {}}, "application/json": {"schema": schema_of(Siblings)},
-        }}),
+        (
+            "300",
+            "siblings",
+            {
+                "content": {
+                    "multipart/mixed": {"schema": {}},
+                    "application/json": {"schema": schema_of(Siblings)},
+                }
+            },
+        ),
         ("304", "unchanged", {}),
     )
-}  # fmt: skip
+}
 _STORED: Final[Document] = {
     "204": {"description": "written", "headers": _WRITE_HEADERS | _STEPS},
-}  # fmt: skip
+}
 _READ_CODES: Final = (
     "bad_path", "bad_request", "bad_context", "not_found", "deleted", "unknown_table", "too_large",
     "quorum_not_met", "timed_out", "conditional_write", "throttled",
@@ -250,12 +262,16 @@ _LISTED: Final = (
 )  # fmt: skip
 _WAITED: Final = (
     query(
-        "wait", {"type": "integer", "minimum": 0, "maximum": WAIT_SECONDS_MAX},
+        "wait",
+        {"type": "integer", "minimum": 0, "maximum": WAIT_SECONDS_MAX},
         "seconds to wait for a change; without it the answer comes now",
     ),
-    _header("Last-Event-ID", schema_of(str), "the last id that was received; without it the "
-            "changes from now on"),
-)  # fmt: skip
+    _header(
+        "Last-Event-ID",
+        schema_of(str),
+        "the last id that was received; without it the changes from now on",
+    ),
+)
 _WHICH: Final = query(
     "id", {"type": "string", "pattern": "^[0-9a-fA-F]{16}$"}, "which, where two have the name"
 )
@@ -412,9 +428,10 @@ def openapi(config: NodeConfig) -> Document:
     key["put"] = key["put"] | {"requestBody": _VALUE | {"description": text}}
     responses = key["get"]["responses"]
     key["head"] = key["get"] | {
-        "operationId": "head", "summary": "Read a key without its value",
+        "operationId": "head",
+        "summary": "Read a key without its value",
         "responses": responses | {status: _without_content(responses[status]) for status in _FOUND},
-    }  # fmt: skip
+    }
     key["parameters"] = [_TABLE, _path("key", config.partition_key_bytes_max)]
     sort_key = _path("sort_key", config.sort_key_bytes_max)
     paths[KEY + "/{sort_key}"] = {
@@ -458,8 +475,10 @@ def _schemas() -> Document:
     wish = schemas["Table"]["properties"]
     settings = {name: wish[name] for name in (*OPTION_TYPES, "limits")}
     schemas["TableWish"] = {
-        "type": "object", "properties": settings, "additionalProperties": False,
-    }  # fmt: skip
+        "type": "object",
+        "properties": settings,
+        "additionalProperties": False,
+    }
     changes = {name: settings[name] for name in settings if name != "resolution"}
     schemas["TableChange"] = schemas["TableWish"] | {"properties": changes}
     return schemas

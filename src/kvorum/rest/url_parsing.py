@@ -53,9 +53,13 @@ class Head:
     )  # fmt: skip
 
     def __init__(
-        self, route: str, table: bytes = b"", key: bytes = b"", sort_key: bytes = b"",
+        self,
+        route: str,
+        table: bytes = b"",
+        key: bytes = b"",
+        sort_key: bytes = b"",
         query: bytes = b"",
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.route = route
         self.table = table
         self.key = key

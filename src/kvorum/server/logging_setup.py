@@ -172,6 +172,9 @@ class _LibraryLines(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         structlog.get_logger("kvorum").log(
-            record.levelno, "library", logger=record.name, text=record.getMessage(),
+            record.levelno,
+            "library",
+            logger=record.name,
+            text=record.getMessage(),
             exc_info=record.exc_info,
-        )  # fmt: skip
+        )

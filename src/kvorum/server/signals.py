@@ -70,9 +70,11 @@ class Signals:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None,
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
         trace: TracebackType | None,
-    ) -> bool:  # fmt: skip
+    ) -> bool:
         for number, handler in self._before.items():
             signal.signal(number, handler)
         return kind is StoppedEarly  # Before it has begun anything, a node has nothing to say.

@@ -19,9 +19,10 @@ from kvorum.sessions import Saved, SessionTable, is_valid_key
 
 _tagged: Final = TaggedJSONSerializer()  # for all that Flask's own sessions take
 VALUES: Final = Codec[Any](
-    lambda value: _tagged.dumps(value).encode(), lambda data: _tagged.loads(data.decode()),
+    lambda value: _tagged.dumps(value).encode(),
+    lambda data: _tagged.loads(data.decode()),
     JSON.content_type,
-)  # fmt: skip
+)
 UNSAVED_MAX: Final = 60  # seconds of use that need not prolong a session
 # After a failure, requests that do not use their session leave the cluster alone for this long.
 REFRESH_PAUSE_SECONDS: Final = 30

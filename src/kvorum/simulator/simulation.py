@@ -64,11 +64,15 @@ def _members_of(plan: Plan) -> tuple[Member, ...]:
     """Return the members with which the cluster begins."""
     return tuple(
         Member(
-            number + 1, NAMES[number], HOSTS[NAMES[number]], 7401, plan.zone_of(number + 1),
+            number + 1,
+            NAMES[number],
+            HOSTS[NAMES[number]],
+            7401,
+            plan.zone_of(number + 1),
             region=plan.region_of(number + 1),
         )
         for number in range(plan.members)
-    )  # fmt: skip
+    )
 
 
 class World:
@@ -96,9 +100,14 @@ class World:
         members = _members_of(plan)
         default = plan.tables[0]
         self.founding = make_topology(
-            members, plan.n, plan.partitions, self.schedule.random_for("topology").randbytes(24),
-            default.r, default.w, default.durability,
-        )  # fmt: skip
+            members,
+            plan.n,
+            plan.partitions,
+            self.schedule.random_for("topology").randbytes(24),
+            default.r,
+            default.w,
+            default.durability,
+        )
         self.ring = Ring(self.founding)  # under the newest topology that any node has
         self.far_rings = self._make_far_rings()  # the same for each region but the first
         self.history = History(self)

@@ -20,9 +20,12 @@ Outcome = TypeVar("Outcome")
 
 
 def share_out(
-    work: Callable[[int], Outcome], tasks: Iterable[int], processes: int, what: str,
+    work: Callable[[int], Outcome],
+    tasks: Iterable[int],
+    processes: int,
+    what: str,
     fresh: bool = False,
-) -> Generator[Outcome, None, None]:  # fmt: skip
+) -> Generator[Outcome, None, None]:
     """Yield ``work(task)`` of each task as it ends; closing the generator ends the processes.
 
     ``what`` names a task for people, as ``"seed {}"``. A fork beside threads may copy a lock that

@@ -72,9 +72,12 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
 def started_again(identity: Identity, name: str, nonce: bytes) -> Identity:
     """Return the identity of a directory for its next start."""
     return msgspec.structs.replace(
-        identity, name=name, start_count=identity.start_count + 1, nonce=nonce.hex(),
+        identity,
+        name=name,
+        start_count=identity.start_count + 1,
+        nonce=nonce.hex(),
         earlier=(*identity.earlier, identity.nonce)[-EARLIER_MAX:],
-    )  # fmt: skip
+    )
 
 
 class CleanStop(msgspec.Struct, frozen=True):

@@ -18,13 +18,17 @@ LINES_SHOWN: Final = 40  # of what has happened before a test failed
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.getgroup("kvorum").addoption(
-        "--kvorum-seed", type=int, default=1, metavar="N",
+        "--kvorum-seed",
+        type=int,
+        default=1,
+        metavar="N",
         help="what decides all chances in simulated clusters (default: 1)",
-    )  # fmt: skip
+    )
     parser.getgroup("kvorum").addoption(
-        "--kvorum-trace", action="store_true",
+        "--kvorum-trace",
+        action="store_true",
         help="show also what the nodes of a simulated cluster did when its test failed",
-    )  # fmt: skip
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -22,12 +22,21 @@ C = TypeVar("C", bound=LocalCluster)
 
 @contextmanager
 def running(
-    kind: type[C], nodes: int, engine: str, *, n: int = DEFAULT_N, partitions: int = 64,
-    durability: Durability | None = None, options: Sequence[str] = (),
-    config: Mapping[str, int] | None = None, admin: bool = False, http: bool = False,
+    kind: type[C],
+    nodes: int,
+    engine: str,
+    *,
+    n: int = DEFAULT_N,
+    partitions: int = 64,
+    durability: Durability | None = None,
+    options: Sequence[str] = (),
+    config: Mapping[str, int] | None = None,
+    admin: bool = False,
+    http: bool = False,
     dynamodb: bool = False,
-    secure: str = "", prepare: Callable[[C], None] | None = None,
-) -> Iterator[C]:  # fmt: skip
+    secure: str = "",
+    prepare: Callable[[C], None] | None = None,
+) -> Iterator[C]:
     """A cluster of node processes that is ready, in a folder that goes, on ports that are free.
 
     ``config`` sets what ``NodeConfig`` has, the same on every node. With ``admin`` each node has an
@@ -110,9 +119,11 @@ class Processes:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None,
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
         trace: TracebackType | None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         if self._nodes_before is None:
             del os.environ[NODES_VARIABLE]
         else:

@@ -221,9 +221,13 @@ class Link:
     )  # fmt: skip
 
     def __init__(
-        self, peer: int, dirty: list["Link"], in_use: dict[int, None], batch_bytes_max: int,
+        self,
+        peer: int,
+        dirty: list["Link"],
+        in_use: dict[int, None],
+        batch_bytes_max: int,
         queue_bytes_max: int,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.peer = peer
         self.batch_bytes_max = batch_bytes_max
         self.queue_bytes_max = queue_bytes_max
@@ -288,9 +292,14 @@ class Link:
     def rests(self) -> bool:
         """Whether there is nothing to look after."""
         return not (
-            self.in_flight or self._handlers or self._unsent or self.again or self.awaiting
-            or self.turned_away or self.ahead
-        )  # fmt: skip
+            self.in_flight
+            or self._handlers
+            or self._unsent
+            or self.again
+            or self.awaiting
+            or self.turned_away
+            or self.ahead
+        )
 
     def hangs(self, now: int) -> bool:
         """Return whether the peer is silent for so long that another connection may be better."""

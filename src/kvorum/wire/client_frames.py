@@ -121,20 +121,53 @@ REQUEST_NUMBER_OFFSET: Final = 4  # in every request and answer
 
 
 def put_frame(
-    request: int, flags: int, table: bytes, partition_key: bytes, sort_key: bytes,
-    context: bytes, value: bytes, content_type: bytes, client: bytes, counter: int,
-    first_sent: int, lowest_open: int, w: int, durability: int, sloppy: int, ttl: int,
+    request: int,
+    flags: int,
+    table: bytes,
+    partition_key: bytes,
+    sort_key: bytes,
+    context: bytes,
+    value: bytes,
+    content_type: bytes,
+    client: bytes,
+    counter: int,
+    first_sent: int,
+    lowest_open: int,
+    w: int,
+    durability: int,
+    sloppy: int,
+    ttl: int,
     again: int = 0,
-) -> bytes:  # fmt: skip
+) -> bytes:
     """Return the frame of a put or delete. ``first_sent`` and ``ttl`` are in microseconds."""
     length = (
-        PUT_HEAD_BYTES + len(partition_key) + len(sort_key) + len(context) + len(content_type)
+        PUT_HEAD_BYTES
+        + len(partition_key)
+        + len(sort_key)
+        + len(context)
+        + len(content_type)
         + len(value)
-    )  # fmt: skip
+    )
     head = _pack_put(
-        length, PUT, flags, len(partition_key), request, w, durability, sloppy, len(content_type),
-        len(sort_key), again, len(context), table, client, counter, first_sent, lowest_open, ttl,
-    )  # fmt: skip
+        length,
+        PUT,
+        flags,
+        len(partition_key),
+        request,
+        w,
+        durability,
+        sloppy,
+        len(content_type),
+        len(sort_key),
+        again,
+        len(context),
+        table,
+        client,
+        counter,
+        first_sent,
+        lowest_open,
+        ttl,
+    )
     return b"".join((head, partition_key, sort_key, context, content_type, value))
 
 
@@ -222,14 +255,26 @@ class PutRequest:
 
 
 def get_frame(
-    request: int, flags: int, table: bytes, partition_key: bytes, sort_key: bytes, r: int,
+    request: int,
+    flags: int,
+    table: bytes,
+    partition_key: bytes,
+    sort_key: bytes,
+    r: int,
     sloppy: int,
-) -> bytes:  # fmt: skip
+) -> bytes:
     """Return the frame of a get."""
     head = _pack_get(
-        GET_HEAD_BYTES + len(partition_key) + len(sort_key), GET, flags, len(partition_key),
-        request, r, sloppy, len(sort_key), table,
-    )  # fmt: skip
+        GET_HEAD_BYTES + len(partition_key) + len(sort_key),
+        GET,
+        flags,
+        len(partition_key),
+        request,
+        r,
+        sloppy,
+        len(sort_key),
+        table,
+    )
     return b"".join((head, partition_key, sort_key))
 
 
@@ -255,9 +300,16 @@ def put_ok_frame(
 
 
 def _answer(
-    size: int, kind: int, second: int, count: int, request: int, coordinator: int, third: int,
-    replicas: bytes, context: bytes,
-) -> BytesWriter:  # fmt: skip
+    size: int,
+    kind: int,
+    second: int,
+    count: int,
+    request: int,
+    coordinator: int,
+    third: int,
+    replicas: bytes,
+    context: bytes,
+) -> BytesWriter:
     """Return the frame of ``size`` bytes as far as puts and gets are answered alike."""
     made = BytesWriter()
     write_i32_le(made, size)
@@ -269,15 +321,27 @@ def _answer(
 
 
 def get_ok_frame(
-    request: int, flags: int, coordinator: int, replicas: bytes, context: bytes,
-    value_count: int, values: bytes,
-) -> bytes:  # fmt: skip
+    request: int,
+    flags: int,
+    coordinator: int,
+    replicas: bytes,
+    context: bytes,
+    value_count: int,
+    values: bytes,
+) -> bytes:
     """Return the answer to a get. ``replicas`` are u16 each, ``values`` encoded as in a record."""
     size = GET_OK_HEAD_BYTES + len(replicas) + len(context) + len(values)
     made = _answer(
-        size, GET_OK, flags, value_count, request, coordinator, len(replicas) >> 1, replicas,
+        size,
+        GET_OK,
+        flags,
+        value_count,
+        request,
+        coordinator,
+        len(replicas) >> 1,
+        replicas,
         context,
-    )  # fmt: skip
+    )
     made.write(values)
     return made.getvalue()
 

@@ -280,14 +280,19 @@ class LargeCluster:
     def answer(self, path: str) -> Any:
         if path == "/api/about":
             return {
-                "node": "node-1", "software": "kvorum 1", "counters": MEANINGS,
+                "node": "node-1",
+                "software": "kvorum 1",
+                "counters": MEANINGS,
                 "duration_bounds_us": DURATION_BOUNDS,
-            }  # fmt: skip
+            }
         if path == "/api/topology":
             return {
-                "cluster": "00" * 8, "epoch": 1, "n": 3, "members": self.members,
+                "cluster": "00" * 8,
+                "epoch": 1,
+                "n": 3,
+                "members": self.members,
                 "partitions": self.partitions,
-            }  # fmt: skip
+            }
         if path == "/api/overview":
             self.asked += 1
             nodes = {
@@ -298,15 +303,21 @@ class LargeCluster:
                 for name in list(nodes)[1:]
             }
             return {
-                "at_us": self.asked * 1_000_000, "topology_epoch": 1, "nodes": nodes,
+                "at_us": self.asked * 1_000_000,
+                "topology_epoch": 1,
+                "nodes": nodes,
                 "margin": {"text": "Reads and writes go on.", "lacking": 0},
-                "regions": [], "regions_text": "",
+                "regions": [],
+                "regions_text": "",
                 "moves": {
-                    "joining": ["node-9"], "leaving": [], "coming": 31, "kept": 0,
+                    "joining": ["node-9"],
+                    "leaving": [],
+                    "coming": 31,
+                    "kept": 0,
                     "text": "node-9 joins; 3 of 31 copies have moved, a few seconds left",
                 },
                 "believes": believes,
-            }  # fmt: skip
+            }
         if path == "/api/repairs":
             return self._repairs()
         if path == "/api/history":
@@ -330,37 +341,56 @@ class LargeCluster:
         to_do = {name: dict.fromkeys(TO_DO, self.dice.randrange(9)) for name in names}
         work = {kind: dict.fromkeys(counters, self.asked * 7) for kind, counters in WORK.items()}
         return {
-            "hints": 900, "hints_oldest_us": 10**9, "owed": owed, "owed_left_out": 9800,
-            "differ": [{"node": name, "peer": "node-1"} for name in names], "differ_left_out": 5,
-            "to_do": to_do, "work": work,
-        }  # fmt: skip
+            "hints": 900,
+            "hints_oldest_us": 10**9,
+            "owed": owed,
+            "owed_left_out": 9800,
+            "differ": [{"node": name, "peer": "node-1"} for name in names],
+            "differ_left_out": 5,
+            "to_do": to_do,
+            "work": work,
+        }
 
     def _node(self, name: str) -> dict[str, Any]:
         if self.dice.random() < 0.05:
             return {
-                "answers": False, "state": "no answer", "problems": ["Connection refused"],
+                "answers": False,
+                "state": "no answer",
+                "problems": ["Connection refused"],
                 "command": f"kvorum serve --name {name} --data /var/lib/kvorum/{name}",
-            }  # fmt: skip
+            }
         counts = self.durations[name]
         for bucket in range(len(counts)):
             counts[bucket] += self.dice.randrange(100)
         faults = ["gets no answers from node-7"] * (self.asked % 2)
         return {
-            "answers": True, "state": "has trouble" if faults else "up",
-            "problems": faults, "faults": faults, "records": 9**7,
-            "used_bytes": 9**9, "disk_free_bytes": 9**11, "memory_bytes": 9**8,
+            "answers": True,
+            "state": "has trouble" if faults else "up",
+            "problems": faults,
+            "faults": faults,
+            "records": 9**7,
+            "used_bytes": 9**9,
+            "disk_free_bytes": 9**11,
+            "memory_bytes": 9**8,
             "partitions_behind": self.asked % 3,
-            "writable": True, "engine": "lmdb", "volatile": False, "software": "kvorum 1",
-            "uptime_us": self.asked * 1_000_000, "start_count": 1, "partitions_owned": 31,
-            "in_flight": self.dice.randrange(99), "overlay_bytes": self.dice.randrange(1 << 24),
-            "queued_bytes": self.dice.randrange(1 << 20), "clock_offset_us": 30,
+            "writable": True,
+            "engine": "lmdb",
+            "volatile": False,
+            "software": "kvorum 1",
+            "uptime_us": self.asked * 1_000_000,
+            "start_count": 1,
+            "partitions_owned": 31,
+            "in_flight": self.dice.randrange(99),
+            "overlay_bytes": self.dice.randrange(1 << 24),
+            "queued_bytes": self.dice.randrange(1 << 20),
+            "clock_offset_us": 30,
             "counters": dict.fromkeys(MEANINGS, self.asked * 7),
             "operations": [
                 [table, operation, self.asked, 0, counts]
                 for table in ("default", "carts", "sessions", "profiles")
                 for operation in ("get", "put", "delete")
             ],
-        }  # fmt: skip
+        }
 
 
 @contextmanager

@@ -190,13 +190,15 @@ def test_sets_and_counters_are_edited_by_what_differs(cluster: RunningCluster) -
         tags |= {1, "vip"}
         views.add(4)
         for table, key, before, after in (
-            ("tags", "alice", [1, "vip"], [True, "vip"]), ("views", "home", 4, 7),
-        ):  # fmt: skip
+            ("tags", "alice", [1, "vip"], [True, "vip"]),
+            ("views", "home", 4, 7),
+        ):
             body = {"table": table, "key": key, "before": before, "after": after}
             request = Request(
-                f"http://{cluster.processes['a'].admin}/api/elements", json.dumps(body).encode(),
+                f"http://{cluster.processes['a'].admin}/api/elements",
+                json.dumps(body).encode(),
                 {"Content-Type": "application/json"},
-            )  # fmt: skip
+            )
             with urlopen(request) as answer:
                 assert answer.status == 200
         assert json.dumps(sorted(tags.read(), key=str)) == '[true, "vip"]'

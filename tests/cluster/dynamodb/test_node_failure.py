@@ -21,10 +21,12 @@ SOLD_EACH = 5  # rounds
 def at(cluster: RunningCluster, name: str) -> dict[str, Any]:
     """Return what boto3 is told to talk to one node."""
     return {
-        "endpoint_url": f"http://{cluster.processes[name].dynamodb}", "region_name": "eu-west-1",
-        "aws_access_key_id": "any", "aws_secret_access_key": "any",
+        "endpoint_url": f"http://{cluster.processes[name].dynamodb}",
+        "region_name": "eu-west-1",
+        "aws_access_key_id": "any",
+        "aws_secret_access_key": "any",
         "config": Config(retries={"max_attempts": 10}, connect_timeout=10, read_timeout=30),
-    }  # fmt: skip
+    }
 
 
 def shop(cluster: RunningCluster, shopper: int) -> None:
@@ -36,9 +38,10 @@ def shop(cluster: RunningCluster, shopper: int) -> None:
             Item=key | {"state": "new"}, ConditionExpression="attribute_not_exists(shopper)"
         )
         orders.update_item(
-            Key={"shopper": "all", "number": 0}, UpdateExpression="ADD visits :one",
+            Key={"shopper": "all", "number": 0},
+            UpdateExpression="ADD visits :one",
             ExpressionAttributeValues={":one": 1},
-        )  # fmt: skip
+        )
         assert orders.get_item(Key=key)["Item"]["state"] == "new"
         if number % SOLD_EACH == 0:
             sell(orders, 1000 * shopper + number)
@@ -48,9 +51,11 @@ def shop(cluster: RunningCluster, shopper: int) -> None:
 def sell(orders: Any, receipt: int) -> None:
     """Take one from the stock, and write a receipt: both or none."""
     take = {
-        "TableName": "orders", "Key": {"shopper": "stock", "number": 0},
-        "UpdateExpression": "ADD pieces :less", "ExpressionAttributeValues": {":less": -1},
-    }  # fmt: skip
+        "TableName": "orders",
+        "Key": {"shopper": "stock", "number": 0},
+        "UpdateExpression": "ADD pieces :less",
+        "ExpressionAttributeValues": {":less": -1},
+    }
     put = {"TableName": "orders", "Item": {"shopper": "receipts", "number": receipt}}
     client = orders.meta.client
     while True:  # Programs try again themselves when they meet each other.

@@ -80,9 +80,7 @@ AFTERWARDS_SECONDS = 1.0  # for one update
 WARM = {f"warm-{number}": b"v" * 1000 for number in range(2000)}
 _numbers = count(1)
 ABSENT = "d"  # a member of the topology that does not run; the fuzzer takes its place
-CONFIG = {
-    "reconnect_last_ms": 200, "http_request_timeout_ms": 1_000, "http_idle_timeout_ms": 5_000
-}  # fmt: skip
+CONFIG = {"reconnect_last_ms": 200, "http_request_timeout_ms": 1_000, "http_idle_timeout_ms": 5_000}
 
 ALLOWED = {
     100, 200, 201, 204, 300, 304, 400, 403, 404, 405, 408, 409, 411, 413, 414, 415, 417, 421, 431,

@@ -42,9 +42,14 @@ def standing_node(
 
 
 def ask(
-    port: AdminPort, target: str, *, method: str = "GET", headers: dict[str, str] | None = None,
-    body: bytes = b"", version: str = "1.1",
-) -> Answer:  # fmt: skip
+    port: AdminPort,
+    target: str,
+    *,
+    method: str = "GET",
+    headers: dict[str, str] | None = None,
+    body: bytes = b"",
+    version: str = "1.1",
+) -> Answer:
     """One request; ``headers`` are over a ``Host`` of ``127.0.0.1:7490``, unless it is empty."""
     given = {"host": "127.0.0.1:7490", **(headers or {})}
     if body:

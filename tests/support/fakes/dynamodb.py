@@ -56,9 +56,12 @@ def table(name: str, key: str, others: str = "", **options: Any) -> dict[str, An
     """Return the wish for a table whose items have this key; ``others`` are keys of indexes."""
     names = [each["AttributeName"] for each in defined(key)]
     return {
-        "TableName": name, "KeySchema": keys(*names), "BillingMode": "PAY_PER_REQUEST",
-        "AttributeDefinitions": defined(f"{key} {others}"), **options,
-    }  # fmt: skip
+        "TableName": name,
+        "KeySchema": keys(*names),
+        "BillingMode": "PAY_PER_REQUEST",
+        "AttributeDefinitions": defined(f"{key} {others}"),
+        **options,
+    }
 
 
 def refusal(
@@ -195,10 +198,13 @@ class DynamoNode(HttpNode):
         """
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         client = boto3.client(
-            service, endpoint_url="http://localhost:1", region_name="eu-west-1",
-            aws_access_key_id="key", aws_secret_access_key="secret",
+            service,
+            endpoint_url="http://localhost:1",
+            region_name="eu-west-1",
+            aws_access_key_id="key",
+            aws_secret_access_key="secret",
             config=Config(parameter_validation=checked, retries={"max_attempts": 0}),
-        )  # fmt: skip
+        )
         client.meta.events.register("before-send", self._on_send)
         return client
 

@@ -11,9 +11,14 @@ class Keeper(OneNode):
     """Member 1 of four, and hints that it keeps for member 2; ``hinted`` are their keys."""
 
     def __init__(
-        self, hints: int = 1, record: bytes = BOOK, w: int = 1, disks: int = 0, n: int = 3,
+        self,
+        hints: int = 1,
+        record: bytes = BOOK,
+        w: int = 1,
+        disks: int = 0,
+        n: int = 3,
         config: NodeConfig | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(count=4, n=n, config=config)
         self.connect(3, 4)
         self.hinted = self.owned_keys(hints, owned=False)

@@ -87,12 +87,20 @@ class OneMember:
         self.documents = SomeDocuments()
         self.members = Members(ids[1:], self.env.now)
         core: Any = SimpleNamespace(
-            members=self.members, rumours=Rumours(self.members, self.config.gossip_bytes_max),
+            members=self.members,
+            rumours=Rumours(self.members, self.config.gossip_bytes_max),
             abilities=Abilities(self.env),
-            env=self.env, others=ids[1:], me=1, timers=self.timers, config=self.config,
-            following=self.documents, tables=self.documents, handshakes=self.documents,
-            clocks=SimpleNamespace(learn=lambda *_: None), ring=Ring(some_topology(members)),
-        )  # fmt: skip
+            env=self.env,
+            others=ids[1:],
+            me=1,
+            timers=self.timers,
+            config=self.config,
+            following=self.documents,
+            tables=self.documents,
+            handshakes=self.documents,
+            clocks=SimpleNamespace(learn=lambda *_: None),
+            ring=Ring(some_topology(members)),
+        )
         self.membership = core.membership = Membership(core)
         self.detector = self.membership.detector
         self.gossip = self.membership.gossip

@@ -202,9 +202,11 @@ class RecordingEnvironment(Environment):
 
 
 def core_on(
-    store: Store | None = None, env: RecordingEnvironment | None = None,
-    config: NodeConfig | None = None, ring: Ring | None = None,
-) -> Core:  # fmt: skip
+    store: Store | None = None,
+    env: RecordingEnvironment | None = None,
+    config: NodeConfig | None = None,
+    ring: Ring | None = None,
+) -> Core:
     """Member 1 without any component, for tests of one of them."""
     config = config or NodeConfig()
     env = env or RecordingEnvironment(1, (1,), config, iter(()))
@@ -306,9 +308,15 @@ class OneNode:
     """
 
     def __init__(
-        self, me: int = 1, count: int = 3, n: int = 3, durable: bool = True,
-        config: NodeConfig | None = None, topology: Topology | None = None, adopts: bool = True,
-    ) -> None:  # fmt: skip
+        self,
+        me: int = 1,
+        count: int = 3,
+        n: int = 3,
+        durable: bool = True,
+        config: NodeConfig | None = None,
+        topology: Topology | None = None,
+        adopts: bool = True,
+    ) -> None:
         self.me = me
         self._adopts = adopts
         self.config = config or NodeConfig()
@@ -341,9 +349,13 @@ class OneNode:
         member = self.ring.member(self.me)
         assert member is not None
         return open_store(
-            self.disk, self.engine, cluster_id=self.ring.cluster_id, member_id=self.me,
-            member_name=member.name, draw=self.env.draw,
-        )  # fmt: skip
+            self.disk,
+            self.engine,
+            cluster_id=self.ring.cluster_id,
+            member_id=self.me,
+            member_name=member.name,
+            draw=self.env.draw,
+        )
 
     def restart(self, clean: bool = True) -> "OneNode":
         """Stop and start on the same disk; unless cleanly, as after a crash of the process."""
@@ -385,30 +397,61 @@ class OneNode:
     # Requests.
 
     def put(
-        self, key: bytes = b"alice", value: bytes = b"book", context: bytes = b"", w: int = 0,
-        durability: int = DEFAULT, flags: int = 0, counter: int = 0, ttl: int = 0,
-        table: bytes = DEFAULT_TABLE_ID, sort_key: bytes = b"", content_type: bytes = b"",
-        age: int = 0, lowest_open: int = 0, client: RecordingPort | None = None,
-        client_id: bytes = CLIENT_ID, sloppy: int = 1,
-    ) -> int:  # fmt: skip
+        self,
+        key: bytes = b"alice",
+        value: bytes = b"book",
+        context: bytes = b"",
+        w: int = 0,
+        durability: int = DEFAULT,
+        flags: int = 0,
+        counter: int = 0,
+        ttl: int = 0,
+        table: bytes = DEFAULT_TABLE_ID,
+        sort_key: bytes = b"",
+        content_type: bytes = b"",
+        age: int = 0,
+        lowest_open: int = 0,
+        client: RecordingPort | None = None,
+        client_id: bytes = CLIENT_ID,
+        sloppy: int = 1,
+    ) -> int:
         """Hand in a put; its request number. A counter of 0 takes the next one."""
         self._request += 1
         if not counter:
             self._counter += 1
             counter = self._counter
         frame = put_frame(
-            self._request, flags, table, key, sort_key, context, value, content_type,
-            client_id, counter, self.node.handshakes.steady - age, lowest_open, w, durability,
-            sloppy, ttl,
-        )  # fmt: skip
+            self._request,
+            flags,
+            table,
+            key,
+            sort_key,
+            context,
+            value,
+            content_type,
+            client_id,
+            counter,
+            self.node.handshakes.steady - age,
+            lowest_open,
+            w,
+            durability,
+            sloppy,
+            ttl,
+        )
         self.node.on_client(client or self.client, frame[LENGTH_BYTES:])
         self._dial()
         return self._request
 
     def get(
-        self, key: bytes = b"alice", r: int = 0, flags: int = 0, sort_key: bytes = b"",
-        table: bytes = DEFAULT_TABLE_ID, client: RecordingPort | None = None, sloppy: int = 1,
-    ) -> int:  # fmt: skip
+        self,
+        key: bytes = b"alice",
+        r: int = 0,
+        flags: int = 0,
+        sort_key: bytes = b"",
+        table: bytes = DEFAULT_TABLE_ID,
+        client: RecordingPort | None = None,
+        sloppy: int = 1,
+    ) -> int:
         self._request += 1
         frame = get_frame(self._request, flags, table, key, sort_key, r, sloppy)
         self.node.on_client(client or self.client, frame[LENGTH_BYTES:])

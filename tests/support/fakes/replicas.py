@@ -79,15 +79,37 @@ class OneStore:
 
 
 def mint(
-    minter: Minter, key: bytes, partition_key: bytes, table: TableSettings, context: bytes,
-    tombstone: bool, ttl: int, put_id: bytes, content_type: bytes, value: bytes,
-) -> Version:  # fmt: skip
+    minter: Minter,
+    key: bytes,
+    partition_key: bytes,
+    table: TableSettings,
+    context: bytes,
+    tombstone: bool,
+    ttl: int,
+    put_id: bytes,
+    content_type: bytes,
+    value: bytes,
+) -> Version:
     """Create a version as a put does that says all this."""
     client, counter = put_id[:8], int.from_bytes(put_id[8:], "little")
     frame = put_frame(
-        1, TOMBSTONE if tombstone else 0, table.id, partition_key, b"", b"", value, content_type,
-        client, counter, 0, 0, 0, 0, 0, 0,
-    )  # fmt: skip
+        1,
+        TOMBSTONE if tombstone else 0,
+        table.id,
+        partition_key,
+        b"",
+        b"",
+        value,
+        content_type,
+        client,
+        counter,
+        0,
+        0,
+        0,
+        0,
+        0,
+        0,
+    )
     return minter.mint(key, RequestSettings(table), context, ttl, PutRequest(frame[LENGTH_BYTES:]))
 
 
@@ -132,15 +154,31 @@ class OneReplica:
         return None if copy is None else record_of(copy)
 
     def mint(
-        self, key: bytes, partition_key: bytes, table: TableSettings, context: bytes,
-        tombstone: bool, ttl: int, put_id: bytes, content_type: bytes, value: bytes,
-    ) -> int:  # fmt: skip
+        self,
+        key: bytes,
+        partition_key: bytes,
+        table: TableSettings,
+        context: bytes,
+        tombstone: bool,
+        ttl: int,
+        put_id: bytes,
+        content_type: bytes,
+        value: bytes,
+    ) -> int:
         """Create a version; returns ``MINTED`` or the code of a refusal."""
         try:
             self.version = mint(
-                self.minter, key, partition_key, table, context, tombstone, ttl, put_id,
-                content_type, value,
-            )  # fmt: skip
+                self.minter,
+                key,
+                partition_key,
+                table,
+                context,
+                tombstone,
+                ttl,
+                put_id,
+                content_type,
+                value,
+            )
         except NotWritten as refusal:
             self.refusal = refusal.text
             return refusal.code

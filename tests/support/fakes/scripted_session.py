@@ -55,10 +55,24 @@ class Asked:
         self.flags = payload[1]
         if self.kind == PUT:
             (
-                _, _, key_length, self.number, self.w, self.durability, self.sloppy, type_length,
-                sort_length, self.again, context_length, self.table, self.client, self.counter,
-                self.first_sent, self.lowest_open, self.ttl,
-            ) = unpack_put(payload, 0)  # fmt: skip
+                _,
+                _,
+                key_length,
+                self.number,
+                self.w,
+                self.durability,
+                self.sloppy,
+                type_length,
+                sort_length,
+                self.again,
+                context_length,
+                self.table,
+                self.client,
+                self.counter,
+                self.first_sent,
+                self.lowest_open,
+                self.ttl,
+            ) = unpack_put(payload, 0)
             at = PUT_HEAD_BYTES
         else:
             _, _, key_length, self.number, self.r, self.sloppy, sort_length, self.table = (
@@ -129,11 +143,17 @@ class ScriptedShell(Shell):
         self.session.on_opened(channel)
         self.unread[channel].pop(0)
         fields: dict[str, Any] = {
-            "version": 1, "cluster_id": CLUSTER_ID, "member": at, "name": "abc"[at - 1],
-            "start": StoreStart(bytes([at]) * 8, 1, nonce), "wall": 0,
-            "topology_epoch": self.topology.epoch, "frame_bytes_max": 1 << 20,
-            "retry_window": 60 * SECOND, "steady": steady,
-        }  # fmt: skip
+            "version": 1,
+            "cluster_id": CLUSTER_ID,
+            "member": at,
+            "name": "abc"[at - 1],
+            "start": StoreStart(bytes([at]) * 8, 1, nonce),
+            "wall": 0,
+            "topology_epoch": self.topology.epoch,
+            "frame_bytes_max": 1 << 20,
+            "retry_window": 60 * SECOND,
+            "steady": steady,
+        }
         self.session.on_received(channel, encode(Welcome(**(fields | changes))))
 
     def connect_all(self) -> None:
@@ -248,9 +268,14 @@ class ScriptedShell(Shell):
             for index, value in enumerate(values)
         ]
         frame = get_ok_frame(
-            asked.number, FOUND if values else 0, member, bytes([member, 0]), b"context",
-            len(encoded), b"".join(encoded),
-        )  # fmt: skip
+            asked.number,
+            FOUND if values else 0,
+            member,
+            bytes([member, 0]),
+            b"context",
+            len(encoded),
+            b"".join(encoded),
+        )
         self.deliver(member, frame)
 
     def refuse_request(self, member: int, number: int, code: int, text: str = "no") -> None:

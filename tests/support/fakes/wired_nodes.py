@@ -42,9 +42,13 @@ class Cluster:
     """All members of one topology."""
 
     def __init__(
-        self, count: int = 3, n: int = 3, volatile: tuple[int, ...] = (),
-        config: NodeConfig | None = None, regions: Sequence[str] = ("",),
-    ) -> None:  # fmt: skip
+        self,
+        count: int = 3,
+        n: int = 3,
+        volatile: tuple[int, ...] = (),
+        config: NodeConfig | None = None,
+        regions: Sequence[str] = ("",),
+    ) -> None:
         topology = some_topology(count, n, regions=regions)
         self.nodes = {
             member: OneNode(
@@ -190,9 +194,11 @@ class Cluster:
             one.sync()
             for (here, there, large), server in self._servers.items():
                 if (
-                    there == member and here not in self._cut and there not in self._cut
+                    there == member
+                    and here not in self._cut
+                    and there not in self._cut
                     and there in self.nodes[here].env.links
-                ):  # fmt: skip
+                ):
                     frame = server.mark(one.store.durable_position)
                     if frame:
                         self._link(here, there, large).on_mark(frame[LENGTH_BYTES:])

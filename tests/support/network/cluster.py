@@ -118,10 +118,19 @@ class NetworkCluster(LocalCluster):
     ) -> str:
         """One of ``tests.support.network.remote_queries``, put by a client's host; the answer."""
         done = subprocess.run(
-            [*self.hosts.enter(host), sys.executable, "-m", "tests.support.network.remote_queries", *question,
-             *self.near(host)],
-            input=json.dumps(about), capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            [
+                *self.hosts.enter(host),
+                sys.executable,
+                "-m",
+                "tests.support.network.remote_queries",
+                *question,
+                *self.near(host),
+            ],
+            input=json.dumps(about),
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -203,11 +212,15 @@ def network_cluster(
     ):
         members = tuple(
             Member(
-                place + 1, name, hosts.address[name], PORT, zones[place % len(zones)],
+                place + 1,
+                name,
+                hosts.address[name],
+                PORT,
+                zones[place % len(zones)],
                 region=regions[place % len(regions)],
             )
             for place, name in enumerate(names)
-        )  # fmt: skip
+        )
         topology = make_topology(
             members, n, 64, os.urandom(ENTROPY_BYTES), default_durability=Durability.ONE
         )

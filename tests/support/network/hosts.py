@@ -58,8 +58,21 @@ class Hosts:
         space = self._space(name)
         _run("ip", "netns", "add", space)
         link = f"to-{name}"
-        _run("ip", "-n", hub, "link", "add", link, "type", "veth", "peer", "name", "eth0",
-             "netns", space)  # fmt: skip
+        _run(
+            "ip",
+            "-n",
+            hub,
+            "link",
+            "add",
+            link,
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "eth0",
+            "netns",
+            space,
+        )
         _run("ip", "-n", hub, "link", "set", link, "master", "bridge", "up")
         _run("ip", "-n", space, "addr", "add", f"{self.address[name]}/24", "dev", "eth0")
         _run("ip", "-n", space, "link", "set", "eth0", "up")
@@ -157,8 +170,18 @@ class Hosts:
         assert process.stdout is not None
         assert process.stdout.readline(), "the delaying process has ended"
         which = ["-s", ",".join(self.address[each] for each in senders)] if senders else []
-        _run(*self.enter(name), "iptables", "-A", "INPUT", *which, "-j", "NFQUEUE",
-             "--queue-num", "7", "--queue-bypass")  # fmt: skip
+        _run(
+            *self.enter(name),
+            "iptables",
+            "-A",
+            "INPUT",
+            *which,
+            "-j",
+            "NFQUEUE",
+            "--queue-num",
+            "7",
+            "--queue-bypass",
+        )
 
 
 def _between(sides: Sequence[list[str]]) -> list[tuple[str, str]]:

@@ -98,10 +98,20 @@ def running_cluster(
     ``n`` is 3, or the number of nodes if there are fewer. It may be larger where others will join.
     """
     with running(
-        RunningCluster, nodes, engine, n=n or min(3, nodes), partitions=partitions,
-        durability=durability, options=options, config=config, admin=admin, http=http,
-        dynamodb=dynamodb, secure=secure, prepare=prepare,
-    ) as cluster:  # fmt: skip
+        RunningCluster,
+        nodes,
+        engine,
+        n=n or min(3, nodes),
+        partitions=partitions,
+        durability=durability,
+        options=options,
+        config=config,
+        admin=admin,
+        http=http,
+        dynamodb=dynamodb,
+        secure=secure,
+        prepare=prepare,
+    ) as cluster:
         try:
             yield cluster
         except BaseException:
@@ -111,9 +121,13 @@ def running_cluster(
 
 @contextmanager
 def shared_cluster(
-    engine: str = "memory", config: Mapping[str, int] | None = None, *, admin: bool = False,
-    http: bool = False, secure: str = "",
-) -> Iterator[RunningCluster]:  # fmt: skip
+    engine: str = "memory",
+    config: Mapping[str, int] | None = None,
+    *,
+    admin: bool = False,
+    http: bool = False,
+    secure: str = "",
+) -> Iterator[RunningCluster]:
     """A cluster of three nodes that many tests use, each of which leaves it whole."""
     with running_cluster(
         engine=engine, config=config, admin=admin, http=http, secure=secure

@@ -98,11 +98,18 @@ class Rivals:
             return None
         is_shown = answer is not None and (kind in ("get", "add") or refused)
         self._tell(
-            client=client, kind=kind, key=key, began=began, ended=ended,
+            client=client,
+            kind=kind,
+            key=key,
+            began=began,
+            ended=ended,
             seen=answer.value or "" if is_shown else "",
-            refused=refused, error=error, row=context_clock(answer.context) if answer else 0,
-            leader=answer.coordinator if answer else 0, **line,
-        )  # fmt: skip
+            refused=refused,
+            error=error,
+            row=context_clock(answer.context) if answer else 0,
+            leader=answer.coordinator if answer else 0,
+            **line,
+        )
         return answer
 
     def run(self, clients: int) -> None:

@@ -19,9 +19,13 @@ class Answer(NamedTuple):
 
 
 def ask(
-    address: Address | None, path: str, *, method: str = "GET", body: bytes | None = None,
+    address: Address | None,
+    path: str,
+    *,
+    method: str = "GET",
+    body: bytes | None = None,
     headers: dict[str, str] | None = None,
-) -> Answer:  # fmt: skip
+) -> Answer:
     """One request on a connection of its own."""
     assert address is not None, "the node has no administration port"
     connection = http.client.HTTPConnection(address.host, address.port, timeout=20)

@@ -38,8 +38,10 @@ class MariaDb:
         with (self._folder / "log").open("ab") as log:
             return subprocess.Popen(
                 [command, *OPTIONS, *places, *options],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-            )  # fmt: skip
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
 
     def start(self) -> None:
         self._process = self._run()

@@ -28,9 +28,12 @@ class Writers:
     """Threads with a client each; they write from the start of the block to its end."""
 
     def __init__(
-        self, cluster: RunningCluster, count: int = 2, durability: DurabilityName = "one",
+        self,
+        cluster: RunningCluster,
+        count: int = 2,
+        durability: DurabilityName = "one",
         timeout_seconds: float = 10.0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._cluster = cluster
         self._durability: DurabilityName = durability
         self._timeout_seconds = timeout_seconds

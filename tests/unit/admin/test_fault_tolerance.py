@@ -12,9 +12,15 @@ from tests.support.members import some_topology
 
 def table(name: str = "default", **settings: Any) -> TableDescription:
     usual: dict[str, Any] = {
-        "r": 2, "w": 2, "resolution": "siblings", "durability": "one", "sloppy": True,
-        "ttl_seconds": 0, "max_siblings": 100, "max_record_bytes": 1 << 20,
-    }  # fmt: skip
+        "r": 2,
+        "w": 2,
+        "resolution": "siblings",
+        "durability": "one",
+        "sloppy": True,
+        "ttl_seconds": 0,
+        "max_siblings": 100,
+        "max_record_bytes": 1 << 20,
+    }
     return TableDescription(name, b"", **(usual | settings))
 
 

@@ -69,9 +69,14 @@ class PlayedCluster:
 
 
 def asked(
-    target: str, one: OneNode | None = None, table: PlayedTable | None = None, *,
-    stopping: bool = False, events: tuple[Event, ...] = (), **request: Any,
-) -> Answer:  # fmt: skip
+    target: str,
+    one: OneNode | None = None,
+    table: PlayedTable | None = None,
+    *,
+    stopping: bool = False,
+    events: tuple[Event, ...] = (),
+    **request: Any,
+) -> Answer:
     one = one or OneNode().connect()
     node = standing_node(one, stopping=stopping, events=events)
     cluster = cast(Cluster, PlayedCluster(one, table or PlayedTable()))
@@ -118,9 +123,11 @@ def test_the_overview_has_every_node_and_what_this_one_believes_of_the_others() 
     assert nodes["a"]["answers"]
     assert nodes["a"]["counters"]["puts"] == 0
     assert nodes["b"] == {
-        "answers": False, "state": "no answer", "problems": ["Connection refused"],
+        "answers": False,
+        "state": "no answer",
+        "problems": ["Connection refused"],
         "command": "kvorum serve --name b",
-    }  # fmt: skip
+    }
     assert believes["b"] == {"belief": "alive", "for_us": 0, "incarnation": 0}
     assert sorted(believes) == ["b", "c"]
 

@@ -29,9 +29,16 @@ def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies()
         "b": NoNodeReachable("no answer"),
         "c": change(there, member=3, partitions_behind=0, records=6000, partitions_owned=6),
         "d": change(there, member=4, partitions_behind=0, records=6000, partitions_owned=6),
-        "e": change(there, member=5, partitions_owned=0, partitions_behind=0, records=0,
-                    partitions_coming=4, partitions_filled=1),
-    }  # fmt: skip
+        "e": change(
+            there,
+            member=5,
+            partitions_owned=0,
+            partitions_behind=0,
+            records=0,
+            partitions_coming=4,
+            partitions_filled=1,
+        ),
+    }
     joined = succeed(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)

@@ -31,16 +31,27 @@ def statuses_of(topology: Topology, answer: StatusAnswer, cut: bool = False) -> 
     [peer, *_] = answer.peers
     return {
         me.name: change(
-            answer, member=me.id, name=me.name, uptime=CONNECTS_WITHIN, whole=ALL,
-            partitions_behind=0, partitions_owned=8,
+            answer,
+            member=me.id,
+            name=me.name,
+            uptime=CONNECTS_WITHIN,
+            whole=ALL,
+            partitions_behind=0,
+            partitions_owned=8,
             peers=[
-                change(peer, member=other.id, name=other.name, belief="alive",
-                       connected=not cut or other.region == me.region)
-                for other in topology.members if other is not me
+                change(
+                    peer,
+                    member=other.id,
+                    name=other.name,
+                    belief="alive",
+                    connected=not cut or other.region == me.region,
+                )
+                for other in topology.members
+                if other is not me
             ],
         )
         for me in topology.members
-    }  # fmt: skip
+    }
 
 
 def test_one_region_is_not_told(answer: StatusAnswer) -> None:
@@ -53,8 +64,9 @@ def test_regions_that_do_not_hear_each_other_are_told_and_their_nodes_are_well(
 ) -> None:
     regions = regions_of(TWO, statuses_of(TWO, answer))
     assert [(one.name, one.nodes, one.partitions_whole) for one in regions] == [
-        ("eu", 3, 8), ("us", 3, 8)
-    ]  # fmt: skip
+        ("eu", 3, 8),
+        ("us", 3, 8),
+    ]
     assert cut_text(regions) == ""
     cut = statuses_of(TWO, answer, cut=True)
     text = cut_text(regions_of(TWO, cut))

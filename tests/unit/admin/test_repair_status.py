@@ -53,8 +53,10 @@ def test_hints_are_told_by_keeper_and_owner_the_oldest_first() -> None:
     }
     document = to_builtins(repairs_document(statuses, WALL))
     assert [(one["keeper"], one["owner"], one["hints"]) for one in document["owed"]] == [
-        ("a", "c", 2), ("b", "c", 1), ("a", "b", 3),
-    ]  # fmt: skip
+        ("a", "c", 2),
+        ("b", "c", 1),
+        ("a", "b", 3),
+    ]
     assert document["owed"][0]["bytes"] == 20
     assert (document["hints"], document["hint_bytes"]) == (5, 60)
     assert document["hints_oldest_us"] == 90_000
@@ -80,8 +82,10 @@ def test_counters_are_added_up_over_the_nodes_and_an_older_one_may_lack_some() -
     second.counters = {"hints_handed": 2}
     document = to_builtins(repairs_document({"a": first, "b": second}, WALL))
     assert document["work"]["handoff"] == {
-        "hints_offered": 0, "hints_put_off": 0, "hints_handed": 7,
-    }  # fmt: skip
+        "hints_offered": 0,
+        "hints_put_off": 0,
+        "hints_handed": 7,
+    }
 
 
 def test_a_large_cluster_makes_no_large_document() -> None:

@@ -18,9 +18,11 @@ async def all_at_once(answer: Callable[[int], Awaitable[Answer]]) -> None:
     """Begin requests with the numbers from 0 on, and return when all are answered."""
     turn = asyncio.Lock()
     connection = SimpleNamespace(
-        closed=False, advancing=True, turns=SimpleNamespace(begin=lambda: None),
+        closed=False,
+        advancing=True,
+        turns=SimpleNamespace(begin=lambda: None),
         server=SimpleNamespace(closing=False, date_line=lambda: b""),
-    )  # fmt: skip
+    )
 
     async def numbered(number: int, body: bytes) -> Answer:
         return await answer(number)

@@ -35,9 +35,11 @@ def test_nodes_that_have_just_started_are_in_no_trouble_until_they_are_connected
     change = msgspec.structs.replace
     alone = change(OneNode().node.status(0), partitions_behind=0, partitions_not_ready=0)
     well = change(
-        OneNode().connect().node.status(0), partitions_behind=0, partitions_not_ready=0,
+        OneNode().connect().node.status(0),
+        partitions_behind=0,
+        partitions_not_ready=0,
         uptime=CONNECTS_WITHIN,
-    )  # fmt: skip
+    )
     missing = change(well, peers=[change(well.peers[0], connected=False), *well.peers[1:]])
     name = well.peers[0].name
     statuses = {"a": missing, "b": well, "c": well, name: alone}

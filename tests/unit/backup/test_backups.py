@@ -113,9 +113,12 @@ def test_what_any_owner_has_is_there_and_copied_once(
 
 
 def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
-    cluster: Cluster, client: kvorum.Client, asked: list[tuple[int, str]], tmp_path: Path,
+    cluster: Cluster,
+    client: kvorum.Client,
+    asked: list[tuple[int, str]],
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+) -> None:
     cluster.kill("b")
     back_up(client, tmp_path)
     assert records_in(tmp_path) == held(cluster)
@@ -158,9 +161,12 @@ def test_what_is_written_meanwhile_is_copied_until_it_stands_still(
 
 
 def test_an_interrupted_backup_is_gone_on_with(
-    cluster: Cluster, client: kvorum.Client, asked: list[tuple[int, str]], tmp_path: Path,
+    cluster: Cluster,
+    client: kvorum.Client,
+    asked: list[tuple[int, str]],
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+) -> None:
     monkeypatch.setattr(partition_copier, "GROUP", 1)
 
     def interrupt(percent: int, records: int) -> None:

@@ -257,7 +257,7 @@ WITH_NUMBERS: dict[str, Callable[[Any], Any]] = {
     "ttl_seconds": lambda given: put(ttl_seconds=given).options.ttl / 1e6,
     "timeout_seconds": lambda given: timeout_microseconds(given) / 1e6,
     "a table's": lambda given: ask_set("t", {"ttl_seconds": given}).question.ttl_seconds,
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", WITH_WHOLE_NUMBERS | WITH_NUMBERS)

@@ -47,8 +47,11 @@ def test_only_keys_with_a_value_count() -> None:
     one.advance(10_000)
     answer = page(one, query())
     assert sorted(answer.keys) == [
-        (b"key-0", b""), (b"key-2", b""), (b"long", b""), (b"other", b"sorted"),
-    ]  # fmt: skip
+        (b"key-0", b""),
+        (b"key-2", b""),
+        (b"long", b""),
+        (b"other", b"sorted"),
+    ]
     assert page(one, query(prefix=b"lo")).keys == [(b"long", b"")]
     one.node.clocks.learn(2, one.env.now, one.env.wall + 60_000_000)
     answer = page(one, query(prefix=b"sh"))

@@ -181,8 +181,15 @@ def test_tables_of_every_kind_give_contexts_to_read_after() -> None:
         one = cluster[2]
         kind = resolution.encode()
         for _ in range(2):  # A first write and a later one of an actor are encoded differently.
-            one.put(KEY, change, w=1, durability=0, flags=TOMBSTONE | CHANGE, table=table,
-                    content_type=kind)  # fmt: skip
+            one.put(
+                KEY,
+                change,
+                w=1,
+                durability=0,
+                flags=TOMBSTONE | CHANGE,
+                table=table,
+                content_type=kind,
+            )
             one.end_turn()
             context = one.client.stored().context
         join(cluster, 2)
@@ -203,11 +210,14 @@ def test_what_cannot_be_read_is_refused_at_once() -> None:
     one.put(b"bob", w=1, durability=0)
     of_bob = one.client.stored().context
     for asked, code in (
-        (query(of_bob), BAD_CONTEXT), (query(of_bob[:-1], key=b"bob"), BAD_CONTEXT),
-        (query(b""), BAD_CONTEXT), (query(ABSENT), BAD_CONTEXT),
-        (query(of_bob, key=b""), BAD_REQUEST), (query(of_bob, r=4, key=b"bob"), BAD_REQUEST),
+        (query(of_bob), BAD_CONTEXT),
+        (query(of_bob[:-1], key=b"bob"), BAD_CONTEXT),
+        (query(b""), BAD_CONTEXT),
+        (query(ABSENT), BAD_CONTEXT),
+        (query(of_bob, key=b""), BAD_REQUEST),
+        (query(of_bob, r=4, key=b"bob"), BAD_REQUEST),
         (query(of_bob, table=b"no table"), UNKNOWN_TABLE),
-    ):  # fmt: skip
+    ):
         refused = one.answer_to(asked, ControlRefused)
         assert refused.code == code, refused.text
     refused = one.answer_to(query(of_bob), ControlRefused)

@@ -63,9 +63,17 @@ def test_a_put_is_followed_to_every_owner_and_disk() -> None:
     assert answer.answer[0] == PUT_OK
     assert (answer.request, answer.coordinator) == (7, 1)
     assert steps(answer) == [
-        "0 a taken", "0 a written", "0 b asked", "0 c asked", "2 b ok", "2 a answered",
-        "2 a on disk", "3 c ok", "3 c on disk", "7 b on disk",
-    ]  # fmt: skip
+        "0 a taken",
+        "0 a written",
+        "0 b asked",
+        "0 c asked",
+        "2 b ok",
+        "2 a answered",
+        "2 a on disk",
+        "3 c ok",
+        "3 c on disk",
+        "7 b on disk",
+    ]
     assert one.env.counters.puts_ok == 1
 
 
@@ -80,9 +88,18 @@ def test_a_put_that_owners_put_off_or_refuse_is_followed_too() -> None:
     one.sync()
     one.marks(2)
     assert steps(told(one)) == [
-        "0 a taken", "0 a written", "0 b asked", "0 c asked", "1 c refused", "5 b later",
-        "5 b asked again", "6 b ok", "6 a answered", "6 a on disk", "6 b on disk",
-    ]  # fmt: skip
+        "0 a taken",
+        "0 a written",
+        "0 b asked",
+        "0 c asked",
+        "1 c refused",
+        "5 b later",
+        "5 b asked again",
+        "6 b ok",
+        "6 a answered",
+        "6 a on disk",
+        "6 b on disk",
+    ]
 
 
 def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
@@ -96,9 +113,23 @@ def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
     told(one)
     record = record_of(one.store.get(one.key()) or b"")
     frame = put_frame(
-        9, TOMBSTONE | READ_FIRST, DEFAULT_TABLE_ID, b"alice", b"", b"", b"", b"", b"client 9", 1,
-        one.node.handshakes.steady, 1, 2, 0, DEFAULT, 0,
-    )  # fmt: skip
+        9,
+        TOMBSTONE | READ_FIRST,
+        DEFAULT_TABLE_ID,
+        b"alice",
+        b"",
+        b"",
+        b"",
+        b"",
+        b"client 9",
+        1,
+        one.node.handshakes.steady,
+        1,
+        2,
+        0,
+        DEFAULT,
+        0,
+    )
     one.node.part(Tracer).on_request(one.client, 9, frame[LENGTH_BYTES:])
     (asked,) = [member for member in (2, 3) if one.env.links[member]._handlers]
     one.env.now += 1_000
@@ -111,10 +142,18 @@ def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
     answer = told(one)
     assert (answer.request, answer.answer[0]) == (9, PUT_OK)
     assert steps(answer) == [
-        "0 a taken", "0 a read", f"0 {NAMES[asked]} asked", f"1 {NAMES[asked]} record",
-        "1 a written", "1 b asked", "1 c asked", "1 b ok", "1 a answered", "1 c ok",
+        "0 a taken",
+        "0 a read",
+        f"0 {NAMES[asked]} asked",
+        f"1 {NAMES[asked]} record",
+        "1 a written",
+        "1 b asked",
+        "1 c asked",
+        "1 b ok",
+        "1 a answered",
+        "1 c ok",
         "1 a on disk",
-    ]  # fmt: skip
+    ]
 
 
 def test_a_get_tells_who_was_hedged_and_who_was_late() -> None:

@@ -93,8 +93,9 @@ def test_others_go_first_after_a_large_read(client: Client) -> None:
     assert client.transport.reading
     client.send(body[LARGE_READ + 1 :], request("GET", GET))
     assert [(reply.status, len(reply.body)) for reply in client.take()] == [
-        (204, 0), (200, 2 * LARGE_READ),
-    ]  # fmt: skip
+        (204, 0),
+        (200, 2 * LARGE_READ),
+    ]
 
 
 def test_nothing_begins_for_who_does_not_read_its_answers(one: OneNode) -> None:
@@ -204,9 +205,10 @@ def test_an_offer_of_another_protocol_is_passed_over(size: int) -> None:
         + request("PUT", PUT, b"GET / HTTP/1.1\r\n\r\n", **offer)
         + request("GET", GET, **offer)
         + request("DELETE", PUT)
-        + chunked + b"3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n"
+        + chunked
+        + b"3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n"
         + request("GET", GET)
-    )  # fmt: skip
+    )
     client.send(*[data[at : at + size] for at in range(0, len(data), size)])
     replies = client.take()
     assert [reply.status for reply in replies] == [200, 204, 200, 204, 204, 200]

@@ -22,13 +22,20 @@ from kvorum.model.users import (
 small = st.integers(0, 3)
 users = st.builds(Register, st.just("u"), st.just(""), small, small, small)
 rights = st.builds(
-    Register, st.just("u"), st.sampled_from(["t", "s*"]), small,
-    level=st.sampled_from(Level), version=st.tuples(small, small),
-)  # fmt: skip
+    Register,
+    st.just("u"),
+    st.sampled_from(["t", "s*"]),
+    small,
+    level=st.sampled_from(Level),
+    version=st.tuples(small, small),
+)
 limits = st.builds(
-    Register, st.sampled_from([subject_of(b"table--1"), subject_of(b"table--2")]),
-    st.sampled_from(LIMITS), last=small, version=st.tuples(small, small),
-)  # fmt: skip
+    Register,
+    st.sampled_from([subject_of(b"table--1"), subject_of(b"table--2")]),
+    st.sampled_from(LIMITS),
+    last=small,
+    version=st.tuples(small, small),
+)
 
 
 def known(*registers: Register) -> UserRegistry:
@@ -84,8 +91,10 @@ def test_who_was_removed_is_gone_and_comes_back_without_rights() -> None:
 
 def test_only_who_may_do_everything_may_also_watch() -> None:
     for tables, level, watches in [
-        (EVERYTHING, Level.WRITE, False), (EVERYTHING, Level.ADMIN, True), (MONITOR, 1, True),
-    ]:  # fmt: skip
+        (EVERYTHING, Level.WRITE, False),
+        (EVERYTHING, Level.ADMIN, True),
+        (MONITOR, 1, True),
+    ]:
         right = Register("u", tables, 1, level=Level(level))
         registry = known(Register("u", "", 1, 1, 1), right)
         assert (registry.level("u", MONITOR) >= Level.READ) == watches
@@ -97,10 +106,13 @@ def test_what_is_no_user_or_table_is_said() -> None:
     assert register_problem(Register("shop")) == ""
     assert register_problem(Register(subject_of(b"table--1"), REQUESTS, last=5)) == ""
     for register in (
-        Register("a.b"), Register("u", "a*b"), Register("u", "", -1),
-        Register(subject_of(b"table--1")), Register(subject_of(b"table--1"), "orders"),
+        Register("a.b"),
+        Register("u", "a*b"),
+        Register("u", "", -1),
+        Register(subject_of(b"table--1")),
+        Register(subject_of(b"table--1"), "orders"),
         Register("@table", BYTES),
-    ):  # fmt: skip
+    ):
         assert register_problem(register)
 
 

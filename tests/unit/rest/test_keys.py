@@ -24,8 +24,11 @@ METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
 
 def add_tables(one: OneNode) -> None:
     """Make a table of sets, one of maps and one of counters."""
-    for name, resolution in (("tags", Resolution.SET), ("carts", Resolution.MAP),
-                             ("views", Resolution.COUNTER)):  # fmt: skip
+    for name, resolution in (
+        ("tags", Resolution.SET),
+        ("carts", Resolution.MAP),
+        ("views", Resolution.COUNTER),
+    ):
         settings = TableSettings(name, name.encode().ljust(8), 1, 1, resolution, Durability.NONE)
         one.node.tables.learn([settings])
 

@@ -49,8 +49,12 @@ def test_a_target_leads_to_its_route(
 ) -> None:
     found = parse_target(target)
     assert (found.route, found.table, found.key, found.sort_key, found.query) == (
-        route, table, key, sort_key, query,
-    )  # fmt: skip
+        route,
+        table,
+        key,
+        sort_key,
+        query,
+    )
 
 
 @pytest.mark.parametrize(
@@ -110,8 +114,11 @@ def test_any_bytes_are_decoded_or_refused(text: bytes) -> None:
 
 def test_parameters_are_decoded_and_stand_once() -> None:
     assert parse_query(b"a=1&b=%20x+y&&c&d=%2B=", ("a", "b", "c", "d")) == {
-        "a": b"1", "b": b" x y", "c": b"", "d": b"+=",
-    }  # fmt: skip
+        "a": b"1",
+        "b": b" x y",
+        "c": b"",
+        "d": b"+=",
+    }
     for query in (b"a=1&a=2", b"b=1", b"=1", b"a=%"):
         with pytest.raises(HttpProblem):
             parse_query(query, ("a",))

@@ -128,9 +128,16 @@ def test_a_new_session_is_saved_at_once(site: Site) -> None:
 
 def test_fields_are_there_in_the_next_request(site: Site) -> None:
     fields = {
-        "text": "grüße \ud800", "number": 1, "flag": True, "nothing": None, "": [1, {"a": 2}],
-        "most": float("inf"), "_saved": "_saved", "__saved_first": 1, "saved": 2,
-    }  # fmt: skip
+        "text": "grüße \ud800",
+        "number": 1,
+        "flag": True,
+        "nothing": None,
+        "": [1, {"a": 2}],
+        "most": float("inf"),
+        "_saved": "_saved",
+        "__saved_first": 1,
+        "saved": 2,
+    }
     key = site.saved(**fields)
     assert site.fields(key) == fields
     again = site.session(key)
@@ -265,13 +272,23 @@ def test_any_use_leaves_what_it_leaves_in_a_database(storage: None, seed: int) -
     for _ in range(12):
         steps: list[tuple[Any, ...]] = random.choices(
             [
-                ("set", "a", random.randrange(5)), ("set", "b", [random.randrange(5)]),
-                ("pop", "a", None), ("get", "b"), ("clear",), ("flush",), ("cycle_key",),
-                ("save",), ("create",), ("setdefault", "c", 1), ("set_expiry", 300),
-                ("set_expiry", None), ("has_key", "a"), ("update", {"a": 1, "d": 2}),
+                ("set", "a", random.randrange(5)),
+                ("set", "b", [random.randrange(5)]),
+                ("pop", "a", None),
+                ("get", "b"),
+                ("clear",),
+                ("flush",),
+                ("cycle_key",),
+                ("save",),
+                ("create",),
+                ("setdefault", "c", 1),
+                ("set_expiry", 300),
+                ("set_expiry", None),
+                ("has_key", "a"),
+                ("update", {"a": 1, "d": 2}),
             ],
             k=random.randrange(1, 5),
-        )  # fmt: skip
+        )
         seen = []
         for number, site in enumerate(sites):
             session = site.session(keys[number])
@@ -424,8 +441,10 @@ def test_sessions_of_earlier_releases_go_on(kvorum_site: Site, django_clock: Clo
         session["visits"] = 1
         session.save()
         assert kvorum_site.fields("earlierrelease") == {
-            "user": "ann", "cart": {"ü": 1}, "visits": 1,
-        }  # fmt: skip
+            "user": "ann",
+            "cart": {"ü": 1},
+            "visits": 1,
+        }
         sessions["earlierrelease"].clear()
         sessions["longago"].update(user="ann", _saved=int(time.time()) - COOKIE_AGE)
         assert kvorum_site.fields("longago") == {}

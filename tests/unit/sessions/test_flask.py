@@ -83,11 +83,22 @@ def write(**fields: Any) -> Callable[[], None]:
 
 def test_fields_are_there_in_the_next_request(app: flask.Flask) -> None:
     fields = {
-        "text": "grüße \ud800", "number": 1, "flag": True, "nothing": None, "list": [1, {"a": 2}],
-        "tuple": (1, (2,)), "bytes": b"\0\xff", "markup": Markup("<b>"), "": float("inf"),
-        "uuid": UUID(int=5), "moment": datetime(2026, 1, 1, tzinfo=UTC), " t": {" t": 1},
-        "_saved": "_saved", "__saved_first": 1, "saved": 2,
-    }  # fmt: skip
+        "text": "grüße \ud800",
+        "number": 1,
+        "flag": True,
+        "nothing": None,
+        "list": [1, {"a": 2}],
+        "tuple": (1, (2,)),
+        "bytes": b"\0\xff",
+        "markup": Markup("<b>"),
+        "": float("inf"),
+        "uuid": UUID(int=5),
+        "moment": datetime(2026, 1, 1, tzinfo=UTC),
+        " t": {" t": 1},
+        "_saved": "_saved",
+        "__saved_first": 1,
+        "saved": 2,
+    }
     browser = Browser(app)
     browser.ask(write(**fields))
     found = browser.fields()
@@ -179,11 +190,14 @@ def test_a_permanent_session_is_refreshed_by_each_request_only_if_wanted(
 
 def test_the_cookie_is_as_the_settings_say(app: flask.Flask) -> None:
     app.config |= {
-        "SESSION_COOKIE_NAME": "basket", "SESSION_COOKIE_DOMAIN": "localhost",
-        "SESSION_COOKIE_PATH": "/", "SESSION_COOKIE_HTTPONLY": False,
-        "SESSION_COOKIE_SECURE": True, "SESSION_COOKIE_SAMESITE": "Strict",
+        "SESSION_COOKIE_NAME": "basket",
+        "SESSION_COOKIE_DOMAIN": "localhost",
+        "SESSION_COOKIE_PATH": "/",
+        "SESSION_COOKIE_HTTPONLY": False,
+        "SESSION_COOKIE_SECURE": True,
+        "SESSION_COOKIE_SAMESITE": "Strict",
         "SESSION_COOKIE_PARTITIONED": True,
-    }  # fmt: skip
+    }
     browser = Browser(app)
     for view in (write(name="alice"), lambda: flask.session.clear()):
         name, *attributes = browser.ask(view).headers["Set-Cookie"].split("; ")
@@ -209,8 +223,11 @@ def test_requests_that_overlap_keep_each_others_changes(shop: flask.Flask) -> No
     browser.ask(choose_theme)
     cart = {"book": 1, "pen": 1}
     assert browser.fields() == {
-        "name": "alice", "visits": 1, "theme": {"name": "dark"}, "cart": cart,
-    }  # fmt: skip
+        "name": "alice",
+        "visits": 1,
+        "theme": {"name": "dark"},
+        "cart": cart,
+    }
 
 
 def test_who_logs_out_stays_so_whatever_was_under_way(

@@ -48,9 +48,12 @@ def test_the_plugin(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--kvorum-seed", "7"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     for text in (
-        "1 failed, 3 passed, 2 errors", "its speed says nothing", "does not know 5, node",
-        "--kvorum-seed 7 repeats them", "kill b",
-    ):  # fmt: skip
+        "1 failed, 3 passed, 2 errors",
+        "its speed says nothing",
+        "does not know 5, node",
+        "--kvorum-seed 7 repeats them",
+        "kill b",
+    ):
         assert text in done.stdout, done.stdout
     assert "member_dead" not in done.stdout
     command += ["--kvorum-trace", "-k", "happened"]

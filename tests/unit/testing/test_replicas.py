@@ -11,6 +11,8 @@ def test_owners_that_agree_on_something_else_or_on_nothing_are_noticed() -> None
         table.put_many([("twice", b"one"), ("twice", b"two"), ("once", b"one")], w=3)
         assert unlike(client, {"twice": ["two", "one"], "once": ["one"]}) == []
         assert unlike(client, {"twice": ["one"], "once": ["two"], "never": ["one"]}) == [
-            "twice", "once", "never"
-        ]  # fmt: skip
+            "twice",
+            "once",
+            "never",
+        ]
         assert unlike(client, {"twice": None, "once": None, "never": None}) == []

@@ -247,8 +247,11 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
     acked = [("ok", PEER)]
     lost = [("lost", PEER)]
     assert [handler.told for handler in handlers] == [
-        acked, acked + lost if wants_disk else acked, lost, lost
-    ]  # fmt: skip
+        acked,
+        acked + lost if wants_disk else acked,
+        lost,
+        lost,
+    ]
 
 
 def test_a_mark_of_another_length_ends_the_connection() -> None:

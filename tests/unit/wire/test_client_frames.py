@@ -55,22 +55,49 @@ def test_a_put_is_read_as_it_was_packed(
     counter, first_sent, lowest_open, w, durability, sloppy, ttl = settings
     payload = payload_of(put_frame(*bodies, *settings))
     assert unpack_put(payload, 0) == (
-        framing.PUT, flags, len(partition_key), request, w, durability, sloppy, len(content_type),
-        len(sort_key), 0, len(context), table, client, counter, first_sent, lowest_open, ttl,
-    )  # fmt: skip
+        framing.PUT,
+        flags,
+        len(partition_key),
+        request,
+        w,
+        durability,
+        sloppy,
+        len(content_type),
+        len(sort_key),
+        0,
+        len(context),
+        table,
+        client,
+        counter,
+        first_sent,
+        lowest_open,
+        ttl,
+    )
     assert payload[PUT_HEAD_BYTES:] == partition_key + sort_key + context + content_type + value
     assert unpack_request_number(payload, client_frames.REQUEST_NUMBER_OFFSET) == (request,)
 
 
 @given(u32, u8, ids, short, short, u8, u8)
 def test_a_get_is_read_as_it_was_packed(
-    request: int, flags: int, table: bytes, partition_key: bytes, sort_key: bytes, r: int,
+    request: int,
+    flags: int,
+    table: bytes,
+    partition_key: bytes,
+    sort_key: bytes,
+    r: int,
     sloppy: int,
-) -> None:  # fmt: skip
+) -> None:
     payload = payload_of(get_frame(request, flags, table, partition_key, sort_key, r, sloppy))
     assert unpack_get(payload, 0) == (
-        framing.GET, flags, len(partition_key), request, r, sloppy, len(sort_key), table,
-    )  # fmt: skip
+        framing.GET,
+        flags,
+        len(partition_key),
+        request,
+        r,
+        sloppy,
+        len(sort_key),
+        table,
+    )
     assert payload[GET_HEAD_BYTES:] == partition_key + sort_key
 
 

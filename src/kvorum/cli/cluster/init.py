@@ -63,9 +63,14 @@ def init(
                 f"{option} {wanted}: must lie between 1 and n={n}, the copies this cluster keeps"
             )
     topology = make_topology(
-        members, n, partitions, os.urandom(ENTROPY_BYTES), USUAL_QUORUM if r is None else r,
-        USUAL_QUORUM if w is None else w, durability_from_text(durability),
-    )  # fmt: skip
+        members,
+        n,
+        partitions,
+        os.urandom(ENTROPY_BYTES),
+        USUAL_QUORUM if r is None else r,
+        USUAL_QUORUM if w is None else w,
+        durability_from_text(durability),
+    )
     if any(is_loopback(each.host) or is_wildcard(each.host) for each in topology.members):
         from kvorum.server.net.listen import check_reachable  # Here, as it takes its time.
 
@@ -99,7 +104,12 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
     several = len(topology.regions) > 1
     out.table(
         [
-            "node", "address", *(["region"] if several else []), "zone", ">weight", ">partitions",
+            "node",
+            "address",
+            *(["region"] if several else []),
+            "zone",
+            ">weight",
+            ">partitions",
             ">first owner of",
         ],
         [
@@ -118,7 +128,7 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
                 strict=True,
             )
         ],
-    )  # fmt: skip
+    )
     out.line(
         f"{file}: cluster {topology.cluster_id.hex()}, n={topology.n}"
         f"{' in each region' if several else ''}, {topology.ring_size} partitions; balance "

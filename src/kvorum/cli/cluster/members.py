@@ -158,9 +158,10 @@ def _moving_text(topology: Topology, statuses: Statuses) -> str:
 
 
 def watch_moves(
-    client: Client, is_over: Callable[[Topology], bool],
+    client: Client,
+    is_over: Callable[[Topology], bool],
     text_of: Callable[[Topology, Statuses], str] = _moving_text,
-) -> Topology:  # fmt: skip
+) -> Topology:
     """Say how far the moves are until they are over; return the topology of then."""
     told_at = time.monotonic()
     while True:
@@ -287,22 +288,28 @@ def plan(
 
 
 def _show_shares(
-    members: tuple[Member, ...], now: PlacementReport, then: PlacementReport,
-    moves: dict[int, int], size: float,
-) -> None:  # fmt: skip
+    members: tuple[Member, ...],
+    now: PlacementReport,
+    then: PlacementReport,
+    moves: dict[int, int],
+    size: float,
+) -> None:
     held = {share.id: share.replicas for share in now.shares}
     addresses = {member.id: member.address for member in members}
     out.table(
         ["node", "address", ">copies now", ">then", ">new here", ">size"],
         [
             [
-                share.name, addresses[share.id], str(held.get(share.id, 0)),
-                str(share.replicas), str(moves.get(share.id, 0)),
+                share.name,
+                addresses[share.id],
+                str(held.get(share.id, 0)),
+                str(share.replicas),
+                str(moves.get(share.id, 0)),
                 size_text(round(moves.get(share.id, 0) * size)),
             ]
             for share in then.shares
         ],
-    )  # fmt: skip
+    )
 
 
 def _members_after(
@@ -372,8 +379,9 @@ def topology(
                 "Go on without the votes of nodes that are away"
                 + (f", and give up {', '.join(lost)}" if lost else "")
                 + "? What only they knew is lost.",
-                yes, "nothing was changed",
-            )  # fmt: skip
+                yes,
+                "nothing was changed",
+            )
             epoch = client.recover_topology(lost)
             out.json({"epoch": epoch})
             out.line(f"recovered: the topology has epoch {epoch} now")
@@ -415,11 +423,13 @@ def _show_history(document: Topology) -> None:
         [
             [
                 f"{note.epoch}" + (f" to {note.last_epoch}" if note.last_epoch else ""),
-                instant_text(note.at), note.by, note.why,
+                instant_text(note.at),
+                note.by,
+                note.why,
             ]
             for note in changes
         ],
-    )  # fmt: skip
+    )
     if not changes:
         out.note("the members are as the cluster was founded")
 
@@ -434,19 +444,29 @@ def _show(document: Topology) -> None:
     several = len(document.regions) > 1
     out.table(
         [
-            "node", "!address", *(["region"] if several else []), "zone", ">weight", ">partitions",
-            "votes", "state",
+            "node",
+            "!address",
+            *(["region"] if several else []),
+            "zone",
+            ">weight",
+            ">partitions",
+            "votes",
+            "state",
         ],
         [
             [
-                member.name, member.address,
-                *([region_name(member.region)] if several else []), member.zone,
-                str(member.weight), str(owned[member.id]),
-                "yes" if member.id in voters else "", member.state,
+                member.name,
+                member.address,
+                *([region_name(member.region)] if several else []),
+                member.zone,
+                str(member.weight),
+                str(owned[member.id]),
+                "yes" if member.id in voters else "",
+                member.state,
             ]
             for member in document.members
         ],
-    )  # fmt: skip
+    )
     moving = sum(bool(entry.others) for entry in document.partitions)
     kept = sum(bool(entry.keepers) for entry in document.partitions)
     out.line(

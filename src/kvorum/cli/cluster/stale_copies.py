@@ -172,9 +172,14 @@ def _row(one: Kept) -> list[str]:
     written = max((sibling.clock for sibling in copy.siblings), default=0)
     values = str(len(copy.values)) if copy.values else "deleted"
     return [
-        one.node, one.table, shown(copy.key), shown(copy.sort_key), values, instant_text(written),
+        one.node,
+        one.table,
+        shown(copy.key),
+        shown(copy.sort_key),
+        values,
+        instant_text(written),
         ", ".join(one.owners),
-    ]  # fmt: skip
+    ]
 
 
 class _KeptBy:
@@ -249,10 +254,12 @@ def _put_back(client: Client, table: TableDescription, kept: list[Kept]) -> int:
             missing[named] = sibling
     for sibling in missing.values():
         rows.put(
-            copy.key, sibling.value or b"", sort_key=copy.sort_key,
+            copy.key,
+            sibling.value or b"",
+            sort_key=copy.sort_key,
             content_type=sibling.content_type,
             ttl_seconds=(sibling.expiry - now) / 1_000_000 if sibling.expiry else None,
-        )  # fmt: skip
+        )
     return len(missing)
 
 

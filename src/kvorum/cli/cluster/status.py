@@ -194,23 +194,34 @@ def _show_regions(topology: Topology, statuses: Statuses) -> None:
 
 
 def _show_nodes(
-    topology: Topology, statuses: Statuses, states: Mapping[str, NodeState],
+    topology: Topology,
+    statuses: Statuses,
+    states: Mapping[str, NodeState],
     problems: Mapping[str, list[str]],
-) -> None:  # fmt: skip
+) -> None:
     several = len(topology.regions) > 1
     out.table(
         [
-            "node", "!address", *(["region"] if several else []), "state", "up for", ">partitions",
-            ">in flight", ">write buffer", ">clock off",
+            "node",
+            "!address",
+            *(["region"] if several else []),
+            "state",
+            "up for",
+            ">partitions",
+            ">in flight",
+            ">write buffer",
+            ">clock off",
         ],
         [
             [
-                member.name, member.address, *([region_name(member.region)] if several else []),
+                member.name,
+                member.address,
+                *([region_name(member.region)] if several else []),
                 *_cells(states[member.name], statuses[member.name], problems[member.name]),
             ]
             for member in topology.members
         ],
-    )  # fmt: skip
+    )
 
 
 def _cells(state: NodeState, answer: StatusAnswer | KvorumError, problems: list[str]) -> list[str]:
@@ -242,7 +253,13 @@ def _show_hints(statuses: Statuses) -> None:
 def _show_members(statuses: Statuses) -> None:
     out.table(
         [
-            "node", "of", "believes", ">for", ">incarnation", "connected", ">answers in",
+            "node",
+            "of",
+            "believes",
+            ">for",
+            ">incarnation",
+            "connected",
+            ">answers in",
             ">equal for",
         ],
         [
@@ -259,7 +276,7 @@ def _show_members(statuses: Statuses) -> None:
             for name, answer in answers_in(statuses).items()
             for peer in answer.peers
         ],
-    )  # fmt: skip
+    )
 
 
 def _equality_text(equal_for: int) -> str:

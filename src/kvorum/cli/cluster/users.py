@@ -108,9 +108,13 @@ def _said(user: User) -> str:
 
 
 def _change(
-    nodes: str, name: str, action: UserAction, rights: dict[str, str] | None = None,
-    limit: list[Rate] | None = None, serial: int = 0,
-) -> None:  # fmt: skip
+    nodes: str,
+    name: str,
+    action: UserAction,
+    rights: dict[str, str] | None = None,
+    limit: list[Rate] | None = None,
+    serial: int = 0,
+) -> None:
     with _connect(nodes) as client:
         changed = client.change_user(
             name, action, rights=rights, limits=dict(limit or ()), serial=serial

@@ -88,19 +88,21 @@ def _show(record: RecordName, answer: TraceAnswer, topology: Topology) -> None:
 
 def _tell(key: str, answer: TraceAnswer, topology: Topology) -> None:
     payload = answer.answer
-    out.json({
-        "coordinator": member_name(topology, answer.coordinator),
-        "outcome": _outcome_document(key, payload, topology),
-        "events": [
-            {
-                "at_us": event.at,
-                "node": member_name(topology, event.member),
-                "what": event.what,
-                "detail": event.detail,
-            }
-            for event in answer.events
-        ],
-    })  # fmt: skip
+    out.json(
+        {
+            "coordinator": member_name(topology, answer.coordinator),
+            "outcome": _outcome_document(key, payload, topology),
+            "events": [
+                {
+                    "at_us": event.at,
+                    "node": member_name(topology, event.member),
+                    "what": event.what,
+                    "detail": event.detail,
+                }
+                for event in answer.events
+            ],
+        }
+    )
     last = max((event.at for event in answer.events), default=0)
     out.table(
         [">ms", "", "node", "what", ""],

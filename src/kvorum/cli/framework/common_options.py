@@ -131,9 +131,13 @@ Durability = Annotated[
 
 
 def connect_to(
-    nodes: str, *, only_given: bool = False, timeout_seconds: float = DEFAULT_TIMEOUT_SECONDS,
-    secure: str | None = None, region: str | None = None,
-) -> Client:  # fmt: skip
+    nodes: str,
+    *,
+    only_given: bool = False,
+    timeout_seconds: float = DEFAULT_TIMEOUT_SECONDS,
+    secure: str | None = None,
+    region: str | None = None,
+) -> Client:
     """Return a client of the nodes that ``--nodes`` or ``KVORUM_NODES`` names.
 
     ``secure`` is the file with the cluster's CA; by default that of ``KVORUM_SECURE``.
@@ -149,9 +153,13 @@ def connect_to(
     try:
         with warnings.catch_warnings(record=True, action="always") as doubts:
             client = Client(
-                nodes, only_given=only_given, timeout_seconds=timeout_seconds, secure=secure,
-                zone=zone_of_client(), region=region,
-            )  # fmt: skip
+                nodes,
+                only_given=only_given,
+                timeout_seconds=timeout_seconds,
+                secure=secure,
+                zone=zone_of_client(),
+                region=region,
+            )
         note_cluster_reached(True)
         for doubt in doubts:
             is_region = str(doubt.message).startswith("the client's region")

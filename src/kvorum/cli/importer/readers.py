@@ -231,8 +231,11 @@ def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str])
             return f"line {number} begins JSON, and {before!r} before it is none: remove that"
         if found := _BEHIND_TEXT.match(text):
             return f"line {number} has JSON, and {found[1][:40]!r} before it is none: remove that"
-    rows = ((number, _first_row([line], each))
-            for number, line in enumerate(top, 1) for each in DELIMITERS)  # fmt: skip
+    rows = (
+        (number, _first_row([line], each))
+        for number, line in enumerate(top, 1)
+        for each in DELIMITERS
+    )
     line, names = max(rows, key=lambda row: len([*filter(str.strip, row[1])]))
     there = {spelled.get(_plain(name), name.strip()) for name in names}
     missing = [name for name in needed if name not in there]

@@ -111,9 +111,14 @@ class Loading:
     """Writes rows, and counts what becomes of them."""
 
     def __init__(
-        self, client: Client, table: str, has_counters: bool, done: Done,
-        show: Callable[[int], object], say: Callable[[str], object],
-    ) -> None:  # fmt: skip
+        self,
+        client: Client,
+        table: str,
+        has_counters: bool,
+        done: Done,
+        show: Callable[[int], object],
+        say: Callable[[str], object],
+    ) -> None:
         self._client = client
         self._table = table
         self._has_counters = has_counters
@@ -264,10 +269,14 @@ class Loading:
             else:
                 kind = content_type_bytes(value.content_type)
                 put = make_put(
-                    self._table, row.key, value.data, context, row.sort_key,
+                    self._table,
+                    row.key,
+                    value.data,
+                    context,
+                    row.sort_key,
                     PutOptions(retry=True, ttl=ttl, content_type=kind),
                     READ_FIRST if context is None else 0,
-                )  # fmt: skip
+                )
                 put.brief = True
         except KvorumError as error:
             return error

@@ -44,9 +44,13 @@ def region_names(text: str) -> list[str]:
 
 
 def local_topology(
-    data: Path, nodes: int | None, engine: str, port: int, partitions: int,
+    data: Path,
+    nodes: int | None,
+    engine: str,
+    port: int,
+    partitions: int,
     regions: Sequence[str] = (),
-) -> Topology:  # fmt: skip
+) -> Topology:
     """Return the topology in ``data``, made there if it is missing.
 
     There are so many ``nodes`` in each region.
@@ -79,9 +83,13 @@ def local_topology(
 
 
 def _check_options(
-    file: Path, topology: Topology, nodes: int | None, engine: str, port: int,
+    file: Path,
+    topology: Topology,
+    nodes: int | None,
+    engine: str,
+    port: int,
     regions: Sequence[str],
-) -> None:  # fmt: skip
+) -> None:
     """Raise ``SettingsInvalid`` if the cluster is another one than the options ask for."""
     if regions and sorted(regions) != [*topology.regions]:
         known = ", ".join(map(region_name, topology.regions))

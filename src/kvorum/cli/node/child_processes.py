@@ -240,9 +240,14 @@ class LocalCluster:
     """
 
     def __init__(
-        self, topology: Topology, folder: Path, engine: str, options: Sequence[str] = (),
-        ports: Sequence[NodePorts] = (), secure: str = "",
-    ) -> None:  # fmt: skip
+        self,
+        topology: Topology,
+        folder: Path,
+        engine: str,
+        options: Sequence[str] = (),
+        ports: Sequence[NodePorts] = (),
+        secure: str = "",
+    ) -> None:
         """Write the topology; nothing runs yet.
 
         ``engine`` may be empty: it is then the one that has the data. ``ports`` are those of the

@@ -63,9 +63,13 @@ ANYWHERE: Final = Place()
 
 
 def joined_topology(
-    name: str, join: str | None, listen: str | None, place: Place, data: Path | None,
+    name: str,
+    join: str | None,
+    listen: str | None,
+    place: Place,
+    data: Path | None,
     secure: Path | None,
-) -> Topology:  # fmt: skip
+) -> Topology:
     """Return the topology of a node that joins a cluster now, or has data of one."""
     kept = data / TOPOLOGY_FILE if data is not None else None
     if kept is not None and kept.exists():

@@ -59,8 +59,10 @@ def run_nodes(commands: Mapping[str, list[str]]) -> int:
 def _start(command: list[str], parent: int) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [*started_by("kvorum"), *command, "--parent-fd", str(parent)],
-        stdin=subprocess.DEVNULL, pass_fds=(parent,), process_group=0,
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        pass_fds=(parent,),
+        process_group=0,
+    )
 
 
 def _tell(running: Mapping[str, subprocess.Popen[bytes]], number: int) -> None:
@@ -69,9 +71,13 @@ def _tell(running: Mapping[str, subprocess.Popen[bytes]], number: int) -> None:
 
 
 def commands_of(
-    name: str, cores: int, zone: str, data: Path | None, shared: list[str],
+    name: str,
+    cores: int,
+    zone: str,
+    data: Path | None,
+    shared: list[str],
     addresses: Mapping[str, Address],
-) -> dict[str, list[str]]:  # fmt: skip
+) -> dict[str, list[str]]:
     """Return the command of each member, by its name.
 
     Each has the next port of every one of ``addresses``, which stand by their options.

@@ -81,9 +81,13 @@ def usual_ports(port: int, nodes: int) -> tuple[int, int]:
 
 
 def further_ports(
-    folder: Path, members: Sequence[Member], port: int, http_port: int | None,
-    admin_port: int | None, dynamodb_port: int,
-) -> list[NodePorts]:  # fmt: skip
+    folder: Path,
+    members: Sequence[Member],
+    port: int,
+    http_port: int | None,
+    admin_port: int | None,
+    dynamodb_port: int,
+) -> list[NodePorts]:
     """Return the ports of all nodes beside the native ones; those from port 0 on are not wanted.
 
     Those that nobody asked for are not worth failing for: if one is taken, there are none.

@@ -149,10 +149,16 @@ def serve(
     """
     addresses = _addresses(listen, http, admin, dynamodb)
     same = {
-        "engine": engine, "config": config, "secure": secure, "certificate": certificate,
-        "key": key, "audit": audit, "allow_insecure_network": allow_insecure_network,
-        "log_json": log_json, "cut_file": cut_file,
-    }  # fmt: skip
+        "engine": engine,
+        "config": config,
+        "secure": secure,
+        "certificate": certificate,
+        "key": key,
+        "audit": audit,
+        "allow_insecure_network": allow_insecure_network,
+        "log_json": log_json,
+        "cut_file": cut_file,
+    }
     if cores > 1:
         shared = _given(topology=topology, join=join, **place._replace(zone="")._asdict(), **same)
         return run_nodes(commands_of(name, cores, place.zone, data, shared, addresses))
@@ -164,10 +170,21 @@ def serve(
         origin = _origin(topology, join, place) if forgets else []
         command = _command(origin, addresses, name=name, data=data, **same)
         options = NodeOptions(
-            name, data, engine or "", settings, list(services.values()), allow_insecure_network,
-            secured, log_json, command, founding, cut_file, parent_fd, lambda: _say_ready(ready_fd),
+            name,
+            data,
+            engine or "",
+            settings,
+            list(services.values()),
+            allow_insecure_network,
+            secured,
+            log_json,
+            command,
+            founding,
+            cut_file,
+            parent_fd,
+            lambda: _say_ready(ready_fd),
             extensions=[NativePort.add_to],
-        )  # fmt: skip
+        )
         document = read_topology(topology) if topology is not None else None
         if document is None or (join and all(each.name != name for each in document.members)):
             if "--listen" in addresses:

@@ -30,8 +30,11 @@ SettingsFile = Annotated[
 VARIABLE_PREFIX: Final = "KVORUM_"
 # Where a node listens if an option names a host alone.
 DEFAULT_PORTS: Final = {
-    "--listen": DEFAULT_PORT, "--http": 7480, "--admin": 7490, "--dynamodb": 8000
-}  # fmt: skip
+    "--listen": DEFAULT_PORT,
+    "--http": 7480,
+    "--admin": 7490,
+    "--dynamodb": 8000,
+}
 NEARLY: Final = 0.8  # how alike two names are, from 0 to 1, of which one is meant for the other
 
 _FIELDS: Final = {field.name: field.type for field in msgspec.structs.fields(NodeConfig)}

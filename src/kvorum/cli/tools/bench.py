@@ -67,9 +67,18 @@ def bench(
         if nodes == DEFAULT_NODES:  # Not all of these need belong to the cluster that was found.
             addresses = [member.address for member in client._near.members]
         load = Load(
-            addresses, table, keys, value_bytes, read_share, distribution, connections, pipeline,
-            processes, seconds, durability,
-        )  # fmt: skip
+            addresses,
+            table,
+            keys,
+            value_bytes,
+            read_share,
+            distribution,
+            connections,
+            pipeline,
+            processes,
+            seconds,
+            durability,
+        )
         try:
             if made:
                 client.create_table(table, durability=durability)

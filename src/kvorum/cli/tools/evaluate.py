@@ -65,9 +65,12 @@ def evaluate(
 def _document(section: "Section") -> dict[str, object]:
     """Return a section without its picture."""
     return {
-        "section": section.number, "title": section.title, "origin": section.origin,
-        "columns": section.columns, "rows": section.rows,
-    }  # fmt: skip
+        "section": section.number,
+        "title": section.title,
+        "origin": section.origin,
+        "columns": section.columns,
+        "rows": section.rows,
+    }
 
 
 def _about(seed: int) -> str:

@@ -163,9 +163,13 @@ class Generator:
         if self.load.through_one:
             addresses = addresses[number % len(addresses)]
         return AsyncClient(
-            addresses, timeout_seconds=PATIENCE_SECONDS, only_given=self.load.through_one,
-            secure=secure_file(), zone=zone_of_client(), region=region_of_client(),
-        )  # fmt: skip
+            addresses,
+            timeout_seconds=PATIENCE_SECONDS,
+            only_given=self.load.through_one,
+            secure=secure_file(),
+            zone=zone_of_client(),
+            region=region_of_client(),
+        )
 
     async def fill(self, table: AsyncTable) -> None:
         """Put every key once, so that gets find something and puts have contexts."""

@@ -72,9 +72,12 @@ class AnyElementTable(Generic[E]):
     __slots__ = ("_client", "_kind", "_name", "_values")
 
     def __init__(
-        self, kind: Callable[[Any, str, Key, Key, Codec[V]], E], client: Any, name: str,
+        self,
+        kind: Callable[[Any, str, Key, Key, Codec[V]], E],
+        client: Any,
+        name: str,
         values: Codec[V],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._kind = kind
         self._client = client
         self._name = table_name(name)
@@ -330,9 +333,12 @@ class Set(AnySet[V], MutableSet[V]):
         return set(self._held)
 
     def change(
-        self, add: Iterable[V] = (), remove: Iterable[V] = (), *,
+        self,
+        add: Iterable[V] = (),
+        remove: Iterable[V] = (),
+        *,
         ttl_seconds: Lifetime | None = None,
-    ) -> Stored[V] | None:  # fmt: skip
+    ) -> Stored[V] | None:
         """Add and remove elements, in one request that others see as a whole.
 
         An add wins over a remove at the same time. What is added keeps the whole
@@ -395,9 +401,12 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         return dict(self._held)
 
     def change(
-        self, write: Mapping[str, V] = {}, remove: Iterable[str] = (), *,
+        self,
+        write: Mapping[str, V] = {},
+        remove: Iterable[str] = (),
+        *,
         ttl_seconds: Lifetime | None = None,
-    ) -> Stored[V] | None:  # fmt: skip
+    ) -> Stored[V] | None:
         """Write and remove fields, in one request that others see as a whole.
 
         The later of two writes to one field wins, and a write over a remove at the same time. What
@@ -477,9 +486,12 @@ class AsyncSet(AnySet[V]):
         return self._contents(await self._client._run(self._get(after)))
 
     async def change(
-        self, add: Iterable[V] = (), remove: Iterable[V] = (), *,
+        self,
+        add: Iterable[V] = (),
+        remove: Iterable[V] = (),
+        *,
         ttl_seconds: Lifetime | None = None,
-    ) -> Stored[V] | None:  # fmt: skip
+    ) -> Stored[V] | None:
         """Add and remove elements, in one request that others see as a whole.
 
         An add wins over a remove at the same time. What is added keeps the whole
@@ -515,9 +527,12 @@ class AsyncMap(AnyMap[V]):
         return self._contents(await self._client._run(self._get(after)))
 
     async def change(
-        self, write: Mapping[str, V] = {}, remove: Iterable[str] = (), *,
+        self,
+        write: Mapping[str, V] = {},
+        remove: Iterable[str] = (),
+        *,
         ttl_seconds: Lifetime | None = None,
-    ) -> Stored[V] | None:  # fmt: skip
+    ) -> Stored[V] | None:
         """Write and remove fields, in one request that others see as a whole.
 
         The later of two writes to one field wins, and a write over a remove at the same time. What

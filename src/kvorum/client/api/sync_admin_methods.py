@@ -89,7 +89,9 @@ class StoreCalls(Store, Calls):
         Creating it again is fine, unless a setting that is given differs from the table's.
         ``limits`` are "requests" and "bytes" a second at each node, for all clients together.
         """
-        return describe_tables(self._run(control_requests.ask_create(name, options, limits)))[0]
+        return describe_tables(self._run(control_requests.ask_create(name, options, limits)))[
+            0
+        ]
 
     def set_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableChanges]
@@ -145,9 +147,15 @@ class StoreCalls(Store, Calls):
         return member.id
 
     def add_member(
-        self, name: str, address: str, *, zone: str = "", weight: int = 1, wall: int = 0,
+        self,
+        name: str,
+        address: str,
+        *,
+        zone: str = "",
+        weight: int = 1,
+        wall: int = 0,
         region: str = "home",
-    ) -> JoinAnswer:  # fmt: skip
+    ) -> JoinAnswer:
         """Let a new node into the cluster; ``kvorum serve --join`` does this for itself.
 
         ``wall`` is the node's clock in microseconds, which must not be far off; 0: not checked.
@@ -155,34 +163,57 @@ class StoreCalls(Store, Calls):
         return self._run(control_requests.ask_join(name, address, zone, weight, wall, region))
 
     def change_member(
-        self, name: str, action: MemberAction, *, address: str = "", zone: str | None = None,
-        weight: int | None = None, fewer_copies: bool = False, of_region: bool = False,
-    ) -> int:  # fmt: skip
+        self,
+        name: str,
+        action: MemberAction,
+        *,
+        address: str = "",
+        zone: str | None = None,
+        weight: int | None = None,
+        fewer_copies: bool = False,
+        of_region: bool = False,
+    ) -> int:
         """Let a node leave, stay after all, or be lost, or set its address, zone or weight.
 
         With ``of_region``, ``name`` is a region, all of whose nodes leave, or stay after all.
         Returns the epoch of the topology that has the change.
         """
-        return (self._run(control_requests.ask_change(
-            name, action, address, zone, weight, fewer_copies, of_region
-        ))).epoch  # fmt: skip
+        return (
+            self._run(
+                control_requests.ask_change(
+                    name, action, address, zone, weight, fewer_copies, of_region
+                )
+            )
+        ).epoch
 
     def users(self) -> list[User]:
         """Return all users with their rights and limits."""
         return decode_users((self._run(control_requests.ask_users())).users)
 
     def change_user(
-        self, name: str, action: UserAction, *, rights: Mapping[str, str] | None = None,
-        limits: Mapping[str, int] | None = None, serial: int = 0,
-    ) -> UserChanged:  # fmt: skip
+        self,
+        name: str,
+        action: UserAction,
+        *,
+        rights: Mapping[str, str] | None = None,
+        limits: Mapping[str, int] | None = None,
+        serial: int = 0,
+    ) -> UserChanged:
         """Create, change or drop a user; return what came of it, such as a new key."""
-        return decode_change(self._run(control_requests.ask_user(
-            name, action, encode_rights(rights or {}, limits or {}), serial
-        )))  # fmt: skip
+        return decode_change(
+            self._run(
+                control_requests.ask_user(
+                    name, action, encode_rights(rights or {}, limits or {}), serial
+                )
+            )
+        )
 
     def recover_topology(
-        self, without: Iterable[str] = (), *, regions: Iterable[str] = (),
-    ) -> int:  # fmt: skip
+        self,
+        without: Iterable[str] = (),
+        *,
+        regions: Iterable[str] = (),
+    ) -> int:
         """Let the cluster go on though most voters are lost for good; return the new epoch.
 
         Or though whole ``regions`` are. Nodes there that live stand still when they hear of it.
@@ -190,23 +221,33 @@ class StoreCalls(Store, Calls):
         return (self._run(control_requests.ask_recovery(without, regions))).epoch
 
     def trace(
-        self, table: str, key: Key, value: bytes | None = None, *, context: bytes | None = None,
-        sort_key: Key = b"", needed: int | None = None,
-    ) -> TraceAnswer:  # fmt: skip
+        self,
+        table: str,
+        key: Key,
+        value: bytes | None = None,
+        *,
+        context: bytes | None = None,
+        sort_key: Key = b"",
+        needed: int | None = None,
+    ) -> TraceAnswer:
         """Get a key, or put ``value``, and return how that went step by step.
 
         ``needed`` is the ``r`` or ``w``. A traced put is sent once, and never repeated.
         """
-        return self._run(control_requests.ask_trace(
-            table, key, sort_key, value, context, needed, self._draw_id()
-        ))  # fmt: skip
+        return self._run(
+            control_requests.ask_trace(
+                table, key, sort_key, value, context, needed, self._draw_id()
+            )
+        )
 
     def local_get_many(
         self, table: str, keys: Iterable[Key], *, node: str | int, sort_key: Key = b""
     ) -> list[LocalCopy]:
         """Return one node's own copies of up to 1,000 keys, without repairing them."""
         member = self._member_named(node)
-        return decode_copies(self._run(control_requests.ask_local(table, keys, sort_key, member)))
+        return decode_copies(
+            self._run(control_requests.ask_local(table, keys, sort_key, member))
+        )
 
     def list_aside(
         self, node: str | int, *, start: bytes = b"", limit: int = 256

@@ -73,9 +73,11 @@ class Calls(Runtime):
         return request.outcome()
 
     def _run_many(
-        self, made: Iterable[Request[Any] | KvorumError], return_exceptions: bool,
+        self,
+        made: Iterable[Request[Any] | KvorumError],
+        return_exceptions: bool,
         window: int = multi_request.WINDOW,
-    ) -> list[Any]:  # fmt: skip
+    ) -> list[Any]:
         """Return the results in order; errors among them, or else the first one is raised."""
         if self._starting_feeds:
             self._wait_for_feeds()
@@ -121,9 +123,15 @@ class TableCalls(AnyTable[V]):
         return self._one_value(key, self.get(key))
 
     def get(
-        self, key: Key, *default: NoSuchArgument, sort_key: Key = b"", r: int | None = None,
-        sloppy: bool | None = None, after: Context | None = None, **unknown: NoSuchArgument,
-    ) -> Found[V]:  # fmt: skip
+        self,
+        key: Key,
+        *default: NoSuchArgument,
+        sort_key: Key = b"",
+        r: int | None = None,
+        sloppy: bool | None = None,
+        after: Context | None = None,
+        **unknown: NoSuchArgument,
+    ) -> Found[V]:
         """Read a key from ``r`` replicas: its values, and the context to write with.
 
         With ``after``, the context of a get or write of this key, the answer has seen all that this
@@ -142,11 +150,19 @@ class TableCalls(AnyTable[V]):
         )
 
     def set(
-        self, key: Key, value: V, *, sort_key: Key = b"", ttl_seconds: Lifetime | None = None,
-        w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, content_type: str = "", retry: bool = False,
+        self,
+        key: Key,
+        value: V,
+        *,
+        sort_key: Key = b"",
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
         **unknown: NoSuchArgument,
-    ) -> Stored[V]:  # fmt: skip
+    ) -> Stored[V]:
         """Write a value in place of all that a read would find now.
 
         The node reads first, in the same request. What others write meanwhile is not replaced: it
@@ -156,9 +172,11 @@ class TableCalls(AnyTable[V]):
             raise no_such_argument(self.set, unknown)
         kind = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, kind)
-        return self._client._run(requests.make_put(
-            self.name, key, value, None, sort_key, options, READ_FIRST, self._values
-        ))  # fmt: skip
+        return self._client._run(
+            requests.make_put(
+                self.name, key, value, None, sort_key, options, READ_FIRST, self._values
+            )
+        )
 
     def put(
         self,
@@ -190,15 +208,21 @@ class TableCalls(AnyTable[V]):
         options = put_options(w, durability, sloppy, retry, ttl_seconds, kind)
         if if_absent:
             context = absent(context)
-        return self._client._run(requests.make_put(
-            self.name, key, value, context, sort_key, options, 0, self._values
-        ))  # fmt: skip
+        return self._client._run(
+            requests.make_put(self.name, key, value, context, sort_key, options, 0, self._values)
+        )
 
     def add(
-        self, key: Key, number: Number = 1, *, at_least: Number | None = None,
-        at_most: Number | None = None, sort_key: Key = b"", ttl_seconds: Lifetime | None = None,
+        self,
+        key: Key,
+        number: Number = 1,
+        *,
+        at_least: Number | None = None,
+        at_most: Number | None = None,
+        sort_key: Key = b"",
+        ttl_seconds: Lifetime | None = None,
         **unknown: NoSuchArgument,
-    ) -> Stored[V]:  # fmt: skip
+    ) -> Stored[V]:
         """Add a number to the one that an atomic table has there, or to 0; return the sum.
 
         It counts once, however often it has to be sent. Raises ``Conflict``, and changes nothing,
@@ -207,15 +231,24 @@ class TableCalls(AnyTable[V]):
         if unknown:
             raise no_such_argument(self.add, unknown)
         options = put_options(None, None, None, True, ttl_seconds, self._values.content_type)
-        return self._client._run(requests.make_add(
-            self.name, key, number, at_least, at_most, sort_key, options, self._values
-        ))  # fmt: skip
+        return self._client._run(
+            requests.make_add(
+                self.name, key, number, at_least, at_most, sort_key, options, self._values
+            )
+        )
 
     def delete(
-        self, key: Key, context: Context | None = None, *, sort_key: Key = b"",
-        w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, retry: bool = False, **unknown: NoSuchArgument,
-    ) -> Stored[V]:  # fmt: skip
+        self,
+        key: Key,
+        context: Context | None = None,
+        *,
+        sort_key: Key = b"",
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        retry: bool = False,
+        **unknown: NoSuchArgument,
+    ) -> Stored[V]:
         """Delete what ``context`` has seen; without one, all that the node reads first."""
         if unknown:
             raise no_such_argument(self.delete, unknown)
@@ -225,10 +258,18 @@ class TableCalls(AnyTable[V]):
         return self._client._run(made)
 
     def touch(
-        self, key: Key, ttl_seconds: Lifetime | None = None, *, context: Context | None = None,
-        sort_key: Key = b"", w: int | None = None, durability: DurabilityName | None = None,
-        sloppy: bool | None = None, retry: bool = False, **unknown: NoSuchArgument,
-    ) -> Stored[V] | None:  # fmt: skip
+        self,
+        key: Key,
+        ttl_seconds: Lifetime | None = None,
+        *,
+        context: Context | None = None,
+        sort_key: Key = b"",
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        retry: bool = False,
+        **unknown: NoSuchArgument,
+    ) -> Stored[V] | None:
         """Give the value of a key another time to live, from now on; None if there is no value.
 
         Without ``ttl_seconds`` it is that of the table. What others write meanwhile stays. With the
@@ -245,11 +286,20 @@ class TableCalls(AnyTable[V]):
         return stored if stored.acks else None
 
     def update(
-        self, key: Key, merge: Merge[V], *, sort_key: Key = b"",
-        ttl_seconds: Lifetime | None = None, r: int | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", attempts: int = DEFAULT_ATTEMPTS, **unknown: NoSuchArgument,
-    ) -> Stored[V]:  # fmt: skip
+        self,
+        key: Key,
+        merge: Merge[V],
+        *,
+        sort_key: Key = b"",
+        ttl_seconds: Lifetime | None = None,
+        r: int | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        attempts: int = DEFAULT_ATTEMPTS,
+        **unknown: NoSuchArgument,
+    ) -> Stored[V]:
         """Read the key, pass the tuple of its values to ``merge``, and write the result.
 
         A result of None deletes the key. ``merge`` may be called more than once:
@@ -269,9 +319,15 @@ class TableCalls(AnyTable[V]):
         return self._client._run_update(multi_request.Update(get, merge, options, attempts))
 
     def wait(
-        self, key: Key, found: Found[V] | None = None, timeout_seconds: float = 30.0, *,
-        sort_key: Key = b"", r: int | None = None, sloppy: bool | None = None,
-    ) -> Found[V]:  # fmt: skip
+        self,
+        key: Key,
+        found: Found[V] | None = None,
+        timeout_seconds: float = 30.0,
+        *,
+        sort_key: Key = b"",
+        r: int | None = None,
+        sloppy: bool | None = None,
+    ) -> Found[V]:
         """Wait until a get would find something else than ``found``, and return that.
 
         Without ``found`` this waits until there is a value. If the time is over, it returns what
@@ -295,18 +351,33 @@ class TableCalls(AnyTable[V]):
 
     @overload
     def get_many(
-        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
-        after: After | None = None, return_exceptions: Literal[False] = False,
-    ) -> list[Found[V]]: ...  # fmt: skip
+        self,
+        keys: Iterable[RecordKey],
+        *,
+        r: int | None = None,
+        sloppy: bool | None = None,
+        after: After | None = None,
+        return_exceptions: Literal[False] = False,
+    ) -> list[Found[V]]: ...
     @overload
     def get_many(
-        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
-        after: After | None = None, return_exceptions: bool = False,
-    ) -> list[Found[V] | KvorumError]: ...  # fmt: skip
+        self,
+        keys: Iterable[RecordKey],
+        *,
+        r: int | None = None,
+        sloppy: bool | None = None,
+        after: After | None = None,
+        return_exceptions: bool = False,
+    ) -> list[Found[V] | KvorumError]: ...
     def get_many(
-        self, keys: Iterable[RecordKey], *, r: int | None = None, sloppy: bool | None = None,
-        after: After | None = None, return_exceptions: bool = False,
-    ) -> list[Found[V]] | list[Found[V] | KvorumError]:  # fmt: skip
+        self,
+        keys: Iterable[RecordKey],
+        *,
+        r: int | None = None,
+        sloppy: bool | None = None,
+        after: After | None = None,
+        return_exceptions: bool = False,
+    ) -> list[Found[V]] | list[Found[V] | KvorumError]:
         """Read many keys, pipelined; the answers stand in the order of the keys.
 
         A key may be a pair of key and sort key. ``after`` maps keys to contexts, as in ``get``.
@@ -318,22 +389,43 @@ class TableCalls(AnyTable[V]):
 
     @overload
     def set_many(
-        self, items: Items[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, return_exceptions: Literal[False] = False,
-    ) -> list[Stored[V]]: ...  # fmt: skip
+        self,
+        items: Items[V],
+        *,
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        return_exceptions: Literal[False] = False,
+    ) -> list[Stored[V]]: ...
     @overload
     def set_many(
-        self, items: Items[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, return_exceptions: bool = False,
-    ) -> list[Stored[V] | KvorumError]: ...  # fmt: skip
+        self,
+        items: Items[V],
+        *,
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        return_exceptions: bool = False,
+    ) -> list[Stored[V] | KvorumError]: ...
     def set_many(
-        self, items: Items[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, return_exceptions: bool = False,
+        self,
+        items: Items[V],
+        *,
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        return_exceptions: bool = False,
         **unknown: NoSuchArgument,
-    ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
+    ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
         """Write many values in place of what is there, pipelined, as ``set`` does with one.
 
         Of a key that comes twice the later value stays. Failures are told as by ``get_many``.
@@ -347,22 +439,43 @@ class TableCalls(AnyTable[V]):
 
     @overload
     def put_many(
-        self, items: PutItems[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, return_exceptions: Literal[False] = False,
-    ) -> list[Stored[V]]: ...  # fmt: skip
+        self,
+        items: PutItems[V],
+        *,
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        return_exceptions: Literal[False] = False,
+    ) -> list[Stored[V]]: ...
     @overload
     def put_many(
-        self, items: PutItems[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, return_exceptions: bool = False,
-    ) -> list[Stored[V] | KvorumError]: ...  # fmt: skip
+        self,
+        items: PutItems[V],
+        *,
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        return_exceptions: bool = False,
+    ) -> list[Stored[V] | KvorumError]: ...
     def put_many(
-        self, items: PutItems[V], *, ttl_seconds: Lifetime | None = None, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None,
-        content_type: str = "", retry: bool = False, return_exceptions: bool = False,
+        self,
+        items: PutItems[V],
+        *,
+        ttl_seconds: Lifetime | None = None,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        content_type: str = "",
+        retry: bool = False,
+        return_exceptions: bool = False,
         **unknown: NoSuchArgument,
-    ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
+    ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
         """Write many (key, value) or (key, value, context), pipelined, in no promised order.
 
         All are sent. Failures are told as by ``get_many``.
@@ -376,21 +489,37 @@ class TableCalls(AnyTable[V]):
 
     @overload
     def delete_many(
-        self, keys: Iterable[RecordKey], *, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
+        self,
+        keys: Iterable[RecordKey],
+        *,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        retry: bool = False,
         return_exceptions: Literal[False] = False,
-    ) -> list[Stored[V]]: ...  # fmt: skip
+    ) -> list[Stored[V]]: ...
     @overload
     def delete_many(
-        self, keys: Iterable[RecordKey], *, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
+        self,
+        keys: Iterable[RecordKey],
+        *,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        retry: bool = False,
         return_exceptions: bool = False,
-    ) -> list[Stored[V] | KvorumError]: ...  # fmt: skip
+    ) -> list[Stored[V] | KvorumError]: ...
     def delete_many(
-        self, keys: Iterable[RecordKey], *, w: int | None = None,
-        durability: DurabilityName | None = None, sloppy: bool | None = None, retry: bool = False,
-        return_exceptions: bool = False, **unknown: NoSuchArgument,
-    ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:  # fmt: skip
+        self,
+        keys: Iterable[RecordKey],
+        *,
+        w: int | None = None,
+        durability: DurabilityName | None = None,
+        sloppy: bool | None = None,
+        retry: bool = False,
+        return_exceptions: bool = False,
+        **unknown: NoSuchArgument,
+    ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
         """Delete all that is there under many keys, pipelined, as ``delete`` does with one.
 
         Failures are told as by ``get_many``.
@@ -433,10 +562,16 @@ class TableCalls(AnyTable[V]):
             yield from walk.read_page(self._client._run_many(made, True))
 
     def range(
-        self, key: Key, *, start: Key | None = None, end: Key | None = None,
-        reverse: bool = False, limit: int | None = None, r: int | None = None,
+        self,
+        key: Key,
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        r: int | None = None,
         sloppy: bool | None = None,
-    ) -> Iterator[Record[V]]:  # fmt: skip
+    ) -> Iterator[Record[V]]:
         """Yield the records of a key from sort key ``start`` up to ``end``, excluded, in order.
 
         With ``reverse`` the last ones come first. Each is what ``get`` would find; together they

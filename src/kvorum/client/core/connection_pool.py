@@ -187,12 +187,22 @@ class Connections(ABC):
     def _say_hello(self, contact: Contact) -> None:
         contact.opened_at = self.shell.now  # Nobody may have looked since it was.
         self.wake_by(contact.opened_at + CONNECT_TIMEOUT)
-        self._say(contact, Hello(
-            PROTOCOL_VERSION_MIN, PROTOCOL_VERSION, ROLE_CLIENT, target=contact.target,
-            software=self._software, topology_epoch=self.routes.epoch, follows=True,
-            topology_format=REGIONS_FORMAT,  # so that the Welcome lists the regions declared lost
-            user=self.user, key=self.key, resolutions=KNOWN_RESOLUTIONS,
-        ))  # fmt: skip
+        self._say(
+            contact,
+            Hello(
+                PROTOCOL_VERSION_MIN,
+                PROTOCOL_VERSION,
+                ROLE_CLIENT,
+                target=contact.target,
+                software=self._software,
+                topology_epoch=self.routes.epoch,
+                follows=True,
+                topology_format=REGIONS_FORMAT,  # so that the Welcome lists the regions declared lost
+                user=self.user,
+                key=self.key,
+                resolutions=KNOWN_RESOLUTIONS,
+            ),
+        )
 
     def _say(self, contact: Contact, message: Message) -> None:
         frame = encode(message)

@@ -401,10 +401,11 @@ class Routes:
     def _is_answered_near(self, now: int) -> bool:
         """Return whether any node of the client's own region serves, be it with a refusal."""
         return any(
-            contact.ready and contact.member not in self.far
+            contact.ready
+            and contact.member not in self.far
             and not (contact.is_doubtful(now) or contact.stands_still)
             for contact in self.contacts
-        )  # fmt: skip
+        )
 
     def wait_to_repeat(self, request: Request[Any], now: int, open_requests: int) -> int:
         """Return 0 if a late request may go to one more node, or after how long to ask again.

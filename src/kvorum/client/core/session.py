@@ -75,9 +75,13 @@ class Session(OpenRequests):
     """One client's requests, and what it has learned of tables and topology."""
 
     def __init__(
-        self, shell: Shell, addresses: list[Address], client_id: bytes, software: str = "",
+        self,
+        shell: Shell,
+        addresses: list[Address],
+        client_id: bytes,
+        software: str = "",
         request_timeout: int = REQUEST_TIMEOUT,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``client_id``: eight random bytes that no other client has."""
         assert len(client_id) == 8
         OpenRequests.__init__(self, shell, addresses, software)
@@ -317,9 +321,11 @@ class Session(OpenRequests):
             # It has reached as many others as it needed, whoever still waits for the answer.
             contact.short_at = -SHORT_FOR
             if (
-                request is not None and request.number == number and request.contact is contact
+                request is not None
+                and request.number == number
+                and request.contact is contact
                 and not request.done
-            ):  # fmt: skip
+            ):
                 result = request.read(payload, None)
                 coordinator = payload[8] | payload[9] << 8
                 if coordinator != contact.member:
@@ -390,9 +396,12 @@ class Session(OpenRequests):
             request.table_asked = True
 
     def _on_failure(
-        self, request: Request[Any], contact: Contact, payload: bytes,
+        self,
+        request: Request[Any],
+        contact: Contact,
+        payload: bytes,
         message: ClientAnswer | None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Act on an answer that says that the request was refused, or its outcome is unknown."""
         is_unknown = payload[0] == UNKNOWN
         if isinstance(message, ControlRefused):

@@ -90,9 +90,13 @@ class Ask(Request[Answer]):
     __slots__ = ("answer_type", "question")
 
     def __init__(
-        self, question: Any, answer_type: type[Answer], table: str = "", key: bytes = b"",
+        self,
+        question: Any,
+        answer_type: type[Answer],
+        table: str = "",
+        key: bytes = b"",
         target: int = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``question`` has a field ``request``, and ``table_id`` if it is about the ``table``."""
         # A table created at two nodes that do not hear each other would be two tables.
         changes = isinstance(question, TableCreate | TableSet | TableDrop | UserChange) or (
@@ -149,9 +153,14 @@ class AskAfter(Ask[Any]):
 
 
 def ask_after(
-    table: str, key: Key, sort_key: Key, after: Context, r: int | None, sloppy: bool | None,
+    table: str,
+    key: Key,
+    sort_key: Key,
+    after: Context,
+    r: int | None,
+    sloppy: bool | None,
     codec: Codec[Any] = BYTES,
-) -> AskAfter:  # fmt: skip
+) -> AskAfter:
     seen = context_bytes(after)
     if not seen:
         raise BadContext("after is empty: pass on the context of a get or write")
@@ -193,16 +202,27 @@ def ask_join(
 ) -> Ask[JoinAnswer]:
     at = parse_address(address)
     query = JoinQuery(
-        0, name, at.host, at.port, zone, whole("weight", weight, 0), whole("wall", wall, 0),
+        0,
+        name,
+        at.host,
+        at.port,
+        zone,
+        whole("weight", weight, 0),
+        whole("wall", wall, 0),
         region_from_text(region),
-    )  # fmt: skip
+    )
     return Ask(query, JoinAnswer)
 
 
 def ask_change(
-    name: str, action: MemberAction, address: str, zone: str | None, weight: int | None,
-    fewer_copies: bool, of_region: bool = False,
-) -> Ask[MemberChanged]:  # fmt: skip
+    name: str,
+    action: MemberAction,
+    address: str,
+    zone: str | None,
+    weight: int | None,
+    fewer_copies: bool,
+    of_region: bool = False,
+) -> Ask[MemberChanged]:
     at = parse_address(address) if address else Address("", 0)
     found = whole("weight", weight, 0)
     change = MemberChange(0, name, action, at.host, at.port, zone, found, fewer_copies, of_region)
@@ -249,13 +269,25 @@ def ask_discard(member: int, copies: Iterable[AsideCopy]) -> Ask[AsideDiscarded]
 
 
 def ask_trace(
-    table: str, key: Key, sort_key: Key, value: bytes | None, context: bytes | None,
-    needed: int | None, client_id: bytes,
-) -> Ask[TraceAnswer]:  # fmt: skip
+    table: str,
+    key: Key,
+    sort_key: Key,
+    value: bytes | None,
+    context: bytes | None,
+    needed: int | None,
+    client_id: bytes,
+) -> Ask[TraceAnswer]:
     question = TraceQuery(
-        0, b"", key_bytes(key), sort_key_bytes(sort_key), value is not None, value or b"",
-        context_bytes(context), quorum("w" if value is not None else "r", needed), client_id,
-    )  # fmt: skip
+        0,
+        b"",
+        key_bytes(key),
+        sort_key_bytes(sort_key),
+        value is not None,
+        value or b"",
+        context_bytes(context),
+        quorum("w" if value is not None else "r", needed),
+        client_id,
+    )
     return Ask(question, TraceAnswer, table_name(table), question.partition_key)
 
 

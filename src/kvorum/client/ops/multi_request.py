@@ -278,9 +278,12 @@ def deletes_of(table: str, keys: Given, options: PutOptions) -> Iterator[Put[Any
 
 
 def puts_of(
-    table: str, items: Given, options: PutOptions = AS_THE_TABLE, flags: int = 0,
+    table: str,
+    items: Given,
+    options: PutOptions = AS_THE_TABLE,
+    flags: int = 0,
     codec: Codec[Any] = BYTES,
-) -> Iterator[Put[Any] | KvorumError]:  # fmt: skip
+) -> Iterator[Put[Any] | KvorumError]:
     for item in items.items() if isinstance(items, Mapping) else items:
         try:
             if not isinstance(item, tuple | list) or len(item) not in (2, 3):

@@ -214,9 +214,14 @@ class Get(Request[Found[V]]):
     __slots__ = ("answer_bytes", "codec", "r", "sloppy", "sort_key")
 
     def __init__(
-        self, table: str, partition_key: bytes, sort_key: bytes, r: int, sloppy: int,
+        self,
+        table: str,
+        partition_key: bytes,
+        sort_key: bytes,
+        r: int,
+        sloppy: int,
         codec: Codec[V],
-    ) -> None:  # fmt: skip
+    ) -> None:
         Request.__init__(self, table, partition_key)
         self.codec = codec
         self.sort_key = sort_key
@@ -249,9 +254,15 @@ class Put(Request[Stored[V]]):
     )  # fmt: skip
 
     def __init__(
-        self, table: str, partition_key: bytes, sort_key: bytes, value: bytes, context: bytes,
-        flags: int, options: PutOptions,
-    ) -> None:  # fmt: skip
+        self,
+        table: str,
+        partition_key: bytes,
+        sort_key: bytes,
+        value: bytes,
+        context: bytes,
+        flags: int,
+        options: PutOptions,
+    ) -> None:
         Request.__init__(self, table, partition_key, options.retry)
         self.changes = True
         self.sort_key = sort_key
@@ -300,11 +311,24 @@ class Put(Request[Stored[V]]):
         flags = self.flags | REPEATABLE if self.repeatable else self.flags
         options = self.options
         return put_frame(
-            number, flags, self.table_id, self.partition_key, self.sort_key, self.context,
-            self.value, options.content_type, self.client_id, self.counter, self.first_sent,
-            lowest_open, options.w, options.durability, options.sloppy, options.ttl,
+            number,
+            flags,
+            self.table_id,
+            self.partition_key,
+            self.sort_key,
+            self.context,
+            self.value,
+            options.content_type,
+            self.client_id,
+            self.counter,
+            self.first_sent,
+            lowest_open,
+            options.w,
+            options.durability,
+            options.sloppy,
+            options.ttl,
             again,
-        )  # fmt: skip
+        )
 
     def read(self, payload: bytes, message: ClientAnswer | None) -> Stored[V]:
         if payload[0] == GET_OK and self.flags & CHANGE:
@@ -328,35 +352,56 @@ def _sort_key_of(key: Given) -> bytes:
 
 
 def make_get(
-    table: str, key: Given, sort_key: Given, r: Given, sloppy: Given,
+    table: str,
+    key: Given,
+    sort_key: Given,
+    r: Given,
+    sloppy: Given,
     codec: Codec[Any] = BYTES,
-) -> Get[Any]:  # fmt: skip
+) -> Get[Any]:
     wanted = 0 if r is None else quorum("r", r)  # The checks are not compiled.
     code = DEFAULT if sloppy is None else sloppy_code(sloppy)
     return Get(table, _key_of(key), _sort_key_of(sort_key), wanted, code, codec)
 
 
 def make_put(
-    table: str, key: Given, value: Any, context: Given = None, sort_key: Given = b"",
-    options: PutOptions = AS_THE_TABLE, flags: int = 0, codec: Codec[Any] = BYTES,
-) -> Put[Any]:  # fmt: skip
+    table: str,
+    key: Given,
+    value: Any,
+    context: Given = None,
+    sort_key: Given = b"",
+    options: PutOptions = AS_THE_TABLE,
+    flags: int = 0,
+    codec: Codec[Any] = BYTES,
+) -> Put[Any]:
     """Return a put; with ``READ_FIRST`` in ``flags`` it replaces what the node reads."""
     data = value if codec is BYTES and value.__class__ is bytes else codec.encoded(value)
     if len(data) > VALUE_BYTES_MAX:
         raise TooLarge(f"the value has {len(data)} bytes; {VALUE_BYTES_MAX} is the most")
     made: Put[Any] = Put(
-        table, _key_of(key), _sort_key_of(sort_key), data, context_bytes(context), flags,
+        table,
+        _key_of(key),
+        _sort_key_of(sort_key),
+        data,
+        context_bytes(context),
+        flags,
         options,
-    )  # fmt: skip
+    )
     made.given = value
     made.codec = codec
     return made
 
 
 def make_add(
-    table: str, key: Given, number: Given, at_least: Given, at_most: Given,
-    sort_key: Given, options: PutOptions, codec: Codec[Any] = BYTES,
-) -> Put[Any]:  # fmt: skip
+    table: str,
+    key: Given,
+    number: Given,
+    at_least: Given,
+    at_most: Given,
+    sort_key: Given,
+    options: PutOptions,
+    codec: Codec[Any] = BYTES,
+) -> Put[Any]:
     """Return the addition of a number to the one that is there, in an atomic table."""
     bounds = ["" if each is None else number_text(each) for each in (at_least, at_most)]
     made = make_delete(table, key, None, sort_key, options)
@@ -367,9 +412,12 @@ def make_add(
 
 
 def make_delete(
-    table: str, key: Given, context: Given = None, sort_key: Given = b"",
+    table: str,
+    key: Given,
+    context: Given = None,
+    sort_key: Given = b"",
     options: PutOptions = AS_THE_TABLE,
-) -> Put[Any]:  # fmt: skip
+) -> Put[Any]:
     """Return a delete of what ``context`` has seen; without one, of all that the node reads."""
     flags = TOMBSTONE if context is not None else TOMBSTONE | READ_FIRST
     return Put(
@@ -472,9 +520,14 @@ def decode_found(payload: bytes, codec: Codec[Any] = BYTES, key: bytes = b"") ->
         versions = _once_per_put(versions)
     replicas = _members_of(payload[GET_OK_HEAD_BYTES:context_start])
     return Found(
-        versions, payload[context_start : context_start + context_length], flags, coordinator,
-        replicas, codec, key,
-    )  # fmt: skip
+        versions,
+        payload[context_start : context_start + context_length],
+        flags,
+        coordinator,
+        replicas,
+        codec,
+        key,
+    )
 
 
 def _once_per_put(versions: list[Value]) -> list[Value]:

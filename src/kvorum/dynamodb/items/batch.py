@@ -174,9 +174,10 @@ def batch_write_item(call: Call) -> Steps[bytes]:
     body = call.body
     request = yield from call.apart(body, partial(_checked_writes, body))
     totals = Totals(
-        request.request_items, request.return_consumed_capacity,
+        request.request_items,
+        request.return_consumed_capacity,
         request.return_item_collection_metrics,
-    )  # fmt: skip
+    )
     asked = [(name, write) for name, writes in request.request_items.items() for write in writes]
     tables = {}
     for name in request.request_items:

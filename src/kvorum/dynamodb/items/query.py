@@ -61,9 +61,13 @@ class _Reader:
     )  # fmt: skip
 
     def __init__(
-        self, request: Page, table: Table, index: Index | None, condition: Condition | None,
+        self,
+        request: Page,
+        table: Table,
+        index: Index | None,
+        condition: Condition | None,
         projection: Projection | None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.request = request
         self.table = table
         self.index = index
@@ -328,9 +332,10 @@ def query(call: Call) -> Steps[bytes]:
 def _checked_query(body: bytes) -> tuple[Query, _Checked]:
     request = decode(Query, body)
     check_kinds(
-        request, ("ProjectionExpression", "FilterExpression", "KeyConditionExpression"),
+        request,
+        ("ProjectionExpression", "FilterExpression", "KeyConditionExpression"),
         ("AttributesToGet", "QueryFilter", "ConditionalOperator", "KeyConditions"),
-    )  # fmt: skip
+    )
     start, places = _start_and_places(request)
     keys = request.key_condition_expression
     if keys is None and request.key_conditions is None:
@@ -396,9 +401,10 @@ def scan(call: Call) -> Steps[bytes]:
 def _checked_scan(body: bytes) -> tuple[Scan, _Checked]:
     request = decode(Scan, body)
     check_kinds(
-        request, ("ProjectionExpression", "FilterExpression"),
+        request,
+        ("ProjectionExpression", "FilterExpression"),
         ("AttributesToGet", "ScanFilter", "ConditionalOperator"),
-    )  # fmt: skip
+    )
     start, places = _start_and_places(request)
     wanted = _filter_of(request, places, request.scan_filter)
     projection = projection_of(request, places)
@@ -431,9 +437,14 @@ def _segment(request: Scan) -> tuple[bytes, bytes]:
 
 
 def _scan_after(
-    call: Call, table: Table, index: Index | None, request: Scan, start: Item, low: bytes,
+    call: Call,
+    table: Table,
+    index: Index | None,
+    request: Scan,
+    start: Item,
+    low: bytes,
     high: bytes,
-) -> bytes:  # fmt: skip
+) -> bytes:
     """Return the engine key behind the last item of another page."""
     source = table.id if index is None else index.id
     place = place_of_start(table, index, start, is_scan=True)

@@ -71,9 +71,10 @@ def transact_write_items(call: Call) -> Steps[bytes]:
     """TransactWriteItems."""
     request, checked, contents = yield from call.apart(call.body, lambda: _checked(call.body))
     totals = Totals(
-        [each.table_name for each, _, _ in checked], request.return_consumed_capacity,
+        [each.table_name for each, _, _ in checked],
+        request.return_consumed_capacity,
         request.return_item_collection_metrics,
-    )  # fmt: skip
+    )
     writes = yield from _writes(call, checked, totals.options)
     token = request.client_request_token
     name = digest(token.encode()) if token is not None else call.next_put_id()

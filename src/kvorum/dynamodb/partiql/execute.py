@@ -37,8 +37,10 @@ from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.model.users import Level
 
 WRITES: Final[dict[str, type[Write]]] = {
-    "INSERT": PutItem, "UPDATE": UpdateItem, "DELETE": DeleteItem,
-}  # fmt: skip
+    "INSERT": PutItem,
+    "UPDATE": UpdateItem,
+    "DELETE": DeleteItem,
+}
 DUPLICATE: Final = "Duplicate primary key exists in table"
 # What the writes of a transaction are called there.
 PARTS: Final = {"INSERT": "Put", "UPDATE": "Update", "DELETE": "Delete", "EXISTS": "ConditionCheck"}
@@ -87,9 +89,12 @@ def _ask(call: Call, operation: Operation, request: dict[str, Any]) -> Steps[byt
 
 
 def _write(
-    call: Call, request: BatchStatementRequest, statement: Statement, table: Table,
+    call: Call,
+    request: BatchStatementRequest,
+    statement: Statement,
+    table: Table,
     capacity: str | None,
-) -> Steps[dict[str, Any]]:  # fmt: skip
+) -> Steps[dict[str, Any]]:
     """Return the answer to the PutItem, UpdateItem or DeleteItem that a statement stands for."""
     told = _asked(request, statement, table)
     told["ReturnConsumedCapacity"] = capacity
@@ -176,10 +181,13 @@ def _select(
     left, size = request.limit, 0
     while True:
         asked: dict[str, Any] = {
-            "TableName": table.name, "IndexName": statement.index_name or None, "Limit": left,
-            "ConsistentRead": request.consistent_read, "ExclusiveStartKey": place.start,
+            "TableName": table.name,
+            "IndexName": statement.index_name or None,
+            "Limit": left,
+            "ConsistentRead": request.consistent_read,
+            "ExclusiveStartKey": place.start,
             "ReturnConsumedCapacity": request.return_consumed_capacity,
-        }  # fmt: skip
+        }
         expressions = Expressions()
         if index is not None and index.attributes is not None:
             wanted = statement.attributes(index.attributes)
@@ -215,10 +223,13 @@ def _sum(one: dict[str, Any], other: dict[str, Any] | None) -> dict[str, Any]:
     if other is None:
         return one
     return {
-        name: _sum(each, other[name]) if isinstance(each, dict)
-        else each if isinstance(each, str) else each + other[name]
+        name: _sum(each, other[name])
+        if isinstance(each, dict)
+        else each
+        if isinstance(each, str)
+        else each + other[name]
         for name, each in one.items()
-    }  # fmt: skip
+    }
 
 
 class _Page(msgspec.Struct, rename="pascal"):
@@ -345,9 +356,11 @@ def _single(
             " where clause."
         ) from None
     asked = {
-        "TableName": table.name, "Key": key, "ConsistentRead": request.consistent_read,
+        "TableName": table.name,
+        "Key": key,
+        "ConsistentRead": request.consistent_read,
         "ReturnConsumedCapacity": wanted,
-    }  # fmt: skip
+    }
     found = msgspec.json.decode((yield from _ask(call, items.get_item, asked)))
     totals.add(table.name, found)
     item: Item | None = found.get("Item")
@@ -388,9 +401,10 @@ def execute_transaction(call: Call) -> Steps[bytes]:
             " request."
         )
     told = {
-        "TransactItems": asked, "ReturnConsumedCapacity": request.return_consumed_capacity,
+        "TransactItems": asked,
+        "ReturnConsumedCapacity": request.return_consumed_capacity,
         "ClientRequestToken": None if all(reads) else request.client_request_token,
-    }  # fmt: skip
+    }
     operation = transactions.transact_get_items if all(reads) else transactions.transact_write_items
     try:
         answer = msgspec.json.decode((yield from _ask(call, operation, told)))

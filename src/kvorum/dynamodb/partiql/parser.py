@@ -44,8 +44,11 @@ _KINDS: Final = {
 }  # fmt: skip
 # The functions behind SET, and the clause of an UpdateExpression that each is.
 _CHANGES: Final = {
-    "list_append": "SET", "if_not_exists": "SET", "set_add": "ADD", "set_delete": "DELETE",
-}  # fmt: skip
+    "list_append": "SET",
+    "if_not_exists": "SET",
+    "set_add": "ADD",
+    "set_delete": "DELETE",
+}
 _DEPTH_MAX: Final = 100
 # What the service says of malformed statements.
 NO_ACTION: Final = "Expected data manipulation"
@@ -310,9 +313,11 @@ class _Reader:
         """Return the whole statement."""
         kind, word = self.tokens[self.at]
         readers = {
-            "SELECT": self._select, "INSERT": self._insert, "UPDATE": self._update,
+            "SELECT": self._select,
+            "INSERT": self._insert,
+            "UPDATE": self._update,
             "DELETE": self._delete,
-        }  # fmt: skip
+        }
         exists = kind == "word" and word.upper() == "EXISTS"
         if exists:
             self.at += 1

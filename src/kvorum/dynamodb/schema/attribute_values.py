@@ -29,8 +29,11 @@ _NULL_MEMBERS: Final = {
 }
 # What the service calls scalars of the wrong type.
 _SCALARS: Final[dict[type, str]] = {
-    str: "STRING_VALUE", int: "NUMBER_VALUE", float: "DECIMAL_VALUE", bool: "TRUE_VALUE"
-}  # fmt: skip
+    str: "STRING_VALUE",
+    int: "NUMBER_VALUE",
+    float: "DECIMAL_VALUE",
+    bool: "TRUE_VALUE",
+}
 # The members of each kind of set; the order of a set has no meaning.
 SETS: Final = {"SS": "S", "NS": "N", "BS": "B"}
 

@@ -260,9 +260,13 @@ class Catalog:
         self._epoch = self._node.ring.topology.epoch
 
     def find(
-        self, call: Call, name: str, level: Level, index_name: str | None = None,
+        self,
+        call: Call,
+        name: str,
+        level: Level,
+        index_name: str | None = None,
         stream: str | None = None,
-    ) -> Steps[Table]:  # fmt: skip
+    ) -> Steps[Table]:
         """Return the table of a name, if the caller has this right on it. Raises ``Failure``.
 
         Its description is read again if it is old, or has no such index yet, or no stream with this
@@ -424,9 +428,13 @@ class Catalog:
         yield from self.replace(call, record.name, stored, adopted, call.new_put_id())
 
     def replace(
-        self, call: Call, name: str, expected: bytes | None, record: TableRecord | None,
+        self,
+        call: Call,
+        name: str,
+        expected: bytes | None,
+        record: TableRecord | None,
         put_id: bytes = b"",
-    ) -> Steps[None]:  # fmt: skip
+    ) -> Steps[None]:
         """Store another description. Raises ``Failure`` if there is not the expected one.
 
         Without a ``put_id``, each copy of the call makes the same write.

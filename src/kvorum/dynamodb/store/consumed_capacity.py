@@ -25,9 +25,12 @@ def write_units(size: int) -> float:
 
 
 def consumed(
-    wanted: str | None, table: str, units: float, indexes: Mapping[str, tuple[bool, float]] = {},
+    wanted: str | None,
+    table: str,
+    units: float,
+    indexes: Mapping[str, tuple[bool, float]] = {},
     kind: str = "",
-) -> dict[str, Any] | None:  # fmt: skip
+) -> dict[str, Any] | None:
     """Return the ConsumedCapacity of an answer; None if the request does not want it.
 
     ``indexes`` tells of each index whether it is global, and its units. In transactions, ``kind``

@@ -78,9 +78,15 @@ class OpenWrite:
                     LATE_SECONDS  # No client expects to read this write, so expiry is not delayed.
                 )
             order = IndexedWrite(
-                function, argument, digest_of(place), indexes, self.token, self.claimed,
-                table.expiry, at,
-            )  # fmt: skip
+                function,
+                argument,
+                digest_of(place),
+                indexes,
+                self.token,
+                self.claimed,
+                table.expiry,
+                at,
+            )
             function, argument = WRITE_INDEXED, msgspec.msgpack.encode(order)
         if self.lock is not None:
             wish = LockWish(*self.lock, function, argument)

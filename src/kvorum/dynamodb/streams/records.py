@@ -75,9 +75,10 @@ def place_of_number(number: str) -> tuple[int, int, int]:
         raise ValueError(number)
     behind_page = RUN_DIGITS + ROW_DIGITS
     return (
-        int(number[:-behind_page]), int(number[-behind_page:-ROW_DIGITS]),
+        int(number[:-behind_page]),
+        int(number[-behind_page:-ROW_DIGITS]),
         int(number[-ROW_DIGITS:]),
-    )  # fmt: skip
+    )
 
 
 def locked_in(rows: Iterable[Row], schema: KeySchema) -> list[Locked]:

@@ -95,9 +95,13 @@ class Order:
         page = Page(
             # Numbers of earlier releases begin with the time of a change by any node's clock.
             before.base or self._call.connection.turns.env.wall + DAY,
-            before.first or last.row, last.row, time, runs,
-            0 if is_whole else before.since + 1, passed if is_whole else [],
-        )  # fmt: skip
+            before.first or last.row,
+            last.row,
+            time,
+            runs,
+            0 if is_whole else before.since + 1,
+            passed if is_whole else [],
+        )
         stored = encode(page)
         argument = msgspec.msgpack.encode([last.stored, stored])
         question = self._call.change(self._table, self._place, CHANGE_TABLE, argument)

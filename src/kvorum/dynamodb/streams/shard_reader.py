@@ -49,9 +49,16 @@ class ShardReader:
     )  # fmt: skip
 
     def __init__(
-        self, call: Call, table: Table, stream: StreamRecord, order: Order,
-        passed: Sequence[int] = (), page: int = 0, is_fresh: bool = True, at_once: int = FEW_LOGS,
-    ) -> None:  # fmt: skip
+        self,
+        call: Call,
+        table: Table,
+        stream: StreamRecord,
+        order: Order,
+        passed: Sequence[int] = (),
+        page: int = 0,
+        is_fresh: bool = True,
+        at_once: int = FEW_LOGS,
+    ) -> None:
         """Begin behind a page, with these numbers of rows passed; else with the oldest changes."""
         told = passed or [0] * len(order.partitions)
         logs = [Log(stream, *each) for each in zip(order.partitions, told, strict=True)]

@@ -89,9 +89,14 @@ def index_record(
             )
     _check_projection(wish.projection)
     record = IndexRecord(
-        number, name, own, wish.projection.projection_type or "ALL",
-        wish.projection.non_key_attributes or [], is_global, hashes=hashes,
-    )  # fmt: skip
+        number,
+        name,
+        own,
+        wish.projection.projection_type or "ALL",
+        wish.projection.non_key_attributes or [],
+        is_global,
+        hashes=hashes,
+    )
     included = len(record.attributes) + sum(len(other.attributes) for other in others)
     if included > INCLUDED_MAX:
         raise invalid_parameter(

@@ -116,10 +116,11 @@ def _check_keys(wish: CreateTable) -> list[str]:
     missing = [
         f"Value null at '{name}' failed to satisfy constraint: Member must not be null"
         for name, given in (
-            ("attributeDefinitions", wish.attribute_definitions), ("keySchema", wish.key_schema)
+            ("attributeDefinitions", wish.attribute_definitions),
+            ("keySchema", wish.key_schema),
         )
         if given is None
-    ]  # fmt: skip
+    ]
     if missing:
         raise complaint_of(missing)
     assert wish.key_schema is not None
@@ -263,9 +264,15 @@ def create_table(call: Call) -> Steps[bytes]:
     if there is None:
         env = call.connection.turns.env
         made = TableRecord(
-            name, str(UUID(bytes=call.next_put_id(), version=4)), env.wall // 1000 / 1000,
-            definitions, keys, tags=tags, indexes=indexes, last_index=len(indexes),
-        )  # fmt: skip
+            name,
+            str(UUID(bytes=call.next_put_id(), version=4)),
+            env.wall // 1000 / 1000,
+            definitions,
+            keys,
+            tags=tags,
+            indexes=indexes,
+            last_index=len(indexes),
+        )
         there = _with(made, wish, made.created, is_new=True)
         if wish.stream_specification is not None and wish.stream_specification.stream_enabled:
             there = with_stream(call, there, wish.stream_specification, (yield from log_ends(call)))
@@ -323,11 +330,16 @@ def update_table(call: Call) -> Steps[bytes]:
     name = checked_name(wish.table_name)
     check_specification(wish.stream_specification)
     settings = (
-        wish.billing_mode, wish.provisioned_throughput, wish.stream_specification,
-        wish.sse_specification, wish.table_class, wish.deletion_protection_enabled,
-        wish.on_demand_throughput, wish.warm_throughput,
+        wish.billing_mode,
+        wish.provisioned_throughput,
+        wish.stream_specification,
+        wish.sse_specification,
+        wish.table_class,
+        wish.deletion_protection_enabled,
+        wish.on_demand_throughput,
+        wish.warm_throughput,
         wish.global_secondary_index_updates or None,
-    )  # fmt: skip
+    )
     if all(each is None for each in settings):
         raise invalid(
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled,"
@@ -428,9 +440,11 @@ def update_time_to_live(call: Call) -> Steps[bytes]:
         if now < record.expiry_set + EXPIRY_SETTLED:
             raise invalid("Time to live has been modified multiple times within a fixed interval")
         return msgspec.structs.replace(
-            record, expiry=wanted.attribute_name if wanted.enabled else "", expiry_set=now,
+            record,
+            expiry=wanted.attribute_name if wanted.enabled else "",
+            expiry_set=now,
             expiry_filled_to="",
-        )  # fmt: skip
+        )
 
     record = yield from change(call, request.table_name, changed)
     yield from fill_if_small(call, record)

@@ -68,8 +68,9 @@ def _described(record: TableRecord) -> bytes:
     recovery: dict[str, Any] = {"PointInTimeRecoveryStatus": "DISABLED"}
     if record.recovery_days:
         recovery = {
-            "PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": record.recovery_days
-        }  # fmt: skip
+            "PointInTimeRecoveryStatus": "ENABLED",
+            "RecoveryPeriodInDays": record.recovery_days,
+        }
     # The service says so of every table.
     told = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
     return encode({"ContinuousBackupsDescription": told})

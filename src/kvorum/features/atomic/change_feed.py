@@ -317,9 +317,7 @@ class Feeds:
                 return
             value = record[HEAD_BYTES:]
             client.send(get_ok_frame(number, FOUND, core.me, b"", b"", 1, value))
-        elif (
-            owner in (NOBODY, core.me) or flags & FORWARDED or not core.env.reaches(owner)
-        ):  # fmt: skip
+        elif owner in (NOBODY, core.me) or flags & FORWARDED or not core.env.reaches(owner):
             text = f"owner {place} of the partition is out of reach, or has no log of it"
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:

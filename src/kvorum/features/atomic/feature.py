@@ -47,10 +47,14 @@ class AtomicTables(NodePart):
     def messages(self) -> Mapping[type[Message], FromMember]:
         take = self.seats.on_message
         return {
-            LogClaim: take, LogVote: take, LogWake: take, LogTerms: take,
-            ChangesQuery: self._read, ChangesAnswer: self._on_answer,
+            LogClaim: take,
+            LogVote: take,
+            LogWake: take,
+            LogTerms: take,
+            ChangesQuery: self._read,
+            ChangesAnswer: self._on_answer,
             ControlRefused: self.relay.on_refused,
-        }  # fmt: skip
+        }
 
     def entries(self) -> Mapping[int, TakeEntry]:
         return {OP_LOG: self._on_rows}

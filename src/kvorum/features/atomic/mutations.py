@@ -174,9 +174,14 @@ def _restored(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
     if is_alive(record) or (value.tombstone and above <= index):
         return b""
     return pack_value(
-        dot, max(index, above), value.expiry, put.put_id, value.tombstone, value.content_type,
+        dot,
+        max(index, above),
+        value.expiry,
+        put.put_id,
+        value.tombstone,
+        value.content_type,
         value.data,
-    )  # fmt: skip
+    )
 
 
 def _sum(put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int) -> bytes:

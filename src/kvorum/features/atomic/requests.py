@@ -112,9 +112,15 @@ class AtomicRequest(Resting):
     )  # fmt: skip
 
     def __init__(
-        self, requests: "AtomicRequests", client: ClientPort, number: int, table_id: bytes,
-        key: bytes, payload: bytes, put: PutRequest | None,
-    ) -> None:  # fmt: skip
+        self,
+        requests: "AtomicRequests",
+        client: ClientPort,
+        number: int,
+        table_id: bytes,
+        key: bytes,
+        payload: bytes,
+        put: PutRequest | None,
+    ) -> None:
         super().__init__()
         self.requests = requests
         self.client = client
@@ -483,9 +489,15 @@ class AtomicRequests(TableKind):
             )
 
     def _append(
-        self, lead: Lead, key: bytes, partition_key: bytes, record: bytes, put_id: bytes,
-        flags: int, before: bytes = b"",
-    ) -> None:  # fmt: skip
+        self,
+        lead: Lead,
+        key: bytes,
+        partition_key: bytes,
+        record: bytes,
+        put_id: bytes,
+        flags: int,
+        before: bytes = b"",
+    ) -> None:
         records = [(key, pack_copy(NO_OWN, partition_key, record))]
         if is_alive(before):
             records.append((key, pack_copy(NO_OWN, partition_key, before)))
@@ -530,9 +542,14 @@ class AtomicRequests(TableKind):
         names = lead.replicas.names(holders)
         context = context_of(request.key, record)
         return get_ok_frame(
-            request.number, flags, self.seats.me, names, context, 1 if record else 0,
+            request.number,
+            flags,
+            self.seats.me,
+            names,
+            context,
+            1 if record else 0,
             record[HEAD_BYTES:],
-        )  # fmt: skip
+        )
 
     def finish(self, request: AtomicRequest, frame: bytes) -> None:
         """Count and send the response to an admitted request.

@@ -128,9 +128,12 @@ class BackupReader(Task, NodePart):
         self._send_page(client, query, rows, b"")
 
     def _send_page(
-        self, client: ClientPort, query: CopyQuery, rows: list[tuple[bytes, bytes]],
+        self,
+        client: ClientPort,
+        query: CopyQuery,
+        rows: list[tuple[bytes, bytes]],
         following: bytes,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Answer with a page, unless its records are those of a copy out of use."""
         partitions = self._core.partitions
         for number in [leaf >> partitions.ring.shift for leaf in query.leaves]:

@@ -170,9 +170,14 @@ class SliceRead(GetCoordinator):
     is_of_page = True
 
     def __init__(
-        self, core: Core, page: RangePage, found: Slice, replicas: ReplicaSet,
-        table: RequestSettings, generation: int,
-    ) -> None:  # fmt: skip
+        self,
+        core: Core,
+        page: RangePage,
+        found: Slice,
+        replicas: ReplicaSet,
+        table: RequestSettings,
+        generation: int,
+    ) -> None:
         query = page.query
         super().__init__(
             core, page.client, query.request, table, page.start, query.partition_key, replicas

@@ -98,9 +98,10 @@ def check_copies(topology: Topology, wish: MemberChange) -> None:
     """
     own = topology.named(wish.name)
     others = [
-        member for member in topology.members
+        member
+        for member in topology.members
         if member is not own and (own is None or member.region == own.region)
-    ]  # fmt: skip
+    ]
     staying = [member for member in others if not member.state]
     leaving = [member for member in others if member.state == "leaving"]
     if wish.fewer_copies or not staying or len(staying) >= topology.n:
@@ -148,9 +149,14 @@ class Join(Edit[JoinQuery]):
                     "another one"
                 )
         member = Member(
-            next_member_id(topology), wish.name, wish.host, wish.port, wish.zone, wish.weight,
+            next_member_id(topology),
+            wish.name,
+            wish.host,
+            wish.port,
+            wish.zone,
+            wish.weight,
             region=wish.region,
-        )  # fmt: skip
+        )
         return _checked(
             succeed(
                 topology, planner, members=(*topology.members, member), next_member=member.id + 1
@@ -329,12 +335,16 @@ class Recovery(Edit[RecoverQuery]):
         members = [
             # A disk that is not named may vote. Those of other regions are lost, not exchanged.
             msgspec.structs.replace(
-                each, disk=each.disk if self.wish.regions else "",
-                state="lost" if self.is_lost(each) or each.state == "lost"
-                else "" if stays else each.state,
+                each,
+                disk=each.disk if self.wish.regions else "",
+                state="lost"
+                if self.is_lost(each) or each.state == "lost"
+                else ""
+                if stays
+                else each.state,
             )
             for each in topology.members
-        ]  # fmt: skip
+        ]
         if all(each.state for each in members):
             raise BadRequest("nobody would be left")
         return _checked(recovered(topology, planner, members))

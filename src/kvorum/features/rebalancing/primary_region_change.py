@@ -27,9 +27,12 @@ def with_next_home(topology: Topology, planner: int, region: str | None) -> Topo
 
 
 def next_step(
-    topology: Topology, planner: int, words: Mapping[int, Word], gone: Collection[int],
+    topology: Topology,
+    planner: int,
+    words: Mapping[int, Word],
+    gone: Collection[int],
     doubted: Collection[int] = (),
-) -> Topology | None:  # fmt: skip
+) -> Topology | None:
     """Return the next epoch if the change of home has its next step to make.
 
     The planner holds members that are ``gone`` for dead, and ``doubted`` ones perhaps.

@@ -52,9 +52,12 @@ class Steps:
     __slots__ = ("_absent", "_dead", "_epochs", "_lost", "_nearly", "_ready")
 
     def __init__(
-        self, words: Mapping[int, Word], lost: Collection[int], absent: Collection[int],
+        self,
+        words: Mapping[int, Word],
+        lost: Collection[int],
+        absent: Collection[int],
         dead: Collection[int] = (),
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``absent`` members do not answer; nobody waits for their last word as keepers.
 
         ``dead`` ones have not answered for so long that they are replaced.
@@ -141,9 +144,12 @@ class Steps:
                 dead = self._passable(number, entry)
                 if dead or all(self._is_ready(number, entry, each) for each in entry.next_owners):
                     return msgspec.structs.replace(
-                        entry, owners=entry.next_owners, next_owners=(), last_owners=owners,
+                        entry,
+                        owners=entry.next_owners,
+                        next_owners=(),
+                        last_owners=owners,
                         passed=dead or entry.passed,
-                    )  # fmt: skip
+                    )
                 return entry
             return _settled(entry, owners) if _same(wanted, owners) else _fill(entry, wanted)
         if not _same(wanted, owners):
@@ -232,10 +238,13 @@ def choose_voters(
 
 
 def succeed(
-    topology: Topology, planner: int, members: Sequence[Member] | None = None,
-    partitions: tuple[PartitionEntry, ...] | None = None, next_member: int = 0,
+    topology: Topology,
+    planner: int,
+    members: Sequence[Member] | None = None,
+    partitions: tuple[PartitionEntry, ...] | None = None,
+    next_member: int = 0,
     absent: Collection[int] = (),
-) -> Topology:  # fmt: skip
+) -> Topology:
     """Return the next epoch, with other members or entries.
 
     Members that are about to go are left out as soon as nothing names them. ``absent`` ones do not

@@ -86,9 +86,14 @@ class Round:
     )  # fmt: skip
 
     def __init__(
-        self, partition: int, epoch: int, keys: list[bytes], owners: tuple[int, ...],
-        others: list[int], started_at: int,
-    ) -> None:  # fmt: skip
+        self,
+        partition: int,
+        epoch: int,
+        keys: list[bytes],
+        owners: tuple[int, ...],
+        others: list[int],
+        started_at: int,
+    ) -> None:
         self.partition = partition
         self.epoch = epoch
         self.keys = keys
@@ -224,9 +229,13 @@ class Reaping(Task):
             self._blocked[partition] = missing
             return read
         round_ = Round(
-            partition, core.ring.last_epoch(partition), keys, core.ring.all_owners(partition),
-            others, core.env.now,
-        )  # fmt: skip
+            partition,
+            core.ring.last_epoch(partition),
+            keys,
+            core.ring.all_owners(partition),
+            others,
+            core.env.now,
+        )
         self._rounds[partition] = round_
         core.env.counters.reap_rounds += 1
         for member in others:

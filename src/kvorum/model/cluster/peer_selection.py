@@ -34,9 +34,12 @@ def members_on_call(topology: Topology, me: int, mesh_members_max: int) -> dict[
     entries, size = written_down(topology), topology.ring_size
     for number, entry in enumerate(entries):
         if (
-            me in entry.owners or me in (entry.fallbacks or ()) or me in entry.keepers
-            or me in entry.next_owners or me in entry.last_owners
-        ):  # fmt: skip
+            me in entry.owners
+            or me in (entry.fallbacks or ())
+            or me in entry.keepers
+            or me in entry.next_owners
+            or me in entry.last_owners
+        ):
             for each in entries[number % size :: size]:
                 near.update(holders(each))
     members = tuple(member.id for member in topology.members)

@@ -149,7 +149,8 @@ def succeeded(
             run = tuple(
                 [
                     msgspec.structs.replace(
-                        entry, epoch=epoch,
+                        entry,
+                        epoch=epoch,
                         keepers=(
                             *entry.keepers,
                             *[m for m in holders(old) if m not in lost and m not in holders(entry)],
@@ -157,7 +158,7 @@ def succeeded(
                     )
                     for entry, old in zip(made[at : at + size], gone, strict=True)
                 ]
-            )  # fmt: skip
+            )
             made = made[:at] + run + made[at + size :]
     return made
 

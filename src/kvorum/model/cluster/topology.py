@@ -355,9 +355,13 @@ def founding_view(topology: Topology) -> Topology:
         ),
         default_r=min(topology.default_r, n),
         default_w=min(topology.default_w, n),
-        format=FOUNDING_FORMAT, previous=b"", voters=(), next_member=0, history=(),
+        format=FOUNDING_FORMAT,
+        previous=b"",
+        voters=(),
+        next_member=0,
+        history=(),
         home_change=None,
-    )  # fmt: skip
+    )
 
 
 def _listed(name: str, rows: tuple[msgspec.Struct, ...]) -> str:
@@ -474,9 +478,14 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
         entry = topology.partitions[partition]
         region, number = divmod(partition, ring_size)
         holders = (
-            region, entry.owners, entry.next_owners, entry.last_owners, entry.fallbacks,
-            entry.keepers, entry.passed,
-        )  # fmt: skip
+            region,
+            entry.owners,
+            entry.next_owners,
+            entry.last_owners,
+            entry.fallbacks,
+            entry.keepers,
+            entry.passed,
+        )
         if holders not in sound:
             _check_holders(number, entry, topology, there[region], known)
             sound[holders] = None
@@ -505,9 +514,12 @@ def _check_partition_count(partitions: int) -> None:
 
 
 def _check_holders(
-    partition: int, entry: PartitionEntry, topology: Topology, there: dict[int, None],
+    partition: int,
+    entry: PartitionEntry,
+    topology: Topology,
+    there: dict[int, None],
     known: dict[int, None],
-) -> None:  # fmt: skip
+) -> None:
     """Check one entry. ``there`` are the members of its region, ``known`` those of all."""
     where = f"partition {partition}"
     if not entry.owners:

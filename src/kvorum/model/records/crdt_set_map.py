@@ -107,9 +107,16 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
 
 
 def changed(
-    record: bytes, read: bytes, resolution: Resolution, elements: dict[bytes, bytes], dot: bytes,
-    clock: int, expiry: int, put_id: bytes, wall: int,
-) -> tuple[bytes, bytes]:  # fmt: skip
+    record: bytes,
+    read: bytes,
+    resolution: Resolution,
+    elements: dict[bytes, bytes],
+    dot: bytes,
+    clock: int,
+    expiry: int,
+    put_id: bytes,
+    wall: int,
+) -> tuple[bytes, bytes]:
     """Return ``record`` after a change, and the last dot that it has used; ``dot`` is the first.
 
     ``read`` is what replicas held of the key before, if it was read. It is merged as a whole: who
@@ -130,9 +137,8 @@ def changed(
             new.append(last + head + content)
             seen.add(last)
     if (
-        record and new and not record[1]
-        and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
-    ):  # fmt: skip
+        record and new and not record[1] and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
+    ):
         # The usual add: as no name occurs in the record's bytes, nothing is replaced.
         return extended_by(record, *seen.encode(), new), last
     values = [

@@ -51,9 +51,10 @@ def dead_actors(record: bytes, minting: dict[bytes, None]) -> list[bytes]:
         return []
     resting = {dot[:ACTOR_BYTES] for dot in alive(record)}
     return [
-        actor for actor in sorted(seen_of(record).runs)
+        actor
+        for actor in sorted(seen_of(record).runs)
         if actor not in minting and actor not in resting
-    ]  # fmt: skip
+    ]
 
 
 def without_actors(record: bytes, actors: list[bytes]) -> bytes:

@@ -100,9 +100,14 @@ def is_repeatable(put_id: bytes) -> bool:
 
 
 def pack_value(
-    dot: bytes, clock: int, expiry: int, put_id: bytes, tombstone: bool,
-    content_type: bytes, value: bytes,
-) -> bytes:  # fmt: skip
+    dot: bytes,
+    clock: int,
+    expiry: int,
+    put_id: bytes,
+    tombstone: bool,
+    content_type: bytes,
+    value: bytes,
+) -> bytes:
     """Return an encoded value."""
     made = BytesWriter()
     made.write(dot)
@@ -111,9 +116,14 @@ def pack_value(
 
 
 def write_undotted(
-    made: BytesWriter, clock: int, expiry: int, put_id: bytes, tombstone: bool,
-    content_type: bytes, value: bytes,
-) -> None:  # fmt: skip
+    made: BytesWriter,
+    clock: int,
+    expiry: int,
+    put_id: bytes,
+    tombstone: bool,
+    content_type: bytes,
+    value: bytes,
+) -> None:
     """Append an encoded value to its dot."""
     length: i64 = len(value)
     type_length: i64 = len(content_type)
@@ -264,9 +274,15 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
             older_position += ENTRY_BYTES
         return True
     return descends(
-        newer, position, newer_entries, newer_runs,
-        older, older_position, older_entries, older_runs,
-    )  # fmt: skip
+        newer,
+        position,
+        newer_entries,
+        newer_runs,
+        older,
+        older_position,
+        older_entries,
+        older_runs,
+    )
 
 
 def order_of(record: bytes) -> tuple[int, bytes]:
@@ -396,9 +412,14 @@ class Value:
     def __reduce__(self) -> tuple[type["Value"], tuple[bytes]]:
         # Answers are pickled with their values, and compiled classes have no way of their own.
         encoded = pack_value(
-            self.dot, self.clock, self.expiry, self.put_id, self.tombstone, self.content_type,
+            self.dot,
+            self.clock,
+            self.expiry,
+            self.put_id,
+            self.tombstone,
+            self.content_type,
             self.data,
-        )  # fmt: skip
+        )
         return Value, (encoded,)
 
     @property

@@ -141,9 +141,16 @@ def _agree(one: bytes, at: i64, other: bytes, other_at: i64, size: i64) -> bool:
 
 
 def rewritten(
-    held: bytes, partition_key: bytes, context: bytes, clock: int, expiry: int, put_id: bytes,
-    tombstone: bool, content_type: bytes, value: bytes,
-) -> bytes | None:  # fmt: skip
+    held: bytes,
+    partition_key: bytes,
+    context: bytes,
+    clock: int,
+    expiry: int,
+    put_id: bytes,
+    tombstone: bool,
+    content_type: bytes,
+    value: bytes,
+) -> bytes | None:
     """Return the entry that a plain read-modify-write makes of ``held``; None if it is not plain.
 
     This is the fast path of nearly every put. The context has seen what the record has, that is a

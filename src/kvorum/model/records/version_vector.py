@@ -74,9 +74,15 @@ def find_entry(encoded: bytes, offset: int, entry_count: int, actor: bytes) -> i
 
 
 def descends(
-    newer: bytes, newer_offset: int, newer_entries: int, newer_runs: int,
-    older: bytes, older_offset: int, older_entries: int, older_runs: int,
-) -> bool:  # fmt: skip
+    newer: bytes,
+    newer_offset: int,
+    newer_entries: int,
+    newer_runs: int,
+    older: bytes,
+    older_offset: int,
+    older_entries: int,
+    older_runs: int,
+) -> bool:
     """Return whether the encoded set ``newer`` contains every dot of the encoded set ``older``.
 
     The offsets are those of the first entries.

@@ -120,9 +120,13 @@ class Reading:
         return self.is_known(first, end) and not any(self.trees.leaves[first:end])
 
     def rows_of(
-        self, spans: list[tuple[int, int]], start: bytes, end: bytes, allowance: int,
+        self,
+        spans: list[tuple[int, int]],
+        start: bytes,
+        end: bytes,
+        allowance: int,
         rows_max: int = KEYS_MAX,
-    ) -> tuple[list[Row], bytes, int]:  # fmt: skip
+    ) -> tuple[list[Row], bytes, int]:
         """Read records between ``start`` and ``end`` in some runs of leaves, as far as allowed.
 
         Returns the records, the key up to which none is missing, and the cost. Raises
@@ -202,10 +206,16 @@ class Descent:
     )  # fmt: skip
 
     def __init__(
-        self, reading: Reading, member: int, busy_leaves: dict[int, int], number: int,
-        spans: list[tuple[int, int]], thorough: bool, go_on: Callable[["Descent"], None],
+        self,
+        reading: Reading,
+        member: int,
+        busy_leaves: dict[int, int],
+        number: int,
+        spans: list[tuple[int, int]],
+        thorough: bool,
+        go_on: Callable[["Descent"], None],
         first: int = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``busy_leaves`` has the number of descents to this member in which each leaf was busy.
 
         ``first`` is the partition to begin with; after the last one follow those before it.

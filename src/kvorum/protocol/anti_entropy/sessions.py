@@ -440,9 +440,15 @@ class Exchange(Task):
             spans, session.compared = spans_of(requested, self.shift), requested
         session.comparisons = self.lag.comparisons if thorough else []
         descent = Descent(
-            self._reading, session.member, session.busy_leaves, self._number, spans,
-            thorough, self.go_on, self._first_partition(session) if waits else 0,
-        )  # fmt: skip
+            self._reading,
+            session.member,
+            session.busy_leaves,
+            self._number,
+            spans,
+            thorough,
+            self.go_on,
+            self._first_partition(session) if waits else 0,
+        )
         session.descent = descent
         session.losses = self._core.catch_up.losses
         session.epoch = self._core.ring.epoch

@@ -184,8 +184,10 @@ class ForwardSession(OpenedSession):
 def open_session(connection: SessionConnection, connector: "Connector") -> OpenedSession:
     """Return the session for a connection that is being opened."""
     kinds: dict[str, type[OpenedSession]] = {
-        ROLE_DATA: LinkSession, ROLE_LARGE: LinkSession, ROLE_CONTROL: ControlSession,
+        ROLE_DATA: LinkSession,
+        ROLE_LARGE: LinkSession,
+        ROLE_CONTROL: ControlSession,
         ROLE_FORWARD: ForwardSession,
-    }  # fmt: skip
+    }
     connection.confirms_writes = connector.role == ROLE_CONTROL
     return kinds[connector.role](connection, connector)

@@ -261,9 +261,13 @@ class Connector:
         if text != self._told and (at_once or lasts):
             self._told = text
             env.report(
-                "connect_refused", member=self.member.id, name=self.member.name,
-                address=self.member.address, role=self.role, reason=text,
-            )  # fmt: skip
+                "connect_refused",
+                member=self.member.id,
+                name=self.member.name,
+                address=self.member.address,
+                role=self.role,
+                reason=text,
+            )
 
 
 def _place(member: Member) -> tuple[str, int]:

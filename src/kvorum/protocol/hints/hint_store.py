@@ -222,9 +222,15 @@ class Hints:
         return OK
 
     def mint(
-        self, key: bytes, table: TableSettings, context: bytes, ttl: int, put: PutRequest, w: int,
+        self,
+        key: bytes,
+        table: TableSettings,
+        context: bytes,
+        ttl: int,
+        put: PutRequest,
+        w: int,
         disks: int,
-    ) -> Version:  # fmt: skip
+    ) -> Version:
         """Store the new value of a put that this node coordinates as a fallback.
 
         The hint gets a local actor of its own, and waits for all owners. Raises ``NotWritten``.

@@ -328,9 +328,12 @@ class FailureDetector:
     def _report(self, held: Belief, belief: Belief) -> None:
         event = f"member_{belief.state.name.lower()}"
         self._core.env.report(
-            event, member=belief.member, incarnation=belief.incarnation, by=belief.by,
+            event,
+            member=belief.member,
+            incarnation=belief.incarnation,
+            by=belief.by,
             was=held.state.name.lower(),
-        )  # fmt: skip
+        )
 
     def on_same(self, belief: Belief) -> bool:
         suspicion = self._suspicions.get(belief.member)

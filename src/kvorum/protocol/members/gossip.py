@@ -164,9 +164,11 @@ class Gossip:
         """
         core = self._core
         pair = (
-            news.tables_version, news.topology_epoch, core.tables.version,
+            news.tables_version,
+            news.topology_epoch,
+            core.tables.version,
             core.following.newest.epoch,
-        )  # fmt: skip
+        )
         now = core.env.now
         tried = self._compared.get(pair)
         if tried is not None and now - tried < core.config.push_pull_interval_ms * 1000:

@@ -98,9 +98,11 @@ class Membership:
         own = self.gossip.own
         if own.store_id != start.store_id:
             self.gossip.own = msgspec.structs.replace(
-                own, incarnation=own.incarnation + 1, store_id=start.store_id,
+                own,
+                incarnation=own.incarnation + 1,
+                store_id=start.store_id,
                 start_count=start.start_count,
-            )  # fmt: skip
+            )
 
     def probe_member(self, member: int) -> bool:
         """Probe a member; return False if it is believed dead or has no connection."""

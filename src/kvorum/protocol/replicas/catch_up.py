@@ -153,9 +153,13 @@ class CatchUp:
         return bool(self.count or self._core.partitions.unmet)
 
     def settle(
-        self, member: int, numbers: list[int], losses: int = -1, epoch: int = LATEST,
+        self,
+        member: int,
+        numbers: list[int],
+        losses: int = -1,
+        epoch: int = LATEST,
         whole: Collection[int] = (),
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Note that partitions were exchanged with ``member``; return how many have caught up.
 
         ``losses`` is the count when the exchange began, -1 for the present one. A partition that

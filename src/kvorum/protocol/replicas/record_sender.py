@@ -27,9 +27,14 @@ class Delivery(ReplyHandler):
     __slots__ = ("_core", "_ended", "_epoch", "_hinted", "copy", "key", "peer")
 
     def __init__(
-        self, core: Core, peer: int, key: bytes, epoch: int, hinted: bool = False,
+        self,
+        core: Core,
+        peer: int,
+        key: bytes,
+        epoch: int,
+        hinted: bool = False,
         wants_disk: bool = False,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``epoch`` is the partition's; ``hinted`` says that the record is that of a hint.
 
         With ``wants_disk`` the record must be on the peer's disk; a peer without one never says so.

@@ -222,9 +222,16 @@ class Minter:
         expiry = wall + ttl if ttl and not put.is_delete else 0
         if is_own(held, self._store.store_id):
             copy = rewritten(
-                held, put.partition_key, context, clock, expiry, put.put_id, put.is_delete,
-                put.content_type, put.value,
-            )  # fmt: skip
+                held,
+                put.partition_key,
+                context,
+                clock,
+                expiry,
+                put.put_id,
+                put.is_delete,
+                put.content_type,
+                put.value,
+            )
         else:
             copy = self._joined(held, context, clock, expiry, put)
         if copy is None:
@@ -252,9 +259,14 @@ class Minter:
         return copy
 
     def _mint_slowly(
-        self, held: bytes | None, key: bytes, table: RequestSettings, context: bytes, ttl: int,
+        self,
+        held: bytes | None,
+        key: bytes,
+        table: RequestSettings,
+        context: bytes,
+        ttl: int,
         put: PutRequest,
-    ) -> Version:  # fmt: skip
+    ) -> Version:
         """Do the general case of ``mint``."""
         if held is not None and not held:
             self.check_readable()
@@ -267,9 +279,14 @@ class Minter:
         return version
 
     def mint_beside(
-        self, held: bytes, key: bytes, table: TableSettings, context: bytes, ttl: int,
+        self,
+        held: bytes,
+        key: bytes,
+        table: TableSettings,
+        context: bytes,
+        ttl: int,
         put: PutRequest,
-    ) -> Version:  # fmt: skip
+    ) -> Version:
         """Create a version of ``held``, which is not this node's record but a hint's.
 
         A hint has a local actor of its own. The caller stores the version's copy in the same step.
@@ -325,9 +342,14 @@ class Minter:
         return None
 
     def _make(
-        self, held: bytes | None, key: bytes, table: TableSettings, context: bytes, ttl: int,
+        self,
+        held: bytes | None,
+        key: bytes,
+        table: TableSettings,
+        context: bytes,
+        ttl: int,
         put: PutRequest,
-    ) -> Version:  # fmt: skip
+    ) -> Version:
         """Draw a dot and compute the record with the new value; the caller stores it."""
         record = b""
         own = NO_OWN
@@ -371,9 +393,14 @@ class Minter:
         return Version(dot, clock, pack_copy(dot, put.partition_key, made))
 
     def _change(
-        self, record: bytes, own: bytes, table: TableSettings, read: bytes, ttl: int,
+        self,
+        record: bytes,
+        own: bytes,
+        table: TableSettings,
+        read: bytes,
+        ttl: int,
         put: PutRequest,
-    ) -> Version:  # fmt: skip
+    ) -> Version:
         """Return the version that a change of elements makes of a record.
 
         ``read`` is the record that a read has found before, or empty.
@@ -396,9 +423,16 @@ class Minter:
         else:
             clock = self.plain_clock.tick(wall)
         made, dot = changed(
-            record, read, table.resolution, elements, dot, clock, wall + ttl if ttl else 0,
-            put.put_id, wall,
-        )  # fmt: skip
+            record,
+            read,
+            table.resolution,
+            elements,
+            dot,
+            clock,
+            wall + ttl if ttl else 0,
+            put.put_id,
+            wall,
+        )
         self._check_elements(max(record, read, key=len), made, table)
         return Version(dot, clock, pack_copy(dot, put.partition_key, made))
 

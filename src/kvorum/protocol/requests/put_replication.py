@@ -300,9 +300,16 @@ class Replication(ReplyHandler):
             if other.link.silent or not other.link.connected:
                 missed |= other.bit
         return moving_verdict(
-            replicas.sets, self.acked, self.on_disk_mask, pending, no_disk, missed, self.sloppy,
-            self.w, self.disk_needed,
-        )  # fmt: skip
+            replicas.sets,
+            self.acked,
+            self.on_disk_mask,
+            pending,
+            no_disk,
+            missed,
+            self.sloppy,
+            self.w,
+            self.disk_needed,
+        )
 
     # Answers of peers, besides their acks.
 

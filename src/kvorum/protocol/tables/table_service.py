@@ -69,9 +69,12 @@ class _Change:
     __slots__ = ("answer", "client", "on_disk", "update", "waiting")
 
     def __init__(
-        self, client: ClientPort, update: TablesUpdate, answer: Callable[[list[int]], Message],
+        self,
+        client: ClientPort,
+        update: TablesUpdate,
+        answer: Callable[[list[int]], Message],
         waiting: dict[int, None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.client = client
         self.update = update  # what the other members are told
         self.answer = answer  # made of the members that have not confirmed in time
@@ -267,9 +270,12 @@ class Tables:
         client.answer(encode(self.described(client, request, self._registry.tables())))
 
     def described(
-        self, client: ClientPort, request: int, tables: list[TableSettings],
+        self,
+        client: ClientPort,
+        request: int,
+        tables: list[TableSettings],
         unreached: Sequence[int] = (),
-    ) -> TableAnswer:  # fmt: skip
+    ) -> TableAnswer:
         """Return all that a client is told of tables.
 
         An older one, which could not read a new resolution, is told that siblings are kept.
@@ -278,14 +284,20 @@ class Tables:
             [settings.name for settings in tables if self._registry.conflicts(settings.name)]
         )
         told = [
-            table if client.resolutions >> table.resolution & 1
+            table
+            if client.resolutions >> table.resolution & 1
             else msgspec.structs.replace(table, resolution=Resolution.SIBLINGS)
             for table in tables
-        ]  # fmt: skip
+        ]
         return TableAnswer(
-            request, told, list(unreached), list(conflicts), self.limits_of(tables),
-            self.counting.sizes_of(tables), self.counting.is_about,
-        )  # fmt: skip
+            request,
+            told,
+            list(unreached),
+            list(conflicts),
+            self.limits_of(tables),
+            self.counting.sizes_of(tables),
+            self.counting.is_about,
+        )
 
     def on_create(self, client: ClientPort, wish: TableCreate) -> None:
         """Create a table. An existing one that has what the client asks for is returned as it is.
@@ -359,9 +371,10 @@ class Tables:
             if member.id != self._core.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
                 kind = resolution.name.lower()
                 why = (
-                    "runs an older kvorum, which does not know it: upgrade it first" if known
+                    "runs an older kvorum, which does not know it: upgrade it first"
+                    if known
                     else "has not said yet whether it knows it: start it first"
-                )  # fmt: skip
+                )
                 return f"resolution {kind!r}: {member.name} {why}"
         return ""
 
@@ -381,9 +394,13 @@ class Tables:
             number += 1
         majority = core.ring.n // 2 + 1
         made = msgspec.structs.replace(
-            settings, id=hashed.digest(), r=majority, w=majority, durability=Durability.QUORUM,
+            settings,
+            id=hashed.digest(),
+            r=majority,
+            w=majority,
+            durability=Durability.QUORUM,
             sloppy=False,
-        )  # fmt: skip
+        )
         _check_fixed(made, settings, wish.options)
         return made
 
@@ -468,9 +485,12 @@ class Tables:
         )
 
     def _change(
-        self, client: ClientPort, request: int, settings: TableSettings,
+        self,
+        client: ClientPort,
+        request: int,
+        settings: TableSettings,
         limits: Sequence[Register] = (),
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Store new settings and limits and send them to all members, unless they are invalid."""
         problem = settings_problem(settings, self._core.ring.n)
         held = self._registry.by_id(settings.id)
@@ -505,9 +525,12 @@ class Tables:
             raise Overloaded(refusal)
 
     def tell(
-        self, client: ClientPort, tables: list[TableSettings], users: Sequence[Register],
+        self,
+        client: ClientPort,
+        tables: list[TableSettings],
+        users: Sequence[Register],
         answer: Callable[[list[int]], Message],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Tell all members of a change that this node has made, and answer the client then.
 
         ``answer`` returns the answer, given the members that have not confirmed.

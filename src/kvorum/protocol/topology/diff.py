@@ -68,9 +68,15 @@ def make_change(since: int, members: Sequence[Member], after: Topology) -> Topol
 def _row(entry: PartitionEntry, numbers: list[int]) -> EntryChanged:
     steps = [number - last for last, number in zip([0, *numbers], numbers, strict=False)]
     return EntryChanged(
-        steps, entry.epoch, entry.owners, entry.fallbacks or (), entry.keepers, entry.next_owners,
-        entry.last_owners, entry.passed,
-    )  # fmt: skip
+        steps,
+        entry.epoch,
+        entry.owners,
+        entry.fallbacks or (),
+        entry.keepers,
+        entry.next_owners,
+        entry.last_owners,
+        entry.passed,
+    )
 
 
 def apply_change(before: Topology, change: TopologyChanged) -> Topology:
@@ -93,9 +99,14 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
     entries = list(arranged(written_down(before), before.members, there))
     for row in change.entries:
         entry = PartitionEntry(
-            row.owners, row.next_owners, row.epoch, row.last_owners, row.fallbacks, row.keepers,
+            row.owners,
+            row.next_owners,
+            row.epoch,
+            row.last_owners,
+            row.fallbacks,
+            row.keepers,
             row.passed,
-        )  # fmt: skip
+        )
         number = 0
         for step in row.steps:
             number += step
@@ -107,9 +118,21 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
     home_change = change.home_change if isinstance(change, HomeChanged) else None
     older = [note for note in before.history if not notes or note.epoch < notes[0].epoch]
     return Topology(
-        before.cluster_id, before.hash_key, change.epoch, change.planner, before.n,
-        there, tuple(entries), before.default_r, before.default_w,
-        before.default_durability, needed_format(there, removals), change.previous, change.voters,
-        change.next_member, tuple([*older, *notes][-NOTES_MAX:]), removals,
+        before.cluster_id,
+        before.hash_key,
+        change.epoch,
+        change.planner,
+        before.n,
+        there,
+        tuple(entries),
+        before.default_r,
+        before.default_w,
+        before.default_durability,
+        needed_format(there, removals),
+        change.previous,
+        change.voters,
+        change.next_member,
+        tuple([*older, *notes][-NOTES_MAX:]),
+        removals,
         home_change,
-    )  # fmt: skip
+    )

@@ -45,9 +45,12 @@ class OpenedData:
     __slots__ = ("_crash_note", "_folder", "engine", "store")
 
     def __init__(
-        self, store: Store, engine: Engine, folder: DiskFolder | None = None,
+        self,
+        store: Store,
+        engine: Engine,
+        folder: DiskFolder | None = None,
         crash_note: CrashNote | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.store = store
         self.engine = engine
         self._folder = folder
@@ -235,9 +238,12 @@ def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
 
 
 def _open(
-    topology: Topology, member: Member, folder: DiskFolder | None, engine: Engine,
+    topology: Topology,
+    member: Member,
+    folder: DiskFolder | None,
+    engine: Engine,
     config: NodeConfig,
-) -> Store:  # fmt: skip
+) -> Store:
     return open_store(
         folder,
         engine,

@@ -43,9 +43,14 @@ Figures = dict[str, float]
 
 
 def measure(
-    name: str, folder: Path, url: str, records: int, value_bytes: int, seconds: float,
+    name: str,
+    folder: Path,
+    url: str,
+    records: int,
+    value_bytes: int,
+    seconds: float,
     tell: Callable[[str], None],
-) -> Figures:  # fmt: skip
+) -> Figures:
     """Return the figures of one engine by name; ``kvorum.cli.tools.bench_engine`` says what each is.
 
     Raises ``SettingsInvalid``, ``StorageError`` or ``OSError``.
@@ -92,9 +97,15 @@ def measure(
 def _store(folder: Path, open_there: Callable[[], Engine]) -> Iterator[Store]:
     with closing(DiskFolder(str(folder / "store"))) as files, closing(open_there()) as engine:
         store = open_store(
-            files, engine, cluster_id=bytes(8), member_id=1, member_name="bench",
-            draw=os.urandom, freeze_bytes=CONFIG.flush_bytes, limit_bytes=CONFIG.overlay_bytes_max,
-        )  # fmt: skip
+            files,
+            engine,
+            cluster_id=bytes(8),
+            member_id=1,
+            member_name="bench",
+            draw=os.urandom,
+            freeze_bytes=CONFIG.flush_bytes,
+            limit_bytes=CONFIG.overlay_bytes_max,
+        )
         try:
             yield store
         finally:

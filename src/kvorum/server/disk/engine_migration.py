@@ -82,9 +82,12 @@ def migrate(
 
 
 def _copy_all(
-    data: Path, source_name: str, target_name: str, config: NodeConfig,
+    data: Path,
+    source_name: str,
+    target_name: str,
+    config: NodeConfig,
     on_progress: Callable[[int, int], None],
-) -> Moved:  # fmt: skip
+) -> Moved:
     source_folder, target_folder = used_folder(data, source_name), engine_folder(data, target_name)
     make_folder(str(target_folder))
     with (

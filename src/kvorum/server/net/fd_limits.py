@@ -77,7 +77,10 @@ def open_files(members: int, clients_max: int, on_call: int = 0) -> OpenFiles:
     files = OpenFiles(limit, members, on_call)
     if files.connections_max < clients_max:
         structlog.get_logger("kvorum").warning(
-            "few_open_files", limit=limit, connections_max=files.connections_max,
-            clients_max=clients_max, advice=HOW_TO_RAISE,
-        )  # fmt: skip
+            "few_open_files",
+            limit=limit,
+            connections_max=files.connections_max,
+            clients_max=clients_max,
+            advice=HOW_TO_RAISE,
+        )
     return files

@@ -141,6 +141,8 @@ def _warn_of_loopback(wanted: Address, addresses: list[str]) -> None:
     if is_loopback(wanted.host) or not all(map(is_loopback, addresses)):
         return
     structlog.get_logger("kvorum").warning(
-        "only_this_machine_reaches_it", address=str(wanted), resolved=", ".join(addresses),
+        "only_this_machine_reaches_it",
+        address=str(wanted),
+        resolved=", ".join(addresses),
         advice=f"give {wanted.host} its network address in /etc/hosts, or use the address itself",
-    )  # fmt: skip
+    )

@@ -123,9 +123,12 @@ def _new_users_key() -> bytes:
 
 
 def _make_ca(
-    subject: x509.Name, key: ec.EllipticCurvePrivateKey, issuer: x509.Name,
-    issuer_key: ec.EllipticCurvePrivateKey, path_length: int,
-) -> x509.Certificate:  # fmt: skip
+    subject: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    issuer: x509.Name,
+    issuer_key: ec.EllipticCurvePrivateKey,
+    path_length: int,
+) -> x509.Certificate:
     """Return the certificate of a CA, which may have ``path_length`` others below it."""
     constraints = x509.BasicConstraints(ca=True, path_length=path_length)
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
@@ -269,9 +272,12 @@ def _encode_users_keys(users_keys: Iterable[bytes]) -> str:
 
 
 def issue(
-    cluster: ClusterFile, member: str, hosts: Iterable[str], now: datetime.datetime | None = None,
+    cluster: ClusterFile,
+    member: str,
+    hosts: Iterable[str],
+    now: datetime.datetime | None = None,
     lasts: datetime.timedelta = LASTS,
-) -> Issued:  # fmt: skip
+) -> Issued:
     """Return a certificate for a member, which holds for these names and addresses too.
 
     It begins ``CLOCKS_DIFFER`` before ``now``, and ``lasts`` counts from there.
@@ -340,7 +346,13 @@ def _general_names(hosts: Iterable[str]) -> Iterator[x509.GeneralName]:
 
 def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
-        digital_signature=not signs_certificates, content_commitment=False, key_encipherment=False,
-        data_encipherment=False, key_agreement=False, key_cert_sign=signs_certificates,
-        crl_sign=signs_certificates, encipher_only=False, decipher_only=False,
-    )  # fmt: skip
+        digital_signature=not signs_certificates,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=signs_certificates,
+        crl_sign=signs_certificates,
+        encipher_only=False,
+        decipher_only=False,
+    )

@@ -64,9 +64,10 @@ class Security:
         self._renew(self._signatures())
         if self.file.stat().st_mode & 0o077:
             structlog.get_logger("kvorum").warning(
-                "others_can_read_the_cluster_file", file=str(self.file),
+                "others_can_read_the_cluster_file",
+                file=str(self.file),
                 advice=f"chmod 600 {self.file}",
-            )  # fmt: skip
+            )
 
     def _renew(self, seen: list[tuple[int, int, int] | None]) -> None:
         """Make or read a certificate, for all connections to come.

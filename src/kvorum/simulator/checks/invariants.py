@@ -345,9 +345,15 @@ class Checks:
             self._judge_missed(history, "a key left out", started_at, ring, r, gone)
 
     def _judge_missed(
-        self, history: KeyHistory, name: str, started_at: int, ring: Ring, asked: int,
-        covered: int, by_present_owners: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        history: KeyHistory,
+        name: str,
+        started_at: int,
+        ring: Ring,
+        asked: int,
+        covered: int,
+        by_present_owners: bool = False,
+    ) -> None:
         """Check a read of ``asked`` owners that lacks an acknowledged write of one of them."""
         if self._world.may_lie_about_disks:
             return
@@ -425,9 +431,13 @@ class Checks:
             )
 
     def _judge_lww(
-        self, history: KeyHistory, name: str, started_at: int, found: Found,
+        self,
+        history: KeyHistory,
+        name: str,
+        started_at: int,
+        found: Found,
         siblings: tuple[Sibling, ...],
-    ) -> None:  # fmt: skip
+    ) -> None:
         if len(siblings) > 1:
             self._world.fail(f"siblings: {name} keeps one winner and shows {len(siblings)} values")
         order = (siblings[0].clock, siblings[0].dot) if siblings else (0, b"")

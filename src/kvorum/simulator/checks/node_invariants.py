@@ -90,9 +90,11 @@ def _asks(link: Link, asker: ReplyHandler) -> bool:
     """Return whether the peer owes a request an answer, also to what it has asked far owners."""
     batches = chain(link.in_flight, link.unmarked, link._unsent)
     waiting = chain(
-        [each for _, each in link.awaiting], link._handlers, link.again,
+        [each for _, each in link.awaiting],
+        link._handlers,
+        link.again,
         *[batch.handlers for batch in batches],
-    )  # fmt: skip
+    )
     return any(
         each is asker or (isinstance(each, FarRead | FarHolders) and each.get is asker)
         for each in waiting

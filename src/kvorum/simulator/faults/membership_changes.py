@@ -38,9 +38,12 @@ class Wish:
     """A change of the members, asked for until it is decided or refused for a reason."""
 
     def __init__(
-        self, world: "World", ask: Callable[[], Ask[Any]], on_done: Callable[[Any], None],
+        self,
+        world: "World",
+        ask: Callable[[], Ask[Any]],
+        on_done: Callable[[Any], None],
         only: int = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``only`` is the one member that is asked; 0: any."""
         self._world = world
         self._ask = ask
@@ -219,9 +222,7 @@ class GivingUp(Wish):
         self._world.depart(machine)
 
 
-def give_up(
-    world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()
-) -> None:  # fmt: skip
+def give_up(world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()) -> None:
     """Let a person at one region say that others are lost; only those of ``lost`` certainly are.
 
     It is also how a region comes back that others have given up.

@@ -94,9 +94,7 @@ def give_up_region(world: "World", fault: PlannedFault, random: Random) -> str:
     return f"{done}; {_give_up(world, others)}" if fault.amount else done
 
 
-def _give_up(
-    world: "World", machines: "list[Machine]", lost: "Sequence[Machine]" = ()
-) -> str:  # fmt: skip
+def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]" = ()) -> str:
     """Have the region of some machines given up by another one."""
     if not machines:
         return ""

@@ -163,9 +163,13 @@ class Users:
         client.ask(request, lambda: self._visited(login, member, client, request, sent_at))
 
     def _visited(
-        self, login: Login, member: int, client: SimulatedClient, request: Request[Any],
+        self,
+        login: Login,
+        member: int,
+        client: SimulatedClient,
+        request: Request[Any],
         sent_at: int,
-    ) -> None:  # fmt: skip
+    ) -> None:
         world = self._world
         refused = isinstance(request.error, NotAllowed)
         world.schedule.tell(f"{login.name} at {member}: {request.error or 'served'}")

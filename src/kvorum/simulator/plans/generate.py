@@ -120,11 +120,13 @@ def _draw_moves(plan: Plan, random: Random) -> None:
     """Let members join and leave, and others take the place of dead ones."""
     moves = [
         PlannedFault(
-            random.randrange(plan.duration), random.choice(("join", "join", "leave")),
-            random.randint(1, plan.members), dice=random.randrange(DICE),
+            random.randrange(plan.duration),
+            random.choice(("join", "join", "leave")),
+            random.randint(1, plan.members),
+            dice=random.randrange(DICE),
         )
         for _ in range(random.randint(1, 4))
-    ]  # fmt: skip
+    ]
     plan.faults = tuple(sorted([*plan.faults, *moves], key=lambda one: one.at))
     patience = random.choice((0, 1, 2, 600))
     plan.config = structs.replace(plan.config, replace_after_s=patience)

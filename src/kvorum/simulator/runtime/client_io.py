@@ -50,9 +50,14 @@ class SimulatedShell(Shell):
     """One client's session, and its connections from a host of its own."""
 
     def __init__(
-        self, world: "World", host: int, addresses: list[Address], client_id: bytes, timeout: int,
+        self,
+        world: "World",
+        host: int,
+        addresses: list[Address],
+        client_id: bytes,
+        timeout: int,
         software: str = "",
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.world = world
         self.host = host
         self.channels: dict[int, Channel] = {}

@@ -135,9 +135,14 @@ class Process:
         self.world.witness.watch(self)
         self.env = SimulatedEnvironment(self)
         self.node: Node = Node(
-            self.env, store, Ring(self.topology), config, machine.member, PARTS,
+            self.env,
+            store,
+            Ring(self.topology),
+            config,
+            machine.member,
+            PARTS,
             given=machine.topology,
-        )  # fmt: skip
+        )
         self.accepted: AcceptedSessions = AcceptedSessions(self.node, config)
         if machine.world.plan.users:
             self.accepted.access = Access(self.node, (SECRET,), True)

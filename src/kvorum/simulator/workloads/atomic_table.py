@@ -107,9 +107,15 @@ class Atomic:
     def create(self, table: TablePlan) -> None:
         """Create the table at all nodes, on their disks."""
         settings = TableSettings(
-            table.name, TABLE_ID, table.r, table.w, Resolution.ATOMIC, table.durability,
-            False, version=(1, 1),
-        )  # fmt: skip
+            table.name,
+            TABLE_ID,
+            table.r,
+            table.w,
+            Resolution.ATOMIC,
+            table.durability,
+            False,
+            version=(1, 1),
+        )
         for process in self._world.running:
             process.node.tables.learn([settings])
             process.store.end_turn()
@@ -155,9 +161,13 @@ class Atomic:
         return self._ask(client, key, Operation(READ), request, swaps)
 
     def put(
-        self, client: "SimulatedClient", key: str, value: bytes | None,
-        known: tuple[bytes, Held] | None = None, target: int = 0,
-    ) -> None:  # fmt: skip
+        self,
+        client: "SimulatedClient",
+        key: str,
+        value: bytes | None,
+        known: tuple[bytes, Held] | None = None,
+        target: int = 0,
+    ) -> None:
         """Put a value, or delete it (None): on a condition if a context is given."""
         context = None if known is None else known[0]
         options = OPTIONS[self._world.operations % 2]
@@ -177,9 +187,13 @@ class Atomic:
         self._ask(client, key, Operation(ADD, number=number), request)
 
     def _ask(
-        self, client: "SimulatedClient", key: str, operation: Operation, request: Request[Any],
+        self,
+        client: "SimulatedClient",
+        key: str,
+        operation: Operation,
+        request: Request[Any],
         swaps: bool = False,
-    ) -> Asked:  # fmt: skip
+    ) -> Asked:
         world = self._world
         world.operations += 1
         world.count(f"atomic {operation.kind}")

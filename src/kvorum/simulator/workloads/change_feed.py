@@ -52,9 +52,11 @@ class Feed:
         self._ask(answer.position)
 
     def judge_end(
-        self, client: "SimulatedClient", applied: dict[bytes, list[tuple[int, bytes]]],
+        self,
+        client: "SimulatedClient",
+        applied: dict[bytes, list[tuple[int, bytes]]],
         names: list[tuple[str, bytes]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Compare what the program was told with the rows that the owners have applied.
 
         It goes on as ``client``. ``names`` are the keys, each with its engine key.

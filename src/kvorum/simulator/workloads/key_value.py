@@ -72,9 +72,13 @@ class SimulatedClient(SimulatedShell):
     """One client of the cluster, which works as the plan says."""
 
     def __init__(
-        self, world: "World", host: int, knows_all: bool = False, only: int = 0,
+        self,
+        world: "World",
+        host: int,
+        knows_all: bool = False,
+        only: int = 0,
         region: str | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``only`` is the one member that the client uses; 0 for any."""
         self.only = only
         self.name = f"client{host - FIRST_CLIENT + 1}"
@@ -92,9 +96,12 @@ class SimulatedClient(SimulatedShell):
         if only:
             addresses = [world.address_of(world.everybody[only].name)]
         super().__init__(
-            world, host, addresses if knows_all else addresses[:known], self.random.randbytes(8),
+            world,
+            host,
+            addresses if knows_all else addresses[:known],
+            self.random.randbytes(8),
             world.plan.client_timeout,
-        )  # fmt: skip
+        )
         self.session.routes.only_given = only != 0
         if world.plan.zones and self.random.random() < 0.5:
             self.session.routes.zone = world.plan.zone_of(host)
@@ -197,9 +204,15 @@ class SimulatedClient(SimulatedShell):
         self.write(operation, context, value, w, durability, random.random() < 0.2)
 
     def write(
-        self, operation: Operation, context: bytes | None, value: bytes, w: int | None,
-        durability: str | None, retry: bool, target: int = 0,
-    ) -> None:  # fmt: skip
+        self,
+        operation: Operation,
+        context: bytes | None,
+        value: bytes,
+        w: int | None,
+        durability: str | None,
+        retry: bool,
+        target: int = 0,
+    ) -> None:
         """Put or delete: with a context, without one, or over what the node reads."""
         table = operation.table
         kind = operation.kind
@@ -217,10 +230,19 @@ class SimulatedClient(SimulatedShell):
         level = Durability[durability.upper()] if durability else table.durability
         needed = min(w or table.w, self.world.plan.n)
         operation.write = Write(
-            b"", self.name, operation.name, table, put.value, deletes, put.context,
-            put.flags & READ_FIRST != 0, needed, int(level),
-            table.sloppy, self.world.schedule.now,
-        )  # fmt: skip
+            b"",
+            self.name,
+            operation.name,
+            table,
+            put.value,
+            deletes,
+            put.context,
+            put.flags & READ_FIRST != 0,
+            needed,
+            int(level),
+            table.sloppy,
+            self.world.schedule.now,
+        )
         self._submit(operation, put)
 
     def put_plainly(self, operation: Operation, context: bytes | None, random: Random) -> None:

@@ -45,9 +45,15 @@ PAUSE_SECONDS: Final = 2.0  # between two tries to open the environment again
 LOCKS_MAX: Final = 200_000  # A commit holds one for each page that it changes.
 
 _ENVIRONMENT: Final = (
-    db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD
-    | db.DB_INIT_MPOOL | db.DB_INIT_LOG | db.DB_INIT_LOCK | db.DB_INIT_TXN
-)  # fmt: skip
+    db.DB_CREATE
+    | db.DB_RECOVER
+    | db.DB_PRIVATE
+    | db.DB_THREAD
+    | db.DB_INIT_MPOOL
+    | db.DB_INIT_LOG
+    | db.DB_INIT_LOCK
+    | db.DB_INIT_TXN
+)
 COUNTED_PLACES: Final = 8
 COUNTED_KEYS: Final = 128  # at each of them
 PLACE_BYTES: Final = 9  # of a key, by which the places are spread

@@ -126,9 +126,13 @@ class MysqlEngine(Engine):
 
     def _unconnected(self, answer_seconds: int) -> Any:
         return pymysql.connect(
-            **self._arguments, autocommit=True, init_command=_SESSION, defer_connect=True,
-            connect_timeout=CONNECT_SECONDS, read_timeout=answer_seconds,
-        )  # fmt: skip
+            **self._arguments,
+            autocommit=True,
+            init_command=_SESSION,
+            defer_connect=True,
+            connect_timeout=CONNECT_SECONDS,
+            read_timeout=answer_seconds,
+        )
 
     def _problem(self) -> str:
         """Return what keeps the server's settings from what an engine promises; "" if nothing."""

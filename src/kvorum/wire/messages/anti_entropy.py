@@ -121,6 +121,14 @@ class StretchesAnswer(ExchangeMessage, tag=58):
 
 
 Exchanging = (
-    ExchangeDigest | WholeCopies | BlocksQuery | BlocksAnswer | LeavesQuery | LeavesAnswer
-    | EntriesQuery | EntriesAnswer | StretchesQuery | StretchesAnswer
-)  # fmt: skip
+    ExchangeDigest
+    | WholeCopies
+    | BlocksQuery
+    | BlocksAnswer
+    | LeavesQuery
+    | LeavesAnswer
+    | EntriesQuery
+    | EntriesAnswer
+    | StretchesQuery
+    | StretchesAnswer
+)

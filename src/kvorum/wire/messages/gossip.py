@@ -152,6 +152,15 @@ class TopologyWanted(GossipMessage, tag=49):
 
 
 Gossiping = (
-    Probe | ProbeAck | ProbeRequest | ProbeRelayed | ProbeNack | PushPull | PushPulled
-    | TopologyTold | TopologyChanged | HomeChanged | TopologyWanted
-)  # fmt: skip
+    Probe
+    | ProbeAck
+    | ProbeRequest
+    | ProbeRelayed
+    | ProbeNack
+    | PushPull
+    | PushPulled
+    | TopologyTold
+    | TopologyChanged
+    | HomeChanged
+    | TopologyWanted
+)

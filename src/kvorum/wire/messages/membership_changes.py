@@ -83,4 +83,4 @@ class MemberChanged(Message, tag=107):
 
 Membership = (
     WordTold | WordQuery | JoinQuery | JoinAnswer | MemberChange | MemberChanged | RecoverQuery
-)  # fmt: skip
+)

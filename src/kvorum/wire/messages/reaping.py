@@ -133,6 +133,12 @@ class ReapDrop(Message, tag=77):
 
 
 Reaping = (
-    GenerationStates | GenerationQuery | GenerationState | ReapRaise | ReapStatement
-    | ReapCommit | ReapCommitted | ReapDrop
-)  # fmt: skip
+    GenerationStates
+    | GenerationQuery
+    | GenerationState
+    | ReapRaise
+    | ReapStatement
+    | ReapCommit
+    | ReapCommitted
+    | ReapDrop
+)

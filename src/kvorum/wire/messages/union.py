@@ -46,13 +46,52 @@ from kvorum.wire.messages.tracing import Tracing
 from kvorum.wire.messages.users import UserMessage
 
 Control = (
-    TablesUpdate | TablesUpdated | LocalRead | LocalRecord | ControlRefused
-    | TopologyQuery | TopologyAnswer | TableQuery | TableList | TableAnswer | TableCreate
-    | TableSet | TableDrop | StatusQuery | StatusAnswer | ExplainQuery | ExplainAnswer
-    | LocalQuery | LocalAnswer | TopologyNews | Reaping | Membership | Deciding
-    | Gossiping | Tracing | Handoff | Exchanging | LagProbe | LagReport
-    | KeysQuery | KeysAnswer | LocalKeys | LocalKeysAnswer | StaleCopyMessage | BackupMessage
-    | RangeQuery | RangeAnswer | BulkPut | BulkTaken | WaitQuery | WaitAnswer
-    | Logging | UserMessage | ChangesQuery | ChangesAnswer | AfterQuery
-    | DynamoQuery | DynamoAnswer
-)  # fmt: skip
+    TablesUpdate
+    | TablesUpdated
+    | LocalRead
+    | LocalRecord
+    | ControlRefused
+    | TopologyQuery
+    | TopologyAnswer
+    | TableQuery
+    | TableList
+    | TableAnswer
+    | TableCreate
+    | TableSet
+    | TableDrop
+    | StatusQuery
+    | StatusAnswer
+    | ExplainQuery
+    | ExplainAnswer
+    | LocalQuery
+    | LocalAnswer
+    | TopologyNews
+    | Reaping
+    | Membership
+    | Deciding
+    | Gossiping
+    | Tracing
+    | Handoff
+    | Exchanging
+    | LagProbe
+    | LagReport
+    | KeysQuery
+    | KeysAnswer
+    | LocalKeys
+    | LocalKeysAnswer
+    | StaleCopyMessage
+    | BackupMessage
+    | RangeQuery
+    | RangeAnswer
+    | BulkPut
+    | BulkTaken
+    | WaitQuery
+    | WaitAnswer
+    | Logging
+    | UserMessage
+    | ChangesQuery
+    | ChangesAnswer
+    | AfterQuery
+    | DynamoQuery
+    | DynamoAnswer
+)

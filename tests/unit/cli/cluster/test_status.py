@@ -47,9 +47,19 @@ def test_a_node_that_does_not_count_records_is_not_taken_for_an_empty_one(
 ) -> None:
     size = None if records is None else 10 * records
     table = TableDescription(
-        "default", b"", 2, 2, "siblings", "one", True, 0, 100, 1 << 20, records=records,
+        "default",
+        b"",
+        2,
+        2,
+        "siblings",
+        "one",
+        True,
+        0,
+        100,
+        1 << 20,
+        records=records,
         record_bytes=size,
-    )  # fmt: skip
+    )
     assert _tables_text([table]).endswith(text)
 
 

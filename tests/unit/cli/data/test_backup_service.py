@@ -66,9 +66,12 @@ def test_service_reads_m_as_minutes(
 
 
 def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
-    terminal: Terminal, hours: Callable[[float], None], cluster: Cluster, tmp_path: Path,
+    terminal: Terminal,
+    hours: Callable[[float], None],
+    cluster: Cluster,
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+) -> None:
     cluster.client().table("default").set("alice", b"book", w=3)
     hours(0.5)
     with monkeypatch.context() as patched:
@@ -81,9 +84,12 @@ def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
 
 
 def test_a_full_disk_is_said_and_tried_again(
-    terminal: Terminal, hours: Callable[[float], None], cluster: Cluster, tmp_path: Path,
+    terminal: Terminal,
+    hours: Callable[[float], None],
+    cluster: Cluster,
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+) -> None:
     hours(1.5)
     finish = DataFile.sync
     failures = iter([False, True, True, False])
@@ -116,9 +122,12 @@ def test_a_backup_that_cannot_be_removed_delays_no_other(
 
 
 def test_the_nodes_know_how_old_the_last_backup_is(
-    terminal: Terminal, hours: Callable[[float], None], cluster: Cluster, tmp_path: Path,
+    terminal: Terminal,
+    hours: Callable[[float], None],
+    cluster: Cluster,
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+) -> None:
     def status_after(passed: float) -> str:
         monkeypatch.setattr("kvorum.cli.cluster.status.time", lambda: first + passed * 3600)
         assert terminal.types("status") == 0

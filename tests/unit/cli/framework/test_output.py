@@ -44,9 +44,13 @@ def test_a_table_in_a_pipe_is_tabs_and_lines(capsys: pytest.CaptureFixture[str])
 )
 @pytest.mark.usefixtures("terminal")
 def test_a_table_on_a_terminal_is_aligned_and_folded(
-    width: int, columns: list[str], row: list[str], lines: list[str],
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
-) -> None:  # fmt: skip
+    width: int,
+    columns: list[str],
+    row: list[str],
+    lines: list[str],
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     monkeypatch.setenv("COLUMNS", str(width))
     out.table(columns, [row])
     assert capsys.readouterr().out.splitlines() == lines

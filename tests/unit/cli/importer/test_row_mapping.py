@@ -206,8 +206,12 @@ def test_a_bad_line_is_named_and_the_next_is_read(line: str, cause: str) -> None
 def test_a_bad_row_of_csv_is_named_by_its_line() -> None:
     rows = read(b'key,value\na,"1\n2"\nb\n,5\nc,1,5\nd,1\n')
     assert [(type(row), row.line) for row in rows] == [
-        (Row, 2), (BadRow, 4), (BadRow, 5), (BadRow, 6), (Row, 7)
-    ]  # fmt: skip
+        (Row, 2),
+        (BadRow, 4),
+        (BadRow, 5),
+        (BadRow, 6),
+        (Row, 7),
+    ]
     assert "double quotes" in rows[3].cause
     rows = read(b"key,value,expires_at,sibling\na,1,,1\na,2,,3\nb,1,01/02/2030,\nc,1,,x\n")
     assert [row.line for row in rows] == [2, 3, 4, 5]
@@ -282,18 +286,23 @@ def test_columns_become_a_document_whose_cells_stay_text() -> None:
     assert [(row.key, row.values) for row in rows] == [
         (
             b"book",
-            [RowValue(
-                b'{"name":"Book","price":"12.50","phone":"+49 30 1234","id":"00123456789012345"}',
-                "application/json", 0,
-            )],
+            [
+                RowValue(
+                    b'{"name":"Book","price":"12.50","phone":"+49 30 1234","id":"00123456789012345"}',
+                    "application/json",
+                    0,
+                )
+            ],
         ),
         (
             b"pen",
-            [RowValue(
-                b'{"name":"Pen, red","price":"","phone":"\'+1","id":"7"}', "application/json", 0
-            )],
+            [
+                RowValue(
+                    b'{"name":"Pen, red","price":"","phone":"\'+1","id":"7"}', "application/json", 0
+                )
+            ],
         ),
-    ]  # fmt: skip
+    ]
     assert doubts.numbers == ["price"]
 
 
@@ -317,8 +326,9 @@ def test_one_column_becomes_the_value_and_what_is_left_out_is_counted() -> None:
     doubts = Doubts()
     documents = b'{"sku": 7, "price": {"eur": 1.10}, "x": 1}\n{"sku": "b", "price": "1", "y": 1}'
     assert [row.values[0] for row in read(documents, chosen("sku", "price"), doubts=doubts)] == [
-        RowValue(b'{"eur":1.10}', "application/json", 0), RowValue(b"1", "", 0)
-    ]  # fmt: skip
+        RowValue(b'{"eur":1.10}', "application/json", 0),
+        RowValue(b"1", "", 0),
+    ]
     assert doubts.left_out == {"x": 1, "y": 1}
 
 

@@ -138,8 +138,11 @@ def test_a_cluster_that_runs_is_scaled_by_the_command_of_another_release() -> No
 def test_each_region_of_a_new_cluster_has_nodes_of_its_own(tmp_path: Path) -> None:
     topology = local_topology(tmp_path, 2, "lmdb", 7401, 32, ["eu", "us"])
     assert [(each.name, each.region) for each in topology.members] == [
-        ("a", "eu"), ("b", "eu"), ("c", "us"), ("d", "us")
-    ]  # fmt: skip
+        ("a", "eu"),
+        ("b", "eu"),
+        ("c", "us"),
+        ("d", "us"),
+    ]
     with LocalCluster(topology, tmp_path, "lmdb"):
         pass
     assert local_topology(tmp_path, None, "lmdb", 7401, 32) == topology

@@ -21,13 +21,35 @@ def test_a_node_is_started_again_by_one_line_from_any_folder(
     )
     here = Path.cwd()
     assert shlex.split(command) == [
-        "KVORUM_ENGINE_URL=...", "KVORUM_FLUSH_BYTES=1000", "kvorum", "serve", "--name", "c",
-        "--data", f"{here}/my data", "--secure", f"{here}/cluster.pem", "--log-json", "--http",
+        "KVORUM_ENGINE_URL=...",
+        "KVORUM_FLUSH_BYTES=1000",
+        "kvorum",
+        "serve",
+        "--name",
+        "c",
+        "--data",
+        f"{here}/my data",
+        "--secure",
+        f"{here}/cluster.pem",
+        "--log-json",
+        "--http",
         "[::1]:7480",
-    ]  # fmt: skip
+    ]
     origin = _origin(None, "kvorum://shop.1:secret@10.0.0.2:7401/?ca=M", Place(weight=2))
     volatile = shlex.split(_command(origin, addresses, name="c", engine="memory"))
     assert volatile[2:] == [
-        "kvorum", "serve", "--join", "10.0.0.2:7401", "--weight", "2", "--name", "c", "--engine",
-        "memory", "--listen", "10.0.0.1:7401", "--http", "[::1]:7480",
-    ]  # fmt: skip
+        "kvorum",
+        "serve",
+        "--join",
+        "10.0.0.2:7401",
+        "--weight",
+        "2",
+        "--name",
+        "c",
+        "--engine",
+        "memory",
+        "--listen",
+        "10.0.0.1:7401",
+        "--http",
+        "[::1]:7480",
+    ]

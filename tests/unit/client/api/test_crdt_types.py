@@ -204,9 +204,11 @@ def test_what_cannot_be_is_refused_with_what_to_do(
 
 
 def test_the_command_line_reads_json_where_it_is_json(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str], tmp_path: Path,
+    cluster: Cluster,
+    capsys: pytest.CaptureFixture[str],
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+) -> None:
     monkeypatch.setattr(common_options, "Client", lambda *given, **named: cluster.client())
 
     def run(*words: str, code: int = 0) -> str:

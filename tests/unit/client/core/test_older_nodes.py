@@ -63,7 +63,10 @@ def test_a_read_after_a_write_goes_to_a_node_that_heeds_it_or_is_refused() -> No
     (query,) = shell.questions(2)
     assert isinstance(query, AfterQuery)
     assert (query.partition_key, query.context, query.r, query.sloppy) == (
-        b"alice", b"context", 2, 0,
-    )  # fmt: skip
+        b"alice",
+        b"context",
+        2,
+        0,
+    )
     shell.deliver(2, get_ok_frame(query.request, FOUND, 2, b"\2\0", b"context", 0, b""))
     assert read.outcome().known

@@ -100,8 +100,11 @@ def test_attribute_updates_change_whole_attributes() -> None:
         }
     )
     assert update.apply(ITEM) == {
-        "a.b": X, "n": {"N": "3"}, "l": {"L": [ONE, TWO]}, "tags": {"SS": ["b"]}
-    }  # fmt: skip
+        "a.b": X,
+        "n": {"N": "3"},
+        "l": {"L": [ONE, TWO]},
+        "tags": {"SS": ["b"]},
+    }
     assert refusal(update.apply, {"n": X}) == "Type mismatch for attribute to update"
 
 

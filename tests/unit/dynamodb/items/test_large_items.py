@@ -61,9 +61,11 @@ def test_many_comparisons_of_a_large_item_are_long(
         lambda *call: left.append(call[0]) or leader_functions.outcome_of(*call),
     )
     client.update_item(
-        TableName="tab", Key={"p": {"S": "a"}}, ExpressionAttributeValues={":y": {"S": "y"}},
+        TableName="tab",
+        Key={"p": {"S": "a"}},
+        ExpressionAttributeValues={":y": {"S": "y"}},
         ConditionExpression=" AND ".join(["NOT contains(x, :y)"] * comparisons),
-    )  # fmt: skip
+    )
     assert bool(left) is is_long
 
 

@@ -88,9 +88,12 @@ def test_an_update_makes_an_item_unless_it_only_removes(
 def test_a_condition_that_fails_shows_the_item(client: Any) -> None:
     with pytest.raises(ClientError) as failure:
         client.delete_item(
-            TableName="tab", Key=key(1), ConditionExpression="n = :one",
-            ExpressionAttributeValues=ONE, ReturnValuesOnConditionCheckFailure="ALL_OLD",
-        )  # fmt: skip
+            TableName="tab",
+            Key=key(1),
+            ConditionExpression="n = :one",
+            ExpressionAttributeValues=ONE,
+            ReturnValuesOnConditionCheckFailure="ALL_OLD",
+        )
     assert failure.value.response["Item"] == key(1) | {"n": {"N": "1.5"}}
     assert failure.value.response["Error"]["Code"] == "ConditionalCheckFailedException"
 
@@ -174,9 +177,12 @@ def test_a_table_named_by_its_arn_is_told_so(client: Any) -> None:
     page = client.scan(TableName=arn, Limit=1, **total)
     updated = client.update_item(TableName=arn, Key=item, **total)
     capacities = [
-        *written["ConsumedCapacity"], *read["ConsumedCapacity"], one["ConsumedCapacity"],
-        page["ConsumedCapacity"], updated["ConsumedCapacity"],
-    ]  # fmt: skip
+        *written["ConsumedCapacity"],
+        *read["ConsumedCapacity"],
+        one["ConsumedCapacity"],
+        page["ConsumedCapacity"],
+        updated["ConsumedCapacity"],
+    ]
     assert {each["TableName"] for each in capacities} == {arn}
 
 
@@ -185,9 +191,10 @@ def test_long_and_packed_requests_are_taken(node: DynamoNode, client: Any) -> No
     body = gzip.compress(json.dumps({"TableName": "tab", "Item": item}).encode())
     assert node.call("PutItem", body, Content_Encoding="gzip").body == b"{}"
     found = client.query(
-        TableName="tab", KeyConditionExpression="p = :p",
+        TableName="tab",
+        KeyConditionExpression="p = :p",
         ExpressionAttributeValues={":p": {"S": "long"}},
-    )  # fmt: skip
+    )
     assert found["Items"] == [item]
     assert node.call("PutItem", body[:-9], Content_Encoding="gzip").status == 400
 
@@ -217,9 +224,12 @@ def test_a_query_finds_a_range_page_by_page(
     client: Any, condition: str, values: dict[str, Any], forward: bool, found: Any
 ) -> None:
     pages = client.get_paginator("query").paginate(
-        TableName="tab", KeyConditionExpression=condition, ScanIndexForward=forward,
-        ExpressionAttributeValues=PARTITION | values, PaginationConfig={"PageSize": 3},
-    )  # fmt: skip
+        TableName="tab",
+        KeyConditionExpression=condition,
+        ScanIndexForward=forward,
+        ExpressionAttributeValues=PARTITION | values,
+        PaginationConfig={"PageSize": 3},
+    )
     assert [int(item["s"]["N"]) for page in pages for item in page["Items"]] == list(found)
 
 
@@ -244,12 +254,15 @@ def test_segments_of_a_scan_have_each_item_once(client: Any) -> None:
         item["p"]["S"]
         for segment in range(3)
         for page in client.get_paginator("scan").paginate(
-            TableName="tab", Segment=segment, TotalSegments=3, PaginationConfig={"PageSize": 4},
+            TableName="tab",
+            Segment=segment,
+            TotalSegments=3,
+            PaginationConfig={"PageSize": 4},
             FilterExpression="begins_with(p, :p)",
             ExpressionAttributeValues={":p": {"S": "scanned"}},
         )
         for item in page["Items"]
-    ]  # fmt: skip
+    ]
     assert sorted(found) == sorted(f"scanned {n}" for n in range(25))
     keys = [key(n, f"scanned {n}") for n in range(20, 30)]
     answer = client.batch_get_item(RequestItems={"tab": {"Keys": keys}})
@@ -270,8 +283,10 @@ def test_an_exception_in_an_operation_is_answered(
 
 
 NO_SET = {
-    "Key": key(1), "UpdateExpression": "SET x = :x", "ExpressionAttributeValues": {":x": {"SS": []}}
-}  # fmt: skip
+    "Key": key(1),
+    "UpdateExpression": "SET x = :x",
+    "ExpressionAttributeValues": {":x": {"SS": []}},
+}
 
 
 def test_writes_of_single_items_count_what_is_malformed(client: Any) -> None:
@@ -300,9 +315,7 @@ ONE_FAULT = "1 validation error detected: "
 LENGTH = "failed to satisfy constraint: Member must have length greater than or equal to 1"
 RETURNED = "Member must satisfy enum value set: [ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATED_NEW, NONE]"
 UNKNOWN = {"ReturnValues": "X", "ReturnConsumedCapacity": "X"}
-WITH_P = {
-    "KeyConditionExpression": "p = :p", "ExpressionAttributeValues": {":p": {"S": "a"}}
-}  # fmt: skip
+WITH_P = {"KeyConditionExpression": "p = :p", "ExpressionAttributeValues": {":p": {"S": "a"}}}
 REFUSED: list[tuple[str, dict[str, Any], str]] = [
     ("put_item", {"Item": {}}, "One or more parameter values were invalid: Missing the key p"),
     ("put_item", {"Item": key(1) | {"": {"S": "x"}}}, "Empty attribute name"),

@@ -43,10 +43,12 @@ def account(number: int) -> dict[str, Any]:
 
 def change(number: int, by: int) -> dict[str, Any]:
     update = {
-        "TableName": "bank", "Key": account(number), "UpdateExpression": "ADD n :by",
+        "TableName": "bank",
+        "Key": account(number),
+        "UpdateExpression": "ADD n :by",
         "ConditionExpression": "n >= :least",
         "ExpressionAttributeValues": {":by": {"N": str(by)}, ":least": {"N": str(max(0, -by))}},
-    }  # fmt: skip
+    }
     return {"Update": update}
 
 
@@ -123,10 +125,13 @@ def test_a_repeated_token_is_known_in_any_form_of_its_contents(
     statement = "UPDATE bank SET n = n + 1, m = ? WHERE id = 'account 1'"
     for operation, contents in (
         ("TransactWriteItems", {"TransactItems": items}),
-        ("ExecuteTransaction", {
-            "TransactStatements": [{"Statement": statement, "Parameters": [more["m"]]}],
-        }),
-    ):  # fmt: skip
+        (
+            "ExecuteTransaction",
+            {
+                "TransactStatements": [{"Statement": statement, "Parameters": [more["m"]]}],
+            },
+        ),
+    ):
         wish = {"ClientRequestToken": operation} | contents
         for attempt, body in enumerate((wish, shuffled(wish) if older is None else wish)):
             with monkeypatch.context() as patch:
@@ -140,9 +145,10 @@ def test_a_repeated_token_is_known_in_any_form_of_its_contents(
 
 def test_a_transaction_costs_twice_and_its_repetition_is_a_read(client: Any) -> None:
     same = {
-        "TransactItems": [change(0, 1)], "ClientRequestToken": "once",
+        "TransactItems": [change(0, 1)],
+        "ClientRequestToken": "once",
         "ReturnConsumedCapacity": "INDEXES",
-    }  # fmt: skip
+    }
     (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
     assert told["Table"]["WriteCapacityUnits"] == 2
     assert told["GlobalSecondaryIndexes"]["by-n"]["CapacityUnits"] == 2  # a delete and a put
@@ -161,9 +167,11 @@ def test_local_indexes_cost_twice_too() -> None:
     for song in songs:
         client.put_item(TableName="Music", Item=song | {"AlbumTitle": {"S": "old"}})
     update = {
-        "TableName": "Music", "Key": songs[0], "UpdateExpression": "SET AlbumTitle = :new",
+        "TableName": "Music",
+        "Key": songs[0],
+        "UpdateExpression": "SET AlbumTitle = :new",
         "ExpressionAttributeValues": {":new": {"S": "new"}},
-    }  # fmt: skip
+    }
     delete = {"TableName": "Music", "Key": songs[1]}
     (told,) = client.transact_write_items(
         TransactItems=[{"Update": update}, {"Delete": delete}], ReturnConsumedCapacity="INDEXES"
@@ -315,9 +323,11 @@ def test_a_repeated_call_counts_once_whatever_locks_it_met(steps: int) -> None:
     body = json.dumps({"Statements": [{"Statement": update} for update in updates]}).encode()
     for attempt in (1, 2):
         node.call(
-            "BatchExecuteStatement", body, Amz_Sdk_Invocation_Id="one",
+            "BatchExecuteStatement",
+            body,
+            Amz_Sdk_Invocation_Id="one",
             Amz_Sdk_Request=f"attempt={attempt}",
-        )  # fmt: skip
+        )
     held = node.boto3().get_item(TableName="bank", Key=account(1))["Item"]
     assert held["n"] == {"N": str(BALANCE + 5)}
 
@@ -354,6 +364,8 @@ def test_sums_are_right_in_any_order(seed: int, monkeypatch: pytest.MonkeyPatch)
     told = replayed(schedule.node)
     assert sorted(map(str, told)) == sorted(map(str, held))
     client.update_item(
-        TableName="bank", Key=account(0), UpdateExpression="SET n = :n",
+        TableName="bank",
+        Key=account(0),
+        UpdateExpression="SET n = :n",
         ExpressionAttributeValues={":n": {"N": "0"}},
-    )  # fmt: skip
+    )

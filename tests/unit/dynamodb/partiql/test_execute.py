@@ -40,13 +40,17 @@ def found(client: Any, statement: str, **options: Any) -> list[str]:
 READS = {
     "SELECT * FROM songs WHERE band = 'a' AND song >= 3": ["a3", "a4"],
     "SELECT band, song FROM songs WHERE band IN ['b', 'a'] AND song IN [1, 3] ORDER BY song DESC": [
-        "b3", "b1", "a3", "a1"
+        "b3",
+        "b1",
+        "a3",
+        "a1",
     ],
     'SELECT * FROM "songs"."by_song" WHERE song = 1 ORDER BY band DESC': ["b1", "a1"],
     "SELECT * FROM songs WHERE band = 'b' OR band = 'a' ORDER BY band": [
-        *(f"a{song}" for song in range(5)), *(f"b{song}" for song in range(5))
+        *(f"a{song}" for song in range(5)),
+        *(f"b{song}" for song in range(5)),
     ],
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize(("statement", "expected"), READS.items())

@@ -87,8 +87,10 @@ def decimals() -> st.SearchStrategy[Decimal]:
     digits = st.lists(st.integers(0, 9), min_size=1, max_size=38).map(tuple)
     return st.builds(
         lambda sign, digits, power: Decimal((sign, digits, power)),
-        st.integers(0, 1), digits, st.integers(-130, 80),
-    )  # fmt: skip
+        st.integers(0, 1),
+        digits,
+        st.integers(-130, 80),
+    )
 
 
 @given(decimals(), decimals())

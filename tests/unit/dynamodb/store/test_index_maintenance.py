@@ -39,10 +39,14 @@ def order(number: int, state: str, due: int | None = None) -> dict[str, Any]:
 
 def found(client: Any, index: str, name: str, value: str, **more: Any) -> list[dict[str, Any]]:
     pages = client.get_paginator("query").paginate(
-        TableName="orders", IndexName=index, KeyConditionExpression="#k = :v",
-        ExpressionAttributeNames={"#k": name}, ExpressionAttributeValues={":v": {"S": value}},
-        PaginationConfig={"PageSize": 2}, **more,
-    )  # fmt: skip
+        TableName="orders",
+        IndexName=index,
+        KeyConditionExpression="#k = :v",
+        ExpressionAttributeNames={"#k": name},
+        ExpressionAttributeValues={":v": {"S": value}},
+        PaginationConfig={"PageSize": 2},
+        **more,
+    )
     return [item for page in pages for item in page["Items"]]
 
 
@@ -57,10 +61,12 @@ def test_an_index_follows_its_items(client: Any) -> None:
     assert numbers(found(client, "by-state", "state", "new")) in ([1, 2, 3, 0, 4], [1, 3, 2, 0, 4])
     assert numbers(found(client, "by-due", "id", "alice", ScanIndexForward=False))[:2] == [4, 0]
     client.update_item(
-        TableName="orders", Key={"id": {"S": "alice"}, "at": {"N": "4"}},
-        UpdateExpression="SET #s = :s", ExpressionAttributeNames={"#s": "state"},
+        TableName="orders",
+        Key={"id": {"S": "alice"}, "at": {"N": "4"}},
+        UpdateExpression="SET #s = :s",
+        ExpressionAttributeNames={"#s": "state"},
         ExpressionAttributeValues={":s": {"S": "sent"}},
-    )  # fmt: skip
+    )
     client.delete_item(TableName="orders", Key={"id": {"S": "alice"}, "at": {"N": "1"}})
     assert numbers(found(client, "by-state", "state", "sent")) == [4]
     assert sorted(numbers(found(client, "by-state", "state", "new"))) == [0, 2, 3]
@@ -72,9 +78,10 @@ def test_a_write_that_fails_leaves_its_entries(client: Any) -> None:
     for state in ("kept", "other"):
         with pytest.raises(ClientError):
             client.put_item(
-                TableName="orders", Item=order(20, state, 1),
+                TableName="orders",
+                Item=order(20, state, 1),
                 ConditionExpression="attribute_not_exists(id)",
-            )  # fmt: skip
+            )
     assert numbers(found(client, "by-state", "state", "kept")) == [20]
     assert found(client, "by-state", "state", "other") == []
 
@@ -103,10 +110,13 @@ def test_a_page_fetches_no_more_items_than_its_limit(node: DynamoNode, client: A
         before = counters.gets
         page = client.scan(TableName="orders", IndexName="by-state", Limit=limit)
         rest = client.query(
-            TableName="orders", IndexName="by-state", KeyConditionExpression="#s = :s",
-            ExpressionAttributeNames={"#s": "state"}, Limit=limit,
+            TableName="orders",
+            IndexName="by-state",
+            KeyConditionExpression="#s = :s",
+            ExpressionAttributeNames={"#s": "state"},
+            Limit=limit,
             ExpressionAttributeValues={":s": {"S": "limited"}},
-        )  # fmt: skip
+        )
         assert page["Count"] == rest["Count"] == limit
         assert counters.gets - before <= 2 * limit + node.one.ring.partitions + 3
 
@@ -121,10 +131,13 @@ def test_a_local_index_fetches_what_it_lacks(client: Any) -> None:
         ({"Select": "ALL_ATTRIBUTES"}, item | {"n": {"N": "3"}}, 0.5),
     ):
         answer = client.query(
-            TableName="orders", IndexName="by-due", KeyConditionExpression="id = :v",
-            ExpressionAttributeValues={":v": {"S": "bob"}}, ReturnConsumedCapacity="INDEXES",
+            TableName="orders",
+            IndexName="by-due",
+            KeyConditionExpression="id = :v",
+            ExpressionAttributeValues={":v": {"S": "bob"}},
+            ReturnConsumedCapacity="INDEXES",
             **wanted,
-        )  # fmt: skip
+        )
         assert answer["Items"] == [shown]
         assert answer["ConsumedCapacity"]["Table"]["CapacityUnits"] == units
     statement = "SELECT n FROM orders.\"%s\" WHERE id = 'bob'"
@@ -141,9 +154,11 @@ def test_entries_of_local_indexes_count_for_the_size_of_an_item(client: Any) -> 
         client.put_item(TableName="large", Item=item | {"due": {"N": "1"}})
     with pytest.raises(ClientError, match="Item size to update has exceeded"):
         client.update_item(
-            TableName="large", Key={"id": item["id"], "at": item["at"]},
-            UpdateExpression="SET due = #a", ExpressionAttributeNames={"#a": "at"},
-        )  # fmt: skip
+            TableName="large",
+            Key={"id": item["id"], "at": item["at"]},
+            UpdateExpression="SET due = #a",
+            ExpressionAttributeNames={"#a": "at"},
+        )
 
 
 def test_a_fetched_item_takes_four_kilobytes_of_a_page(client: Any) -> None:
@@ -153,9 +168,12 @@ def test_a_fetched_item_takes_four_kilobytes_of_a_page(client: Any) -> None:
         client.batch_write_item(RequestItems={"orders": writes})
     for select, count in (("ALL_PROJECTED_ATTRIBUTES", 260), ("ALL_ATTRIBUTES", 255)):
         page = client.query(
-            TableName="orders", IndexName="by-due", KeyConditionExpression="id = :v",
-            ExpressionAttributeValues={":v": {"S": "carol"}}, Select=select,
-        )  # fmt: skip
+            TableName="orders",
+            IndexName="by-due",
+            KeyConditionExpression="id = :v",
+            ExpressionAttributeValues={":v": {"S": "carol"}},
+            Select=select,
+        )
         assert (page["Count"], "LastEvaluatedKey" in page) == (count, count < 260)
 
 
@@ -184,9 +202,10 @@ def test_a_write_tells_what_it_does_to_indexes(client: Any, batches: bool) -> No
             (metrics,) = told["ItemCollectionMetrics"]["orders"]
         else:
             told = (
-                client.delete_item(TableName="orders", Key=key, **options) if item is None
+                client.delete_item(TableName="orders", Key=key, **options)
+                if item is None
                 else client.put_item(TableName="orders", Item=item, **options)
-            )  # fmt: skip
+            )
             capacity, metrics = told["ConsumedCapacity"], told["ItemCollectionMetrics"]
         assert metrics == {"ItemCollectionKey": {"id": key["id"]}, "SizeEstimateRangeGB": [0, 1]}
         of_indexes = capacity.get("GlobalSecondaryIndexes", {}) | capacity.get(
@@ -250,9 +269,10 @@ def test_an_index_of_a_small_table_is_there_at_once(node: DynamoNode) -> None:
     (stale,) = [each for each in node.api.catalog._open.values() if each.name == "small"]
     for name in ("one", "two"):
         told = client.update_table(
-            TableName="small", AttributeDefinitions=defined(f"id {name}"),
+            TableName="small",
+            AttributeDefinitions=defined(f"id {name}"),
             GlobalSecondaryIndexUpdates=[{"Create": index(f"by-{name}", name)}],
-        )["TableDescription"]  # fmt: skip
+        )["TableDescription"]
         assert statuses(told)[f"by-{name}"] == ("CREATING", False)
         now = statuses(client.describe_table(TableName="small")["Table"])
         assert now[f"by-{name}"] == ("ACTIVE", None)
@@ -277,9 +297,10 @@ def test_a_table_has_twenty_global_indexes_at_most(client: Any) -> None:
     ):
         with pytest.raises(ClientError, match=told):
             client.update_table(
-                TableName="many", AttributeDefinitions=defined("id"),
+                TableName="many",
+                AttributeDefinitions=defined("id"),
                 GlobalSecondaryIndexUpdates=[{"Create": one}],
-            )  # fmt: skip
+            )
 
 
 @pytest.mark.parametrize(("keys", "most"), [("note", 2048), ("kind note", 1024)])
@@ -291,9 +312,10 @@ def test_an_item_whose_value_is_too_long_is_not_in_a_later_index(keys: str, most
         item = {"id": {"S": name}, "kind": {"S": "a"}, "note": {"S": "x" * size}}
         client.put_item(TableName="notes", Item=item)
     client.update_table(
-        TableName="notes", AttributeDefinitions=defined(f"id {keys}"),
+        TableName="notes",
+        AttributeDefinitions=defined(f"id {keys}"),
         GlobalSecondaryIndexUpdates=[{"Create": index("by-note", *keys.split())}],
-    )  # fmt: skip
+    )
     node.pass_time(10_000_000)
     (item,) = client.scan(TableName="notes", IndexName="by-note")["Items"]
     assert statuses(client.describe_table(TableName="notes")["Table"])["by-note"][0] == "ACTIVE"
@@ -308,14 +330,17 @@ def test_a_repeated_call_fills_an_index_with_other_items_than_before(
         item = {"id": {"S": "one"}, "at": {"S": name}, name: {"S": "x"}}
         client.put_item(TableName="later", Item=item)
         client.update_table(
-            TableName="later", AttributeDefinitions=defined("id at a b"),
+            TableName="later",
+            AttributeDefinitions=defined("id at a b"),
             GlobalSecondaryIndexUpdates=[{"Create": index(name * 3, name)}],
-        )  # fmt: skip
+        )
         node.pass_time(10_000_000)
         answer = node.call(
-            "DescribeTable", b'{"TableName": "later"}',
-            Amz_Sdk_Invocation_Id="8865bdaf", Amz_Sdk_Request=f"attempt={attempt}",
-        )  # fmt: skip
+            "DescribeTable",
+            b'{"TableName": "later"}',
+            Amz_Sdk_Invocation_Id="8865bdaf",
+            Amz_Sdk_Request=f"attempt={attempt}",
+        )
         assert answer.status == 200
         client.delete_item(TableName="later", Key={"id": {"S": "one"}, "at": {"S": name}})
 
@@ -332,9 +357,10 @@ def test_entries_of_items_that_expire_end_after_them_and_never_before() -> None:
     def entries() -> int:
         low, high = SPACE_RECORDS, SPACE_HINTS
         found = [
-            copy for key, copy in node.one.store.scan(low, high, 1000)
+            copy
+            for key, copy in node.one.store.scan(low, high, 1000)
             if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == hidden.id and is_alive(record_of(copy))
-        ]  # fmt: skip
+        ]
         return len(found)
 
     item = {"id": {"S": "one"}, "user": {"S": "ann"}}
@@ -366,12 +392,14 @@ def test_keys_of_an_index_may_have_several_attributes(node: DynamoNode) -> None:
     def ids(condition: str, **more: Any) -> str:
         names = [name for name in (":a", ":b", ":c", ":d") if name in condition]
         answer = client.query(
-            TableName="parts", IndexName="all", KeyConditionExpression=condition,
+            TableName="parts",
+            IndexName="all",
+            KeyConditionExpression=condition,
             ExpressionAttributeValues={
                 name: {"S": value} for name, value in zip(names, "x1a1", strict=False)
             },
             **more,
-        )  # fmt: skip
+        )
         return "".join(item["id"]["S"] for item in answer["Items"])
 
     assert ids("a = :a AND b = :b") == "210"
@@ -398,10 +426,11 @@ def test_long_sort_keys_are_compared_to_their_end(node: DynamoNode) -> None:
         client.put_item(TableName="long", Item=item)
     for operator, wanted in (("=", ["2"]), (">", ["3"]), ("<=", ["1", "2"])):
         answer = client.query(
-            TableName="long", IndexName="by-a",
+            TableName="long",
+            IndexName="by-a",
             KeyConditionExpression=f"a = :a AND b {operator} :b",
             ExpressionAttributeValues={":a": {"S": "a"}, ":b": {"S": "x" * 1000 + "2"}},
-        )  # fmt: skip
+        )
         assert sorted(item["id"]["S"] for item in answer["Items"]) == wanted
 
 

@@ -121,9 +121,10 @@ def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
     first = table.arn
     table.put(2)
     assert "already has an enabled stream: TableName: things" in refused(
-        table.client.update_table, TableName="things",
+        table.client.update_table,
+        TableName="things",
         StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"},
-    )  # fmt: skip
+    )
     open_ones = table.iterators()
     table.set_stream(False)
     table.put(3)
@@ -308,9 +309,10 @@ def test_what_no_stream_has_is_refused(table: Streamed) -> None:
             table.create("refused", {"StreamEnabled": not view} | view)
     with pytest.raises(ClientError, match="cannot modify stream status while updating"):
         table.client.update_table(
-            TableName="things", StreamSpecification={"StreamEnabled": False},
+            TableName="things",
+            StreamSpecification={"StreamEnabled": False},
             ProvisionedThroughput={"ReadCapacityUnits": 1, "WriteCapacityUnits": 1},
-        )  # fmt: skip
+        )
     table.node.pass_time(901_000_000)
     assert "ExpiredIteratorException" in refused(streams.get_records, ShardIterator=iterator)
 

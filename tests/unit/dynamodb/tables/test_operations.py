@@ -122,8 +122,9 @@ def test_an_update_tells_the_units_so_far(client: Any) -> None:
     told = client.update_table(TableName="few", GlobalSecondaryIndexUpdates=updates, **units(3))
     now = client.describe_table(TableName="few")
     for shown, state, reads in (
-        (told["TableDescription"], "UPDATING", (1, 1)), (now["Table"], "ACTIVE", (3, 2))
-    ):  # fmt: skip
+        (told["TableDescription"], "UPDATING", (1, 1)),
+        (now["Table"], "ACTIVE", (3, 2)),
+    ):
         (own,) = shown["GlobalSecondaryIndexes"]
         assert (shown["TableStatus"], own["IndexStatus"]) == (state, state)
         given = [each["ProvisionedThroughput"]["ReadCapacityUnits"] for each in (shown, own)]

@@ -43,9 +43,13 @@ KEY = b"alice"
 
 
 def query(
-    start: bytes = b"", end: bytes | None = None, reverse: bool = False, limit: int = 1000,
-    values: bool = True, r: int = 0,
-) -> RangeQuery:  # fmt: skip
+    start: bytes = b"",
+    end: bytes | None = None,
+    reverse: bool = False,
+    limit: int = 1000,
+    values: bool = True,
+    r: int = 0,
+) -> RangeQuery:
     return RangeQuery(5, DEFAULT_TABLE_ID, KEY, start, end, reverse, limit, values, r)
 
 
@@ -106,10 +110,14 @@ def test_what_cannot_be_read_is_refused() -> None:
     no_table.table_id = b"no table"
     no_key.partition_key = b""
     for asked, code in (
-        (no_table, UNKNOWN_TABLE), (no_key, BAD_REQUEST), (query(limit=0), BAD_REQUEST),
-        (query(limit=1001), BAD_REQUEST), (query(r=2), BAD_REQUEST), (query(long), TOO_LARGE),
+        (no_table, UNKNOWN_TABLE),
+        (no_key, BAD_REQUEST),
+        (query(limit=0), BAD_REQUEST),
+        (query(limit=1001), BAD_REQUEST),
+        (query(r=2), BAD_REQUEST),
+        (query(long), TOO_LARGE),
         (query(end=long), TOO_LARGE),
-    ):  # fmt: skip
+    ):
         refused = one.answer_to(asked, ControlRefused)
         assert refused.code == code, refused.text
     assert one.client.in_flight == 0
@@ -301,10 +309,15 @@ class Asking:
         return member
 
     def says(
-        self, member: int, rows: list[tuple[bytes, bytes]] | None = None, start: bytes = b"c",
-        end: bytes = b"", behind: bool = False, status: int = SLICE,
+        self,
+        member: int,
+        rows: list[tuple[bytes, bytes]] | None = None,
+        start: bytes = b"c",
+        end: bytes = b"",
+        behind: bool = False,
+        status: int = SLICE,
         lacking: tuple[int, ...] = (),
-    ) -> None:  # fmt: skip
+    ) -> None:
         low = self.one.key(KEY)
         answer = SliceAnswer(low + start, end or end_of_key(low), behind, [*lacking], rows or [])
         self.one.answers(member, (status, encode_slice(answer)))

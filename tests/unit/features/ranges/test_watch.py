@@ -13,9 +13,12 @@ SECOND = 1_000_000
 
 
 def ask(
-    one: OneNode, mark: int | None = None, wait_ms: int = 0, client: RecordingPort | None = None,
+    one: OneNode,
+    mark: int | None = None,
+    wait_ms: int = 0,
+    client: RecordingPort | None = None,
     key: bytes = b"",
-) -> None:  # fmt: skip
+) -> None:
     one.question(WaitQuery(5, DEFAULT_TABLE_ID, key or one.owned_key(), b"", mark, wait_ms), client)
 
 

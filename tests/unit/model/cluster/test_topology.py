@@ -62,9 +62,14 @@ def decided() -> Topology:
     left = PartitionEntry((1, 2, 3), (), 2, fallbacks=(5,), keepers=(4,))
     still = PartitionEntry((3, 2, 1), fallbacks=(4, 5))
     return msgspec.structs.replace(
-        topology, format=2, epoch=3, previous=bytes(16), voters=(1, 2, 3), next_member=9,
+        topology,
+        format=2,
+        epoch=3,
+        previous=bytes(16),
+        voters=(1, 2, 3),
+        next_member=9,
         partitions=(moving, turned, left, still, *(still for _ in range(4))),
-    )  # fmt: skip
+    )
 
 
 def test_what_the_cluster_writes_survives_the_file_and_has_a_hash_of_its_own() -> None:

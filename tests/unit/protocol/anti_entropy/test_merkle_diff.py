@@ -53,16 +53,24 @@ class Story:
     """Member 1 narrows with member 2."""
 
     def __init__(
-        self, spans: list[tuple[int, int]] | None = None, thorough: bool = False,
-        busy_leaves: dict[int, int] | None = None, one: OneNode | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        spans: list[tuple[int, int]] | None = None,
+        thorough: bool = False,
+        busy_leaves: dict[int, int] | None = None,
+        one: OneNode | None = None,
+    ) -> None:
         self.one = one or OneNode().connect()
         self.reading = Reading(self.one.node)
         self.went_on = 0
         self.descent = Descent(
-            self.reading, 2, {} if busy_leaves is None else busy_leaves, 7,
-            TWO_BLOCKS if spans is None else spans, thorough, self.go_on,
-        )  # fmt: skip
+            self.reading,
+            2,
+            {} if busy_leaves is None else busy_leaves,
+            7,
+            TWO_BLOCKS if spans is None else spans,
+            thorough,
+            self.go_on,
+        )
 
     def go_on(self, descent: Descent) -> None:
         assert descent is self.descent

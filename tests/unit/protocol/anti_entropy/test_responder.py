@@ -73,9 +73,13 @@ class Story:
         return answer
 
     def query(
-        self, shown: dict[bytes, int] | None = None, number: int = 7, start: bytes = b"",
-        end: bytes = LAST, leaves: list[int] | None = None,
-    ) -> EntriesQuery:  # fmt: skip
+        self,
+        shown: dict[bytes, int] | None = None,
+        number: int = 7,
+        start: bytes = b"",
+        end: bytes = LAST,
+        leaves: list[int] | None = None,
+    ) -> EntriesQuery:
         """About the leaves of all that is held here, or about these."""
         shown = shown or {}
         if leaves is None:
@@ -153,12 +157,20 @@ def test_only_records_that_were_asked_about_are_wanted() -> None:
     inside = leaf_start(9) + b"x" * 36
     shown = dict.fromkeys(
         [
-            b"", b"\1", b"\1\0", b"\1\0\x09", leaf_start(9) + b"short",
-            leaf_start(8) + b"x" * 36, leaf_start(10) + b"x" * 36,
-            SPACE_HINTS + inside[1:], b"\0" + inside[1:], inside, inside + b"beyond",
+            b"",
+            b"\1",
+            b"\1\0",
+            b"\1\0\x09",
+            leaf_start(9) + b"short",
+            leaf_start(8) + b"x" * 36,
+            leaf_start(10) + b"x" * 36,
+            SPACE_HINTS + inside[1:],
+            b"\0" + inside[1:],
+            inside,
+            inside + b"beyond",
         ],
         1,
-    )  # fmt: skip
+    )
     story.ask(story.query(shown, leaves=[9], end=inside + b"\0"))
     assert the(story.answers()).wanted == [inside]
 

@@ -525,10 +525,14 @@ def test_a_secure_node_takes_requests_of_who_has_a_login(
 
 def test_what_a_user_is_sent_counts_for_its_limit() -> None:
     there = Accepting()
-    there.one.node.tables.learn([], [
-        Register("shop", "", 1, 1, 1), Register("shop", "*", 1, level=Level.READ),
-        Register("shop", BYTES, 1, last=1000),
-    ])  # fmt: skip
+    there.one.node.tables.learn(
+        [],
+        [
+            Register("shop", "", 1, 1, 1),
+            Register("shop", "*", 1, level=Level.READ),
+            Register("shop", BYTES, 1, last=1000),
+        ],
+    )
     there.sessions.access = Access(there.one.node, (b"secret",), is_required=True)
     for user, is_limited in (("shop.1", True), (OWNER, False)):
         line = Line()
@@ -562,9 +566,13 @@ def test_a_node_that_has_just_started_asks_for_users_before_they_log_in() -> Non
         line.session = AcceptedSession(sessions, line)
         line.session.begin()
         hello = Hello(
-            1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user,
+            1,
+            1,
+            ROLE_CLIENT,
+            TOPOLOGY.cluster_id,
+            user=user,
             key=key_of(b"secret", *login_of(user)),
-        )  # fmt: skip
+        )
         line.session.handle_frames(
             [encode(hello)[LENGTH_BYTES:], encode(StatusQuery(1))[LENGTH_BYTES:]]
         )

@@ -175,9 +175,11 @@ class Engineless(Keeper):
     def move(self, owners: tuple[int, ...], fallbacks: tuple[int, ...], returns: bool) -> None:
         """Give the partition to others while the engine is away."""
         topology = with_entry(
-            self.node.ring.topology, self.partition_of(self.name), owners=owners,
+            self.node.ring.topology,
+            self.partition_of(self.name),
+            owners=owners,
             fallbacks=fallbacks,
-        )  # fmt: skip
+        )
         self.learn(topology)
         with self.engine_leaves(returns):
             self.node.handoff.work_for(1000)

@@ -28,10 +28,14 @@ from tests.support.records import TABLE_ID, actor, dot, value
 
 
 def mint(
-    replica: OneReplica, context: bytes = b"", table: TableSettings = SIBLINGS,
-    partition_key: bytes = PARTITION_KEY, value: bytes = b"value", ttl: int = 0,
+    replica: OneReplica,
+    context: bytes = b"",
+    table: TableSettings = SIBLINGS,
+    partition_key: bytes = PARTITION_KEY,
+    value: bytes = b"value",
+    ttl: int = 0,
     tombstone: bool = False,
-) -> int:  # fmt: skip
+) -> int:
     return replica.mint(KEY, partition_key, table, context, tombstone, ttl, NOBODY, b"", value)
 
 

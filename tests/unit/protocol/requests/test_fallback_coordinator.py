@@ -82,8 +82,9 @@ def test_what_its_own_log_refuses_is_given_to_no_other_fallback_and_counts_once_
     assert story.one.client.take() == []
     story.one.sync()
     assert {ack.member: ack.level for ack in story.stored().acks} == {
-        1: "disk", story.owners[0]: "os"
-    }  # fmt: skip
+        1: "disk",
+        story.owners[0]: "os",
+    }
 
 
 @pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a raise only"])

@@ -183,9 +183,14 @@ def test_of_two_nodes_the_one_that_only_touches_a_value_does_not_undo_a_write() 
     cluster[3].put(value=b"pen", table=table, w=1)  # Nobody else has heard of it.
     cluster[2].env.wall += 2 * SECOND
     cluster[2].put(
-        value=ANY_VALUE, flags=DELETE | TOUCH, ttl=60 * SECOND, table=table, w=1, durability=NONE,
+        value=ANY_VALUE,
+        flags=DELETE | TOUCH,
+        ttl=60 * SECOND,
+        table=table,
+        w=1,
+        durability=NONE,
         client_id=b"client 2",
-    )  # fmt: skip
+    )
     cluster.settle()
     cluster.advance(SECOND // 5)  # It may have asked the one that is cut off.
     assert isinstance(outcome(cluster[2]), Stored)

@@ -146,9 +146,14 @@ SIZE = 3_000
 def put(one: OneNode, number: int, context: bytes = b"") -> Stored:
     """Each comes from a client of its own, which never tells that it is through with it."""
     one.put(
-        b"alice", bytes([number]) * SIZE, w=1, durability=0, counter=1,
-        client_id=b"client%02d" % number, context=context,
-    )  # fmt: skip
+        b"alice",
+        bytes([number]) * SIZE,
+        w=1,
+        durability=0,
+        counter=1,
+        client_id=b"client%02d" % number,
+        context=context,
+    )
     one.end_turn()
     return one.client.stored()
 
@@ -168,9 +173,14 @@ def test_answered_puts_keep_no_large_record_and_can_be_asked_for_again() -> None
     for queue in one.unanswered.values():
         queue.clear()
     one.put(
-        b"alice", bytes([1]) * SIZE, w=2, durability=0, counter=1, client_id=b"client01",
+        b"alice",
+        bytes([1]) * SIZE,
+        w=2,
+        durability=0,
+        counter=1,
+        client_id=b"client01",
         context=contexts[1],
-    )  # fmt: skip
+    )
     one.end_turn()
     again = one.client.stored()
     assert again.context == contexts[2], "the writer has seen no more than it had"

@@ -127,8 +127,9 @@ def test_who_hears_of_a_newer_topology_asks_for_its_change_or_makes_a_push_pull(
         one = node_at(joined, takes_changes)
         one.env.sent.clear()
         news = msgspec.structs.replace(
-            news_of(2), topology_epoch=filled.epoch,
+            news_of(2),
+            topology_epoch=filled.epoch,
             tables_version=one.node.tables.version,
-        )  # fmt: skip
+        )
         one.node.on_control(2, Probe(1, 0, news))
         assert [type(message) for _, message in one.env.sent] == [question]

@@ -39,9 +39,11 @@ class Caller:
     """A client's connection to one node; what the other members do is the test's affair."""
 
     def __init__(
-        self, one: OneNode | None = None, hello: Hello | None = None,
+        self,
+        one: OneNode | None = None,
+        hello: Hello | None = None,
         listener: Listener | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         config = NodeConfig(client_output_bytes_max=BOUND)
         self.one = one or OneNode(count=1, n=1, durable=False, config=config)
         self.listener = listener or Listener(cast(Turns, FakeTurns(self.one)), config)
@@ -71,9 +73,23 @@ class Caller:
     def put(self, number: int) -> bytes:
         steady = self.one.node.handshakes.steady
         return put_frame(
-            number, 0, DEFAULT_TABLE_ID, b"alice", b"", b"", b"book", b"", b"client 1", number,
-            steady, 1, 2, 0, 255, 0,
-        )  # fmt: skip
+            number,
+            0,
+            DEFAULT_TABLE_ID,
+            b"alice",
+            b"",
+            b"",
+            b"book",
+            b"",
+            b"client 1",
+            number,
+            steady,
+            1,
+            2,
+            0,
+            255,
+            0,
+        )
 
 
 @pytest.fixture

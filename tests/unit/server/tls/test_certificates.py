@@ -158,9 +158,10 @@ def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path
     assert meet(a, b) == ("b", "a")
     assert meet(b, security_of(tmp_path, "c", old)) == ("c", "b")
     assert 27 < (b.ends - time.time()) / 86_400 < 30
-    assert read_login("a:1", str(tmp_path / "a.pem")).key == read_login(
-        "a:1", str(tmp_path / "c.pem")
-    ).key  # fmt: skip
+    assert (
+        read_login("a:1", str(tmp_path / "a.pem")).key
+        == read_login("a:1", str(tmp_path / "c.pem")).key
+    )
     with pytest.raises(SettingsInvalid, match="is one node's"):
         read_cluster_file(tmp_path / "a.pem")
     with pytest.raises(SettingsInvalid, match="kvorum://node/b among its alternative names"):
@@ -203,9 +204,10 @@ def test_a_file_that_comes_while_a_certificate_is_renewed_counts_at_the_next_loo
     new = new_cluster()
     told: list[tuple[bytes, ...]] = []
     turns = SimpleNamespace(
-        begin=lambda: None, env=SimpleNamespace(report=lambda event, **detail: None),
+        begin=lambda: None,
+        env=SimpleNamespace(report=lambda event, **detail: None),
         loop=SimpleNamespace(call_later=lambda seconds, job: None),
-    )  # fmt: skip
+    )
     access = SimpleNamespace(renew=lambda keys, ca: told.append(keys))
     monkeypatch.setattr(security, "turns", turns, raising=False)
     monkeypatch.setattr(security, "access", access, raising=False)

@@ -38,9 +38,14 @@ pack_log_answer: Final = _answer.pack
 
 
 def pack_rows(
-    term: int, before: int, before_term: int, decided: int, everywhere: int, flags: int,
+    term: int,
+    before: int,
+    before_term: int,
+    decided: int,
+    everywhere: int,
+    flags: int,
     rows: list[bytes],
-) -> bytes:  # fmt: skip
+) -> bytes:
     """Return the body of an entry with rows of a log."""
     made = BytesWriter()
     write_u64(made, term)

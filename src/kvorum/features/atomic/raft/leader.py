@@ -254,9 +254,7 @@ class Lead:
         if seat.lead is not self or self.is_ready:
             return
         epoch = self.seats.epoch_of(seat.number)
-        asked = LogClaim(
-            seat.number, epoch, self.term, seat.last_term, seat.last, self._given_by
-        )  # fmt: skip
+        asked = LogClaim(seat.number, epoch, self.term, seat.last_term, seat.last, self._given_by)
         for owner in self._owners:
             if owner != self._me:
                 self.seats.env.send(owner, asked)
@@ -374,8 +372,14 @@ class Lead:
         flags = (LEVEL if upto == seat.last else 0) | (BASE if first == least else 0)
         flags |= OLD if is_old else 0
         body = pack_rows(
-            self.term, before, before_term, self.decided, seat.everywhere, flags, rows,
-        )  # fmt: skip
+            self.term,
+            before,
+            before_term,
+            self.decided,
+            seat.everywhere,
+            flags,
+            rows,
+        )
         return pack_log(self._place, body, self.seats.epoch_of(seat.number)), upto
 
     def pause(self, follower: Follower) -> None:

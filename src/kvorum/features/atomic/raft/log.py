@@ -123,8 +123,14 @@ class Seat:
 
     def _load(self, state: bytes) -> None:
         (
-            self.term, self.base, self.base_term, self.applied, level_in, counts, self.old_bytes,
-        ) = _state.unpack(state[: _state.size].ljust(_state.size, b"\0"))  # fmt: skip
+            self.term,
+            self.base,
+            self.base_term,
+            self.applied,
+            level_in,
+            counts,
+            self.old_bytes,
+        ) = _state.unpack(state[: _state.size].ljust(_state.size, b"\0"))
         self.highest = int.from_bytes(state[_state.size : _state.size + 8], "little")
         self.level_in = level_in - 1
         self.counts = counts != 0
@@ -169,9 +175,14 @@ class Seat:
         self.is_blank = False
         self._saved = self.applied
         state = _state.pack(
-            self.term, self.base, self.base_term, self.applied, self.level_in + 1,
-            self.counts, self.old_bytes,
-        )  # fmt: skip
+            self.term,
+            self.base,
+            self.base_term,
+            self.applied,
+            self.level_in + 1,
+            self.counts,
+            self.old_bytes,
+        )
         if self.highest:
             state += self.highest.to_bytes(8, "little")
         self._store.put(key_of_seat(self.number), state)

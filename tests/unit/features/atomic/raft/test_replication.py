@@ -503,9 +503,8 @@ def test_a_restored_record_waits_until_no_owner_expects_its_row_as_its_index() -
     win(one, seat)
     keys = [b"%d" % each for each in range(1000)]
     key = next(
-        each for each in keys
-        if one.ring.partition_of_engine_key(one.key(each, SEATS.id)) == NUMBER
-    )  # fmt: skip
+        each for each in keys if one.ring.partition_of_engine_key(one.key(each, SEATS.id)) == NUMBER
+    )
     record = lww_record(pack_value(bytes(16), WALL, 0, NO_PUT_ID, False, b"", b"ann"))
     one.put(key, record, table=SEATS.id, flags=TOMBSTONE | WHOLE_RECORD, sloppy=DEFAULT)
     assert "upgrade all nodes before the restore" in one.client.refused().text
