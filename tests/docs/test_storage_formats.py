@@ -26,7 +26,7 @@ def named_keys() -> dict[str, str]:
 def test_all_names_of_stored_keys_stand_in_one_module() -> None:
     keys = named_keys()
     assert len(keys) >= 10
-    assert set(keys.values()) == {"model/keyspace.py"}
+    assert set(keys.values()) == {"keyspace.py"}
 
 
 def test_each_space_has_its_row() -> None:
