@@ -1,5 +1,5 @@
-# Everything here needs Python 3.11 or newer, make and git; the rest is installed into .venv.
-# make build and some tests also need a C compiler.
+# These targets need Python 3.11 or newer, make and git. Everything else is installed into .venv.
+# "make build" and some tests also need a C compiler.
 SHELL := /bin/bash
 BIN := .venv/bin
 SEEDS ?= 100
@@ -13,7 +13,8 @@ PYTHONS ?= $(shell for minor in 11 12 13 14; do \
 
 .PHONY: setup demo test test-all lint types format sim bench docs build coverage system-packages torture clean
 
-# What runs kvorum is enough for a demo; the tools of tests come with the first target that needs them.
+# "make demo" and "make sim" install only the runtime dependencies. The development tools are
+# installed by the first target that needs them.
 setup: .venv/.installed
 .venv/.installed: pyproject.toml constraints.txt scripts/setup
 	@scripts/setup .venv dev
@@ -28,11 +29,11 @@ RUNS := $(if $(wildcard .venv/.installed),.venv/.installed,.venv/.runs)
 demo: $(RUNS)
 	@$(BIN)/kvorum demo
 
-# What a change is likely to break.
+# The quick stages: the checks that a change is most likely to break.
 test: setup
 	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.stages $(STAGES)
 
-# The same and the long stages.
+# All stages, including the long ones.
 test-all: setup
 	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.stages --all
 
@@ -58,8 +59,8 @@ docs: setup
 	@scripts/setup .venv dev,docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-# The wheels of a release: compiled for each Python that is installed here, and pure for all others.
-# cibuildwheel makes them for machines of all kinds.
+# Build the wheels of a release: a compiled wheel for each Python version on this machine, and a
+# pure Python wheel for all others. Use cibuildwheel to build wheels for other platforms.
 build: $(RUNS)
 	KVORUM_PURE=1 $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	@for python in $(PYTHONS); do \
@@ -68,7 +69,7 @@ build: $(RUNS)
 	done
 	@ls dist/*.whl
 
-# What seeds and stories reach counts as much as what a unit test does.
+# Code that the simulation and the scripted tests reach counts as covered, as with unit tests.
 coverage: setup
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -n 2 -m "not long" tests/unit tests/property tests/scripts tests/simulation

@@ -1,4 +1,4 @@
-// Clocks of the load generators.
+// Wall-clock and CPU timers for the load generators.
 #ifndef KVORUM_CLOCKS_H
 #define KVORUM_CLOCKS_H
 
@@ -12,7 +12,7 @@ static inline uint64_t clock_ns(clockid_t which) {
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-// CPU time of processes with all their threads, in nanoseconds.
+// Return the total CPU time of the given processes, including all threads, in nanoseconds.
 static inline uint64_t cpu_ns(const pid_t *pids, unsigned count) {
     uint64_t total = 0;
     for (unsigned i = 0; i < count; i++) {

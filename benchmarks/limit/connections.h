@@ -1,5 +1,5 @@
-// Connections of the limit node: output that gathers and leaves once per turn, and what is left
-// of a frame that has not arrived whole.
+// Connections of the C baseline node. Output is buffered and sent once per event loop iteration. An
+// incomplete input frame is kept until the rest of it arrives.
 #ifndef KVORUM_CONNECTIONS_H
 #define KVORUM_CONNECTIONS_H
 
@@ -15,10 +15,10 @@
 #include <unistd.h>
 
 typedef struct connection {
-    int fd;                      // -1: closed
+    int fd;                      // -1 after the connection is closed
     bool listens, dirty, blocked;
-    uint32_t requests;           // under way for this client
-    uint8_t *tail;               // of a frame that has not arrived whole
+    uint32_t requests;           // number of this client's requests in flight
+    uint8_t *tail;               // the received part of an incomplete frame
     size_t tail_bytes;
     uint8_t *out;
     size_t out_bytes, out_capacity;
@@ -39,7 +39,7 @@ static void touch(connection *c) {
     dirty[dirty_count++] = c;
 }
 
-// Room for `bytes` more of output. The pointer is good until the next call.
+// Reserve `bytes` more bytes in the output buffer. The pointer is valid until the next call.
 static uint8_t *room(connection *c, size_t bytes) {
     if (c->out_bytes + bytes > c->out_capacity) {
         if (!c->out_capacity) c->out_capacity = 1024;
@@ -72,7 +72,7 @@ static void hang_up(connection *c) {
     touch(c);
 }
 
-// Send what has gathered. A closed client goes when no request is left that points to it.
+// Send the buffered output. A closed connection is freed only when no request points to it.
 static void flush_connection(connection *c) {
     c->dirty = false;
     size_t sent = 0;
@@ -102,7 +102,7 @@ static void flush_connection(connection *c) {
     }
 }
 
-// Keep what is left of the input for the next time that something arrives.
+// Save the unparsed end of the input until more data arrives.
 static void keep_tail(connection *c, const uint8_t *at, size_t bytes) {
     c->tail_bytes = bytes;
     if (!bytes) return;

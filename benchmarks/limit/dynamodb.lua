@@ -1,11 +1,11 @@
--- Requests of wrk to DynamoDB's API: GetItem or PutItem of random items.
--- Arguments: the operation, the number of keys, then the ports, over which the threads are spread.
-local turn = 0
+-- A wrk script that sends GetItem or PutItem requests for random items to the DynamoDB API.
+-- Arguments: the operation, the number of keys, and the ports. Threads are spread over the ports.
+local next_thread = 0
 local value = string.rep("v", 100)
 
 function setup(thread)
-   thread:set("number", turn)
-   turn = turn + 1
+   thread:set("number", next_thread)
+   next_thread = next_thread + 1
 end
 
 function init(arguments)

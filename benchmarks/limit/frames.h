@@ -1,10 +1,10 @@
-// The frames of kvorum's native protocol, as far as the limit node and the load generator need
-// them. The layouts are those of src/kvorum/wire/client_frames.py, wire/batch_client.py, model/records/record.py,
-// model/records/stored_record.py and model/records/causal_context.py; docs/reference/storage.md describes them.
+// The frames of kvorum's native protocol that the C baseline node and the load generator need.
+// docs/reference/wire.md and docs/reference/storage.md describe the layouts. A "holding" is a
+// record in its stored form: a header, the partition key and the record.
 //
-// Everything on the wire is little-endian, and so is every machine this is meant for: heads are
-// packed structs laid over the bytes. Actors, dots and the counters in them are big-endian, so
-// that they compare as bytes.
+// The wire format is little-endian, and so is every machine that this code supports, so headers are
+// packed structs that overlay the bytes. Actors, dots and the counters in them are big-endian, so
+// that they can be compared with memcmp.
 #ifndef KVORUM_FRAMES_H
 #define KVORUM_FRAMES_H
 
@@ -27,20 +27,22 @@ enum kind {
 };
 enum { FOUND = 1 };                                  // flag of GET_OK
 enum { BAD_REQUEST = 1, BAD_CONTEXT = 3 };           // codes of REFUSED
-enum { ENTRY_PUT = 1, ENTRY_GET = 2 };               // what a batch entry asks for
-enum { STATUS_OK = 0, STATUS_RECORD = 1 };           // what is answered: held or absent; a record
+enum { ENTRY_PUT = 1, ENTRY_GET = 2 };               // operations in a batch
+enum { STATUS_OK = 0, STATUS_RECORD = 1 };           // response status: no payload, or a record
 
 enum {
     LENGTH_BYTES = 4,
     TABLE_ID_BYTES = 8,
-    ENGINE_KEY_BYTES = 33,       // space 1, position 16, table id 8, second hash 8; then sort key
+    // The size of an engine key without its sort key: key space (1 byte), ring position (16), table
+    // id (8) and a second hash (8).
+    ENGINE_KEY_BYTES = 33,
     ACTOR_BYTES = 12,
-    DOT_BYTES = 16,              // actor, counter; also the size of a vector's entry
+    DOT_BYTES = 16,              // an actor and a counter, like a version vector element
     RUN_BYTES = 20,
-    OWN_OFFSET = 4,              // of the own dot in a holding
+    OWN_OFFSET = 4,              // offset of this node's own dot in a holding
     CHECKSUM_BYTES = 4,
     DIGEST_BYTES = 12,
-    FORMAT = 1,                  // of records, holdings and contexts
+    FORMAT = 1,                  // format version of records, holdings and contexts
 };
 
 typedef struct PACKED {
@@ -52,7 +54,7 @@ typedef struct PACKED {
     uint32_t context_bytes;
     uint8_t table[TABLE_ID_BYTES], client[8];
     uint64_t counter, first_sent, lowest_open, ttl;
-} put_head;  // then partition key, sort key, context, content type, value
+} put_head;  // followed by partition key, sort key, context, content type, value
 
 typedef struct PACKED {
     uint8_t kind, flags;
@@ -61,7 +63,7 @@ typedef struct PACKED {
     uint8_t r, sloppy;
     uint16_t sort_key_bytes;
     uint8_t table[TABLE_ID_BYTES];
-} get_head;  // then partition key, sort key
+} get_head;  // followed by partition key, sort key
 
 typedef struct PACKED {
     uint8_t kind, flags;
@@ -69,7 +71,7 @@ typedef struct PACKED {
     uint32_t request;
     uint16_t coordinator, w;
     uint32_t context_bytes;
-} put_ok_head;  // then acks, context
+} put_ok_head;  // followed by acks, context
 
 typedef struct PACKED {
     uint16_t member;
@@ -82,31 +84,31 @@ typedef struct PACKED {
     uint32_t request;
     uint16_t coordinator, replica_count;
     uint32_t context_bytes;
-} get_ok_head;  // then replicas (u16 each), context, values as in a record
+} get_ok_head;  // followed by replicas (u16 each), context, values as in a record
 
 typedef struct PACKED {
     uint8_t kind, code;
     uint16_t zero;
     uint32_t request;
-} failure_head;  // then text
+} failure_head;  // followed by text
 
 typedef struct PACKED {
     uint8_t kind, flags;
     uint16_t count;
     uint32_t number;
-} batch_head;  // of BATCH, then entries; of ANSWERS, then a status byte per entry, then payloads
+} batch_head;  // followed by operations (BATCH), or their statuses and payloads (ANSWERS)
 
 typedef struct PACKED {
     uint8_t operation, flags;
     uint16_t key_bytes;
     uint32_t body_bytes, epoch;
     uint64_t generation;
-} entry_head;  // then engine key, body
+} entry_head;  // followed by engine key, body
 
 typedef struct PACKED {
     uint8_t format, flags;
     uint16_t entry_count, run_count, value_count;
-} record_head;  // then entries (16 each), runs (20 each), values
+} record_head;  // followed by entries (16 each), runs (20 each), values
 
 typedef struct PACKED {
     uint8_t dot[DOT_BYTES];
@@ -116,28 +118,28 @@ typedef struct PACKED {
     uint32_t bytes;
     uint8_t flags, content_type_bytes;
     uint16_t zero;
-} value_head;  // then content type, bytes
+} value_head;  // followed by content type, bytes
 
 typedef struct PACKED {
     uint8_t format, flags;
     uint16_t partition_key_bytes;
     uint8_t own[DOT_BYTES];
-} holding_head;  // then partition key, record
+} holding_head;  // followed by partition key, record
 
 typedef struct PACKED {
     uint8_t format, zero;
     uint16_t entry_count, run_count, more;
     uint8_t digest[DIGEST_BYTES];
     uint64_t clock;
-} context_head;  // then entries, runs, u32 CRC-32 of all before
+} context_head;  // followed by entries, runs, u32 CRC-32 of all before
 
 _Static_assert(sizeof(put_head) == 68, "as in requests.py");
 _Static_assert(sizeof(get_head) == 20, "as in requests.py");
 _Static_assert(sizeof(put_ok_head) == 16 && sizeof(get_ok_head) == 16, "as in requests.py");
 _Static_assert(sizeof(value_head) == 56 && sizeof(record_head) == 8, "as in record.py");
-_Static_assert(sizeof(holding_head) == 20, "as in stored_record.py");
-_Static_assert(sizeof(context_head) == 28, "as in causal_context.py");
-_Static_assert(sizeof(entry_head) == 20 && sizeof(batch_head) == 8, "as in batch_client.py");
+_Static_assert(sizeof(holding_head) == 20, "as in copy.py");
+_Static_assert(sizeof(context_head) == 28, "as in context.py");
+_Static_assert(sizeof(entry_head) == 20 && sizeof(batch_head) == 8, "as in link.py");
 
 static inline uint16_t load16(const uint8_t *at) { uint16_t x; memcpy(&x, at, 2); return x; }
 static inline uint32_t load32(const uint8_t *at) { uint32_t x; memcpy(&x, at, 4); return x; }
@@ -156,7 +158,7 @@ static inline void *allocate(size_t bytes) {
     return memory;
 }
 
-// Bytes of an argument in hexadecimal digits; they are never freed.
+// Decode a hexadecimal command-line argument. The result is never freed.
 static inline uint8_t *from_hex(const char *digits, size_t *bytes) {
     *bytes = strlen(digits) / 2;
     uint8_t *decoded = allocate(*bytes);

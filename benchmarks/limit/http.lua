@@ -1,11 +1,11 @@
--- Requests of wrk: GET of random keys that the native load generator has put, or PUT of new ones.
--- Arguments: "get" or "put", the number of keys or a word that makes new keys new, then the ports
--- of the nodes, over which the threads are spread.
-local turn = 0
+-- A wrk script that reads random keys that loadgen.c has written, or writes new keys.
+-- Arguments: "get" and the number of keys, or "put" and a unique key prefix, followed by the ports
+-- of the nodes. Threads are spread over the ports.
+local next_thread = 0
 
 function setup(thread)
-   thread:set("number", turn)
-   turn = turn + 1
+   thread:set("number", next_thread)
+   next_thread = next_thread + 1
 end
 
 function init(arguments)

@@ -1,4 +1,4 @@
-// Latencies, counted in buckets of about 1.5 percent.
+// A latency histogram whose buckets are about 1.5 percent wide.
 #ifndef KVORUM_LATENCIES_H
 #define KVORUM_LATENCIES_H
 

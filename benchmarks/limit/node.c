@@ -1,22 +1,23 @@
-// The limit: one node of a three-node cluster, doing for kvorum's native client frames the same
-// protocol work as a kvorum node, in C, on one thread with epoll. What kvorum's CPU time per
-// operation is measured against.
+// The C baseline: one node of a three-node cluster that does the same protocol work for native
+// client requests as a kvorum node, on one thread with epoll. The benchmarks use it as a lower
+// limit for kvorum's CPU time per operation.
 //
-//   node MEMBER WELCOME      WELCOME: the frame that answers every Hello, in hexadecimal
+//   node MEMBER WELCOME      WELCOME is the response to every Hello, in hexadecimal
 //
-// It listens on a port that the kernel picks and prints "port N"; reads one line "MEMBER PORT
-// MEMBER PORT", the other two nodes, from its standard input; connects to them, prints "ready",
-// and serves until that input ends.
+// The node listens on a port that the kernel picks, and prints "port N". It then reads the other
+// two nodes from standard input, as one line "MEMBER PORT MEMBER PORT", connects to them, prints
+// "ready", and serves until standard input is closed.
 //
-// A put: the frame is parsed, the own record looked up, the context's checksum and vector
-// checked, a dot minted, the whole record built, stored and sent to both others; the client is
-// answered with its new context at the first ack (w = 2). A get: the own record and that of one
-// other node, asked in turn, are compared, and the newer is answered (r = 2). All that goes to
-// one node in one turn is one batch, answered by one frame; every connection is written to once
-// per turn.
+// For a put, the node parses the frame, looks up its local record, checks the context's checksum
+// and version vector, and assigns a dot. It builds the new record, stores it, and sends it to both
+// peers. The client receives its new context after the first acknowledgement (w = 2). For a get,
+// the node compares its local record with that of one peer, chosen round-robin, and returns the
+// newer one (r = 2). All operations for one peer in one event loop iteration form one batch, which
+// gets one response frame. Each connection is written to once per iteration.
 //
-// Not here: ring, log, timeouts, hints, repair, put ids, siblings (a put that would leave one is
-// refused, since the load makes none) and blake2b (a cheap hash of equal length stands for it).
+// The baseline has no ring, write-ahead log, timeouts, hints, read repair or put ids. It refuses a
+// put that would create a sibling, because the load never sends one. A cheap hash of the same
+// length replaces BLAKE2b.
 #define _GNU_SOURCE
 #include "connections.h"
 #include "store.h"
@@ -38,45 +39,46 @@ enum {
     FRAME_BYTES_MAX = 32 << 20,
     BATCH_ENTRIES_MAX = 60000,
     BATCH_BYTES_MAX = 1 << 20,
-    VECTOR_MAX = 256,            // entries of a context; the load leaves one per node
+    VECTOR_MAX = 256,            // most elements in a context; the load creates one per node
     W = 2,
 };
 
 // A client's request that waits for other nodes.
 typedef struct request {
     connection *client;
-    object *held;                // a put's new record; a get's own copy
+    object *held;                // the new record of a put, or the local record of a get
     uint32_t number;
-    uint8_t waiting;             // for answers of this many nodes
+    uint8_t waiting;             // number of peers that have not responded yet
     bool is_get, answered;
-    struct request *next;        // in the list of free ones
+    struct request *next;        // next element of the free list
 } request;
 
 typedef struct {
     uint16_t member;
     connection *connection;
-    ptrdiff_t batch;             // where this turn's batch begins in the output; -1: none yet
+    ptrdiff_t batch;             // output offset of the current batch, or -1 if there is none
     uint16_t batch_count;
     uint32_t batch_number;
-    request **asked;             // a ring: requests in the order in which they were sent
+    request **asked;             // ring buffer of requests, in the order in which they were sent
     uint32_t asked_first, asked_end, asked_mask;
 } peer;
 
 static uint16_t member;
 static uint8_t store_id[8];
 static uint32_t last_stamp;
-static uint64_t wall, last_clock;                    // microseconds; wall is read once per turn
+static uint64_t wall, last_clock;                    // microseconds; updated once per iteration
 static uint8_t *welcome;
 static size_t welcome_bytes;
 static peer peers[PEERS];
-static uint32_t next_asked;                          // the peer that the next get asks
+static uint32_t next_asked;                          // the peer that serves the next get
 static request *free_requests;
-static uint8_t *input;                               // what was just received, after its tail
+// the connection's saved tail, followed by new data
+static uint8_t *input;
 static size_t input_capacity = INPUT_BYTES;
 
 // --- Batches to the other nodes --------------------------------------------------------------
 
-// Begin this turn's batch; its count, number and length are filled in when it ends.
+// Begin the batch of this loop iteration. Its count, number and length are filled in at the end.
 static void begin_batch(peer *p) {
     p->batch = (ptrdiff_t)p->connection->out_bytes;
     p->batch_count = 0;
@@ -119,7 +121,7 @@ static void ask(peer *p, uint8_t operation, const uint8_t *key, size_t key_bytes
                                      .body_bytes = (uint32_t)body_bytes,
                                      .epoch = 1};
     at += sizeof(entry_head);
-    memcpy(at, key, key_bytes + body_bytes);  // an object's holding stands right behind its key
+    memcpy(at, key, key_bytes + body_bytes);  // the holding directly follows the key
     if (operation == ENTRY_PUT) memset(at + key_bytes + OWN_OFFSET, 0, DOT_BYTES);
     p->batch_count++;
     remember_asked(p, asking);
@@ -146,7 +148,7 @@ static void settle(request *settled) {
 
 // --- Requests of clients ---------------------------------------------------------------------
 
-// Write a context of a vector: what a put or get gives its client.
+// Encode a version vector as the context that a put or get returns to the client.
 static void write_context(uint8_t *to, const uint8_t *key, size_t key_bytes,
                           const uint8_t *entries, unsigned entry_count, uint64_t clock) {
     context_head *head = (context_head *)to;
@@ -164,7 +166,7 @@ static size_t context_bytes_of(unsigned entry_count) {
     return sizeof(context_head) + entry_count * DOT_BYTES + CHECKSUM_BYTES;
 }
 
-// Whether a context is whole and of this key; a text that says what is wrong, or null.
+// Check that a context is intact and belongs to this key. Return an error message, or null.
 static const char *check_context(const uint8_t *context, size_t bytes, const uint8_t *key,
                                  size_t key_bytes) {
     const context_head *head = (const context_head *)context;
@@ -179,8 +181,8 @@ static const char *check_context(const uint8_t *context, size_t bytes, const uin
     return NULL;
 }
 
-// The dot under which this node writes the key: the next of its own actor for it, else the
-// first of a new one.
+// Choose the dot for this node's write: the next counter of its actor for the key, or the first
+// counter of a new actor if it has none yet.
 static void mint(uint8_t *dot, object *old) {
     static const uint8_t none[DOT_BYTES];
     uint8_t *own = old ? holding_of(old) + OWN_OFFSET : NULL;
@@ -224,7 +226,7 @@ static object *build(const uint8_t *key, size_t key_bytes, const uint8_t *partit
                          .content_type_bytes = put->content_type_bytes};
     memcpy(head->dot, dot, DOT_BYTES);
     memcpy(head->client, put->client, sizeof head->client);
-    memcpy(at + sizeof *head, value, value_bytes);  // the content type stands before the value
+    memcpy(at + sizeof *head, value, value_bytes);  // the content type precedes the value
     return made;
 }
 
@@ -284,10 +286,10 @@ static void on_get(connection *client, const uint8_t *payload, size_t bytes) {
     size_t key_bytes = make_engine_key(key, get->table, partition_key, get->partition_key_bytes,
                                        sort_key, get->sort_key_bytes);
     slot *at = find(key, key_bytes);
-    // Where nothing is held, an object without a holding remembers the key.
+    // If the key is not stored, an object without a holding carries the key.
     object *held = at->hash ? at->held : new_object(key, key_bytes, 0);
     request *asking = new_request(client, get->request, held, true);
-    if (!at->hash) let_go(held);  // the request's alone
+    if (!at->hash) let_go(held);  // only the request keeps a reference
     ask(&peers[next_asked++ % PEERS], ENTRY_GET, key, key_bytes, 0, asking);
 }
 
@@ -344,9 +346,9 @@ static void answer_get(request *asking, uint16_t other, const uint8_t *theirs,
     memcpy(at + context_bytes, values, values_bytes);
 }
 
-// --- What other nodes send -------------------------------------------------------------------
+// --- Messages from peers ---------------------------------------------------------------------
 
-// Keep a record that another node sends, if it has seen all that is held here.
+// Store a record from a peer if its version vector descends from that of the local record.
 static void take(const uint8_t *key, size_t key_bytes, const uint8_t *body, size_t body_bytes) {
     slot *at = find(key, key_bytes);
     object *taken = new_object(key, key_bytes, body_bytes);
@@ -355,7 +357,7 @@ static void take(const uint8_t *key, size_t key_bytes, const uint8_t *body, size
         size_t bytes;
         if (!supersedes(record_of(taken, &bytes), record_of(at->held, &bytes)))
             return let_go(taken);
-        // The own dot is this node's alone, and stays.
+        // The own dot belongs to this node, so it is carried over from the local record.
         memcpy(holding_of(taken) + OWN_OFFSET, holding_of(at->held) + OWN_OFFSET, DOT_BYTES);
     }
     keep(at, taken);
@@ -422,7 +424,7 @@ static bool on_answers(connection *c, const uint8_t *payload, size_t bytes) {
     return true;
 }
 
-// --- The turn --------------------------------------------------------------------------------
+// --- The event loop --------------------------------------------------------------------------
 
 static bool on_payload(connection *c, const uint8_t *payload, size_t bytes) {
     if (payload[0] == HELLO) {
@@ -488,7 +490,7 @@ static void end_turn(void) {
     for (size_t i = 0; i < dirty_count; i++) flush_connection(dirty[i]);
     dirty_count = 0;
     for (int i = 0; i < PEERS; i++)
-        if (peers[i].connection->fd < 0) exit(3);  // a cluster of two has nothing to measure
+        if (peers[i].connection->fd < 0) exit(3);  // the benchmark needs all three nodes
 }
 
 static void serve(void) {
@@ -499,7 +501,7 @@ static void serve(void) {
         wall = wall_now();
         for (int i = 0; i < count; i++) {
             connection *c = events[i].data.ptr;
-            if (!c) return;  // the standard input ended, and with it the benchmark
+            if (!c) return;  // standard input was closed, so the benchmark is over
             if (c->listens) {
                 accept_all(c);
                 continue;

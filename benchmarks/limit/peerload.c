@@ -1,22 +1,22 @@
-// A load generator for other stores: it sends prepared requests, in which only the key changes.
+// A load generator for other stores. It sends prepared requests in which only the key changes.
 //
 //   peerload FRAMING PORTS PIDS KEYS HELLO PUT GET
 //
-//   FRAMING  how an answer ends, and how one that failed looks:
-//            line   Redis: a line, or two for a value
-//            lines  the same with WAIT behind each put: two lines
-//            cql    Cassandra: a frame with its length, whose kind is RESULT
-//            http2  gRPC: headers that end the stream, after data
-//   HELLO    what opens a connection, in hexadecimal; "-": nothing. Its answer is skipped
-//   PUT GET  the requests in hexadecimal. The key in them is k000000000000000
+//   FRAMING  how to recognize the end of a response, and a failed response:
+//            line   Redis: one line, or two for a value
+//            lines  Redis with WAIT after each put: two lines
+//            cql    Cassandra: a length-prefixed frame with the opcode RESULT
+//            http2  gRPC: data, followed by headers that end the stream
+//   HELLO    the handshake in hexadecimal, or "-" for none. Its response is ignored.
+//   PUT GET  the requests in hexadecimal, with k000000000000000 as a placeholder for the key
 //
-// Each line of the standard input is a step, and is answered with a JSON line like loadgen's:
+// Each line of standard input is a step. Each step prints a line of JSON, as in loadgen.c:
 //
 //   fill                           put every key once
-//   put|get C WARM SECONDS RATE    C connections with one request in flight on each. RATE: as
-//                                  loadgen's; 0: the next request goes when the answer has come
+//   put|get C WARM SECONDS RATE    C connections with one request in flight on each. RATE is as in
+//                                  loadgen.c. With 0, each response triggers the next request.
 //
-// An answer that is an error ends the program.
+// The program exits if it receives an error response.
 #define _GNU_SOURCE
 #include "clocks.h"
 #include "latencies.h"
@@ -41,7 +41,7 @@ typedef struct { uint8_t *bytes; size_t count, key; } request;
 
 typedef struct {
     int fd;
-    bool in_flight, has_data;    // has_data: of an HTTP/2 answer
+    bool in_flight, has_data;    // has_data: the HTTP/2 response contained a data frame
     uint32_t stream;
     uint64_t sent;
     size_t bytes;
@@ -76,7 +76,7 @@ static uint32_t big_endian(const uint8_t *at, unsigned bytes) {
     return number;
 }
 
-// The framings: each returns how many bytes the answer has; 0 while it is not there whole.
+// Each framing function returns the length of the response, or 0 if it is still incomplete.
 
 static size_t lines_end(connection *c) {
     unsigned lines = waits || c->in[0] == '$' ? 2 : 1;
@@ -94,7 +94,7 @@ static size_t cql_end(connection *c) {
     return bytes;
 }
 
-// Frames that are about the connection, as settings are, belong to no answer and are skipped.
+// Connection-level frames, such as SETTINGS, are not part of a response and are skipped.
 static size_t http2_end(connection *c) {
     for (size_t at = 0; c->bytes - at >= HTTP2_HEAD;) {
         const uint8_t *head = c->in + at;
@@ -122,7 +122,7 @@ static void send_request(connection *c, const request *r, unsigned number, uint6
     if (send(c->fd, r->bytes, r->count, MSG_NOSIGNAL) != (ssize_t)r->count) die("send");
 }
 
-// Returns whether the answer is there whole.
+// Read from the connection, and return whether the response is complete.
 static bool receive(connection *c, framing *end) {
     ssize_t count = recv(c->fd, c->in + c->bytes, IN_BYTES - c->bytes, 0);
     if (count <= 0) die("peerload: a connection broke");
@@ -166,7 +166,8 @@ static void run_step(const step *s, const request *hello, const request *r, fram
     memset(latencies, 0, sizeof latencies);
     while (in_flight || !stopping) {
         uint64_t now = clock_ns(CLOCK_MONOTONIC);
-        // The next request's time; without a rate, that is as soon as its connection is free.
+        // Send the requests that are due. Without a rate, a request is due as soon as its
+        // connection is idle.
         for (unsigned busy = 0; !stopping && busy < s->connections; due++) {
             connection *c = &connections[due % s->connections];
             uint64_t at = s->rate > 0 ? start + (uint64_t)((double)due * 1e9 / s->rate) : now;

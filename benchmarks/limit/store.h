@@ -1,5 +1,5 @@
-// What the limit node keeps: a hash table from engine keys to holdings, and the arithmetic of
-// records, namely version vectors compared and joined where they lie, and checksums.
+// The storage of the C baseline node: a hash table from engine keys to holdings (stored records),
+// checksums, and functions that compare and join version vectors in place.
 #ifndef KVORUM_STORE_H
 #define KVORUM_STORE_H
 
@@ -7,15 +7,15 @@
 
 #include <stdbool.h>
 
-// What is held of a key: the engine key and the holding behind it, in one piece, so that a
-// batch entry is one copy. Shared by the store and the requests under way.
+// An engine key followed by its holding. They share one allocation, so that a single memcpy adds
+// both to a batch. The store and the requests in flight share an object by reference counting.
 typedef struct {
     uint32_t references, key_bytes, holding_bytes;
     uint8_t bytes[];
 } object;
 
 typedef struct {
-    uint64_t hash;               // 0: empty
+    uint64_t hash;               // 0 marks an empty slot
     object *held;
 } slot;
 
@@ -39,7 +39,7 @@ static void prepare_crc(void) {
         }
 }
 
-// CRC-32 as zlib's, eight bytes at a time.
+// Compute the same CRC-32 as zlib, eight bytes at a time.
 static uint32_t crc32_of(const uint8_t *at, size_t bytes) {
     uint32_t crc = ~0u;
     for (; bytes >= 8; bytes -= 8, at += 8) {
@@ -59,7 +59,7 @@ static uint64_t mix(uint64_t x) {
     return x ^ x >> 32;
 }
 
-// A key as engines know it, with a cheap hash in the place of blake2b. Returns its length.
+// Build an engine key, with a cheap hash instead of BLAKE2b, and return its length.
 static size_t make_engine_key(uint8_t *to, const uint8_t *table, const uint8_t *key,
                               size_t key_bytes, const uint8_t *sort_key, size_t sort_key_bytes) {
     uint64_t hash = mix(load64(table) ^ key_bytes);
@@ -103,7 +103,7 @@ static uint8_t *record_of(object *held, size_t *bytes) {
     return holding + offset;
 }
 
-// The position is a hash already; a sort key is mixed into it.
+// The ring position in the key is already a hash, so only the sort key has to be mixed in.
 static uint64_t slot_hash(const uint8_t *key, size_t key_bytes) {
     uint64_t hash = load64(key + 1);
     if (key_bytes > ENGINE_KEY_BYTES)
@@ -111,7 +111,7 @@ static uint64_t slot_hash(const uint8_t *key, size_t key_bytes) {
     return hash | 1;
 }
 
-// The slot of a key: the one that holds it, or the empty one where it belongs.
+// Return the slot that holds the key, or the empty slot in which it would be inserted.
 static slot *find(const uint8_t *key, size_t key_bytes) {
     uint64_t hash = slot_hash(key, key_bytes);
     for (uint64_t i = hash >> 1;; i++) {
@@ -145,9 +145,9 @@ static void keep(slot *at, object *held) {
     if (++slots_used * 2 > slot_mask) grow_store();
 }
 
-// --- Vectors: sorted entries of actor and counter --------------------------------------------
+// --- Version vectors: sorted pairs of actor and counter --------------------------------------
 
-// Whether the vector `newer` has seen everything that `older` has.
+// Return whether the version vector `newer` includes every event in `older`.
 static bool descends(const uint8_t *newer, unsigned newer_count, const uint8_t *older,
                      unsigned older_count) {
     if (newer_count == older_count && !memcmp(newer, older, newer_count * DOT_BYTES)) return true;
@@ -160,7 +160,7 @@ static bool descends(const uint8_t *newer, unsigned newer_count, const uint8_t *
     return true;
 }
 
-// Write the vector that has seen what either has; returns its number of entries.
+// Write the element-wise maximum of two version vectors, and return its number of elements.
 static unsigned join(uint8_t *to, const uint8_t *left, unsigned left_count, const uint8_t *right,
                      unsigned right_count) {
     unsigned count = 0;
