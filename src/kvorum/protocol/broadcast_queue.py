@@ -1,9 +1,9 @@
-"""Rumours: news about members, tables and users that this node has yet to pass on.
+"""The gossip broadcast queue: updates about members, tables and users that are still spreading.
 
-They travel on the messages of gossip (``members/gossip.py``). Each message carries a limited number
-of them, those sent least often first. A rumour is sent about ``4 log2 n`` times (suspicions half as
-often, and after all others), which reaches every member with high probability. (SWIM, section 4.1;
-Demers et al. 1987.)
+Updates are piggybacked on gossip messages (``members/gossip.py``). Each message carries a limited
+number of them, starting with those that have been sent least often. An update is sent about ``4
+log2 n`` times, which reaches every member with high probability. Suspicions are sent half as often,
+and after all other updates. See SWIM, section 4.1, and Demers et al. 1987.
 """
 
 from typing import Final
@@ -15,14 +15,15 @@ from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
 from kvorum.wire.messages.gossip import News
 
-TELL_FACTOR: Final = 4  # a rumour is sent this many times log2 n
-BELIEFS_MAX: Final = 8  # rumours in one message
+# Each update is sent this many times log2(n), where n is the number of members.
+TELL_FACTOR: Final = 4
+BELIEFS_MAX: Final = 8  # Maximum number of updates in one message.
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class _Rumour:
-    """A belief, a table's settings, a user or right, that other members may not know yet."""
+    """A member state, table definition or user change that other members may not know yet."""
 
     __slots__ = ("about", "size")
 
@@ -32,33 +33,34 @@ class _Rumour:
 
 
 class Rumours:
-    """The rumours of one node, by how often each has been sent."""
+    """The pending gossip updates of one node, ordered by how often each has been sent."""
 
     __slots__ = ("_bytes_max", "_members", "_queue_of", "_queues")
 
     def __init__(self, members: Members, bytes_max: int) -> None:
-        """``bytes_max`` is the room for rumours in one message."""
+        """Create an empty queue. The updates in one message may take up to ``bytes_max`` bytes."""
         self._members = members
         self._bytes_max = bytes_max
-        # Queue i holds the rumours that were sent i times, oldest first.
+        # Queue i holds the updates that have been sent i times, oldest first.
         self._queues: list[dict[int | bytes, _Rumour]] = []
-        self._queue_of: dict[int | bytes, int] = {}  # rumour -> number of its queue
+        # The index of the queue that holds each update.
+        self._queue_of: dict[int | bytes, int] = {}
         self.on_topology()
 
     def on_topology(self) -> None:
-        """Send rumours more often if the cluster has grown."""
+        """Raise the number of retransmissions if the cluster has grown."""
         times = TELL_FACTOR * (len(self._members) + 1).bit_length()
         self._queues += [{} for _ in range(times - len(self._queues))]
 
     def spread(self, key: int | bytes, about: Belief | TableSettings | Register) -> None:
-        """Queue a rumour, in place of an older one about the same subject."""
+        """Queue an update. It replaces any older update with the same key."""
         if not self._members:
             return
         number = self._queue_of.get(key)
         if number is not None:
             del self._queues[number][key]
-        # A suspicion is sent half as often, and after other rumours: if many members are suspected
-        # falsely, their refutations must come first.
+        # A suspicion is sent half as often, and after other updates, because refutations must
+        # spread faster than suspicions when many members are suspected falsely.
         start = 0
         if type(about) is Belief and about.state is State.SUSPECT:
             start = len(self._queues) // 2
@@ -66,11 +68,12 @@ class Rumours:
         self._queue_of[key] = start
 
     def fill(self, news: News, target: int) -> None:
-        """Add rumours, those sent least often first, as long as there is room."""
+        """Add as many updates to an outgoing message as fit, least often sent first."""
         if not self._queue_of:
             return
         room = self._bytes_max
-        addressed = len(news.beliefs)  # beliefs that are there already
+        # Number of member states that the caller has already put into the message.
+        addressed = len(news.beliefs)
         queues = self._queues
         last = len(queues) - 1
         taken: list[tuple[int, int | bytes, _Rumour]] = []
@@ -81,7 +84,7 @@ class Rumours:
                     break
                 if type(about) is Belief:
                     if about.member == target and about.by == 0:
-                        continue  # The target has announced this itself.
+                        continue  # The target announced this state itself.
                     if not addressed or about not in news.beliefs[:addressed]:
                         news.beliefs.append(about)
                 elif isinstance(about, Register):

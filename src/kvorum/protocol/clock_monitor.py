@@ -1,16 +1,17 @@
-"""Watches this node's clocks: its wall clock against those of its peers, and its hybrid clock.
+"""Detects clock skew between this node and its peers, and renews the hybrid clock's lease.
 
-Peers report their clocks in handshakes and probe acks. If this node's clock differs from their
-median by more than ``max_clock_skew``, the node coordinates no last-write-wins puts, treats no
-value as expired, and sets the expiry of new values by the peers' clocks.
+Peers report their wall clocks in handshakes and probe acks. If this node's clock differs from their
+median by more than ``max_clock_skew``, the node stops coordinating last-write-wins puts, treats no
+value as expired, and computes the expiry of new values from the peers' clocks.
 
-A peer's clock is remembered relative to this node's *monotonic* clock. So the value stays right
-when the wall clock is changed, and however old it is; in a large cluster the peers heard last are
-enough. Those of other regions do not count: if all clocks of one region were wrong, every node
-would see as many that differ as that agree, and none could write.
+Each peer's clock is stored as an offset from this node's *monotonic* clock, so the value remains
+correct when the wall clock is changed and as time passes. In a large cluster it is enough to keep
+the most recent reports. Peers in other regions are ignored: if all clocks of one region were wrong,
+every node would see as many disagreeing clocks as agreeing ones, and no node could write.
 
-The **lease** is an upper bound on disk for the times that the hybrid clock may issue. The next
-start begins above it, so it never issues a time again, even after a crash.
+The **lease** is an upper bound, stored on disk, for the timestamps that the hybrid clock may issue.
+After a restart the clock begins above the lease, so it never repeats a timestamp, even after a
+crash.
 """
 
 from typing import Final
@@ -22,13 +23,14 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import Environment
 from kvorum.storage.store import Store
 
-CLOCK_LIFETIME: Final = 60_000_000  # for how long a reported clock counts
-CLOCKS_MAX: Final = 31  # peers whose clocks are remembered
-ROUND_TRIP_MAX: Final = 2_000_000  # a slower answer says too little about the peer's clock
+CLOCK_LIFETIME: Final = 60_000_000  # How long a peer's clock report remains valid.
+CLOCKS_MAX: Final = 31  # Maximum number of peers whose clocks are stored.
+# Slower responses are ignored, because they give too imprecise a reading of the peer's clock.
+ROUND_TRIP_MAX: Final = 2_000_000
 
 
 class PeerClocks:
-    """The wall clocks of the peers, and how this node's compares."""
+    """Tracks the peers' wall clocks, and decides whether this node's clock is skewed."""
 
     __slots__ = (
         "_env", "_is_outdated", "_known", "_max_clock_skew", "_ring", "_wall_base", "_was_skewed",
@@ -38,28 +40,32 @@ class PeerClocks:
         self._env = env
         self._ring = ring
         self._max_clock_skew = max_clock_skew
-        # Member -> its wall clock less this node's monotonic clock, and when that was learned.
+        # For each member: its wall clock minus this node's monotonic clock, and the time of the
+        # report.
         self._known: dict[int, tuple[int, int]] = {}
-        self._was_skewed = False  # the result of the last ``judge``
-        self._is_outdated = False  # some clock was learned since then
-        self._wall_base = env.wall - env.now  # wall clock less monotonic clock at that time
+        self._was_skewed = False  # Result of the last ``check_skew``.
+        self._is_outdated = False  # Whether a new report has arrived since the last check.
+        self._wall_base = env.wall - env.now  # Wall clock minus monotonic clock at the last check.
 
     def learn(self, member: int, asked_at: int, wall: int) -> None:
-        """Note the clock in a peer's answer to a question of ``asked_at``.
+        """Record the clock in a peer's response to a request that was sent at ``asked_at``.
 
-        It is exact to half the round trip.
+        The reading is accurate to half the round-trip time.
         """
         now = self._env.now
         if 0 <= now - asked_at <= ROUND_TRIP_MAX and not self._ring.is_far(member):
             self._note(member, wall + (now - asked_at) // 2 - now)
 
     def learn_unasked(self, member: int, wall: int) -> None:
-        """Note the clock in a message that may be old: the peer's clock shows that or more."""
+        """Record the clock in an unsolicited message.
+
+        The message may have been delayed, so it is only a lower bound for the peer's clock.
+        """
         if wall > self._env.wall and not self._is_known(member) and not self._ring.is_far(member):
             self._note(member, wall - self._env.now)
 
     def _note(self, member: int, ahead: int) -> None:
-        """Remember a clock, in place of the one heard longest ago if there are too many."""
+        """Store a peer's clock offset, and evict the oldest report if there are too many."""
         known = self._known
         known.pop(member, None)
         known[member] = ahead, self._env.now
@@ -72,18 +78,17 @@ class PeerClocks:
         return known is not None and known[1] >= self._env.now - CLOCK_LIFETIME
 
     def forget(self, member: int) -> None:
-        """Forget a peer's clock."""
         self._known.pop(member, None)
 
     def judge(self) -> None:
-        """Compare this node's clock with the peers' clocks. Runs at intervals."""
+        """Compare this node's clock with the peers' clocks. Called periodically."""
         self._is_outdated = False
         self._was_skewed = is_skewed(list(self.offsets.values()), self._max_clock_skew)
         self._wall_base = self._env.wall - self._env.now
 
     @property
     def offsets(self) -> dict[int, int]:
-        """Member -> microseconds that its clock is ahead of this node's, for recent reports."""
+        """For each member with a recent report, how many microseconds its clock is ahead of ours."""
         oldest = self._env.now - CLOCK_LIFETIME
         shift = self._env.now - self._env.wall
         return {
@@ -99,10 +104,7 @@ class PeerClocks:
 
     @property
     def ours_is_skewed(self) -> bool:
-        """Whether this node's clock is skewed.
-
-        A large step of the wall clock is noticed at once.
-        """
+        """Whether this node's clock is skewed. A large jump of the wall clock is detected at once."""
         moved = self._env.wall - self._env.now - self._wall_base
         if self._is_outdated or abs(moved) > self._max_clock_skew:
             self.judge()
@@ -110,31 +112,34 @@ class PeerClocks:
 
     @property
     def wall(self) -> int:
-        """The wall clock for judging expiry; 0 while it is skewed, so that nothing has expired."""
+        """The wall clock for expiry checks. It is 0 while the clock is skewed, so nothing expires."""
         return 0 if self.ours_is_skewed else self._env.wall
 
     @property
     def expired_by(self) -> int:
-        """The wall clock before which values have expired everywhere; 0 while it is unknown."""
+        """The time before which values have expired on every node, or 0 if the clock is skewed."""
         wall = self.wall
         return wall - self._max_clock_skew if wall else 0
 
     def lifetime(self, ttl: int) -> int:
-        """Return the time to live that gives a value ``ttl`` by the peers' clocks. Never returns 0.
+        """Correct a TTL so that the value lives for ``ttl`` by the peers' clocks. Never returns 0.
 
         Without the correction, peers could treat a new value as expired if this node's clock is far
         behind theirs.
         """
         if not self.ours_is_skewed:
             return ttl
-        # A value that expires late does little harm; one that expires early is lost. So of the two
-        # medians, with and without this node's own clock, the later expiry is taken.
+        # A value that expires late does little harm, but one that expires early is lost. So compute
+        # the median with and without this node's own clock, and use the later expiry.
         offsets = list(self.offsets.values())
         return ttl + max(median_offset(offsets), median_offset([*offsets, 0])) or 1
 
 
 def clock_floor(store: Store) -> int:
-    """Return the time above which the clock starts: the last one of a clean stop, or the lease."""
+    """Return the timestamp above which the hybrid clock must start.
+
+    After a clean shutdown this is the last issued timestamp. After a crash it is the lease.
+    """
     if store.clean_start and store.last_clock:
         return store.last_clock
     lease = store.get(KEY_LEASE)
@@ -142,18 +147,19 @@ def clock_floor(store: Store) -> int:
 
 
 class ClockLease:
-    """Renews the lease of one node's clock."""
+    """Renews the on-disk lease of the node's hybrid clock."""
 
     __slots__ = ("_core", "_pending")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._pending = 0  # the lease that waits for the disk; 0: none
+        self._pending = 0  # The lease that is being synced to disk, or 0 if there is none.
 
     def renew(self) -> None:
-        """Write the next lease if the present one is running out.
+        """Write a new lease if the current one is about to run out.
 
-        Does nothing while no table uses the clock to resolve writes, or the wall clock is wrong.
+        This does nothing if no table resolves conflicts by timestamp, or if the wall clock is
+        skewed.
         """
         core = self._core
         if not core.registry.clocked or core.clocks.ours_is_skewed:
