@@ -18,7 +18,7 @@ from kvorum.model.cluster.member_status import FIRST_INCARNATION, Belief, Member
 from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
-from kvorum.protocol.broadcast_queue import Rumours
+from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.environment import ClientPort, Environment
 from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.timers import Timers
@@ -73,7 +73,7 @@ class GossipNode(Environment):
         self.members = Members(others, self.now)
         core: Any = SimpleNamespace(
             members=self.members,
-            rumours=Rumours(self.members, world.config.gossip_bytes_max),
+            rumours=BroadcastQueue(self.members, world.config.gossip_bytes_max),
             abilities=world.abilities,
             env=self,
             others=others,

@@ -16,23 +16,23 @@ from kvorum.model.users import Register
 from kvorum.wire.messages.gossip import News
 
 # Each update is sent this many times log2(n), where n is the number of members.
-TELL_FACTOR: Final = 4
-BELIEFS_MAX: Final = 8  # Maximum number of updates in one message.
+RETRANSMIT_FACTOR: Final = 4
+UPDATES_PER_MESSAGE_MAX: Final = 8  # Maximum number of updates in one message.
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class _Rumour:
+class _Broadcast:
     """A member state, table definition or user change that other members may not know yet."""
 
-    __slots__ = ("about", "size")
+    __slots__ = ("size", "update")
 
     def __init__(self, about: Belief | TableSettings | Register) -> None:
-        self.about = about
+        self.update = about
         self.size = len(_encode(about))
 
 
-class Rumours:
+class BroadcastQueue:
     """The pending gossip updates of one node, ordered by how often each has been sent."""
 
     __slots__ = ("_bytes_max", "_members", "_queue_of", "_queues")
@@ -42,67 +42,67 @@ class Rumours:
         self._members = members
         self._bytes_max = bytes_max
         # Queue i holds the updates that have been sent i times, oldest first.
-        self._queues: list[dict[int | bytes, _Rumour]] = []
+        self._queues: list[dict[int | bytes, _Broadcast]] = []
         # The index of the queue that holds each update.
         self._queue_of: dict[int | bytes, int] = {}
         self.on_topology()
 
     def on_topology(self) -> None:
         """Raise the number of retransmissions if the cluster has grown."""
-        times = TELL_FACTOR * (len(self._members) + 1).bit_length()
+        times = RETRANSMIT_FACTOR * (len(self._members) + 1).bit_length()
         self._queues += [{} for _ in range(times - len(self._queues))]
 
-    def spread(self, key: int | bytes, about: Belief | TableSettings | Register) -> None:
+    def enqueue(self, key: int | bytes, update: Belief | TableSettings | Register) -> None:
         """Queue an update. It replaces any older update with the same key."""
         if not self._members:
             return
-        number = self._queue_of.get(key)
-        if number is not None:
-            del self._queues[number][key]
+        queue_index = self._queue_of.get(key)
+        if queue_index is not None:
+            del self._queues[queue_index][key]
         # A suspicion is sent half as often, and after other updates, because refutations must
         # spread faster than suspicions when many members are suspected falsely.
         start = 0
-        if type(about) is Belief and about.state is State.SUSPECT:
+        if type(update) is Belief and update.state is State.SUSPECT:
             start = len(self._queues) // 2
-        self._queues[start][key] = _Rumour(about)
+        self._queues[start][key] = _Broadcast(update)
         self._queue_of[key] = start
 
-    def fill(self, news: News, target: int) -> None:
+    def piggyback(self, news: News, target: int) -> None:
         """Add as many updates to an outgoing message as fit, least often sent first."""
         if not self._queue_of:
             return
-        room = self._bytes_max
+        bytes_left = self._bytes_max
         # Number of member states that the caller has already put into the message.
-        addressed = len(news.beliefs)
+        preexisting = len(news.beliefs)
         queues = self._queues
         last = len(queues) - 1
-        taken: list[tuple[int, int | bytes, _Rumour]] = []
-        for number, queue in enumerate(queues):
-            for key, rumour in queue.items():
-                about = rumour.about
-                if rumour.size > room:
+        taken: list[tuple[int, int | bytes, _Broadcast]] = []
+        for queue_index, queue in enumerate(queues):
+            for key, broadcast in queue.items():
+                update = broadcast.update
+                if broadcast.size > bytes_left:
                     break
-                if type(about) is Belief:
-                    if about.member == target and about.by == 0:
+                if type(update) is Belief:
+                    if update.member == target and update.by == 0:
                         continue  # The target announced this state itself.
-                    if not addressed or about not in news.beliefs[:addressed]:
-                        news.beliefs.append(about)
-                elif isinstance(about, Register):
-                    news.users.append(about)
+                    if not preexisting or update not in news.beliefs[:preexisting]:
+                        news.beliefs.append(update)
+                elif isinstance(update, Register):
+                    news.users.append(update)
                 else:
-                    assert isinstance(about, TableSettings)
-                    news.tables.append(about)
-                room -= rumour.size
-                taken.append((number, key, rumour))
-                if len(taken) >= BELIEFS_MAX:
+                    assert isinstance(update, TableSettings)
+                    news.tables.append(update)
+                bytes_left -= broadcast.size
+                taken.append((queue_index, key, broadcast))
+                if len(taken) >= UPDATES_PER_MESSAGE_MAX:
                     break
             else:
                 continue
             break
-        for number, key, rumour in taken:
-            del queues[number][key]
-            if number < last:
-                queues[number + 1][key] = rumour
-                self._queue_of[key] = number + 1
+        for queue_index, key, broadcast in taken:
+            del queues[queue_index][key]
+            if queue_index < last:
+                queues[queue_index + 1][key] = broadcast
+                self._queue_of[key] = queue_index + 1
             else:
                 del self._queue_of[key]

@@ -23,17 +23,23 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import Environment
 from kvorum.storage.store import Store
 
-CLOCK_LIFETIME: Final = 60_000_000  # How long a peer's clock report remains valid.
+CLOCK_REPORT_LIFETIME_US: Final = 60_000_000  # How long a peer's clock report remains valid.
 CLOCKS_MAX: Final = 31  # Maximum number of peers whose clocks are stored.
 # Slower responses are ignored, because they give too imprecise a reading of the peer's clock.
-ROUND_TRIP_MAX: Final = 2_000_000
+ROUND_TRIP_MAX_US: Final = 2_000_000
 
 
 class PeerClocks:
     """Tracks the peers' wall clocks, and decides whether this node's clock is skewed."""
 
     __slots__ = (
-        "_env", "_is_outdated", "_known", "_max_clock_skew", "_ring", "_wall_base", "_was_skewed",
+        "_env",
+        "_is_outdated",
+        "_max_clock_skew",
+        "_reports",
+        "_ring",
+        "_wall_base",
+        "_was_skewed",
     )  # fmt: skip
 
     def __init__(self, env: Environment, max_clock_skew: int, ring: Ring) -> None:
@@ -42,31 +48,31 @@ class PeerClocks:
         self._max_clock_skew = max_clock_skew
         # For each member: its wall clock minus this node's monotonic clock, and the time of the
         # report.
-        self._known: dict[int, tuple[int, int]] = {}
+        self._reports: dict[int, tuple[int, int]] = {}
         self._was_skewed = False  # Result of the last ``check_skew``.
         self._is_outdated = False  # Whether a new report has arrived since the last check.
         self._wall_base = env.wall - env.now  # Wall clock minus monotonic clock at the last check.
 
-    def learn(self, member: int, asked_at: int, wall: int) -> None:
+    def on_response(self, member: int, asked_at: int, wall: int) -> None:
         """Record the clock in a peer's response to a request that was sent at ``asked_at``.
 
         The reading is accurate to half the round-trip time.
         """
         now = self._env.now
-        if 0 <= now - asked_at <= ROUND_TRIP_MAX and not self._ring.is_far(member):
-            self._note(member, wall + (now - asked_at) // 2 - now)
+        if 0 <= now - asked_at <= ROUND_TRIP_MAX_US and not self._ring.is_far(member):
+            self._store_offset(member, wall + (now - asked_at) // 2 - now)
 
-    def learn_unasked(self, member: int, wall: int) -> None:
+    def on_unsolicited(self, member: int, wall: int) -> None:
         """Record the clock in an unsolicited message.
 
         The message may have been delayed, so it is only a lower bound for the peer's clock.
         """
         if wall > self._env.wall and not self._is_known(member) and not self._ring.is_far(member):
-            self._note(member, wall - self._env.now)
+            self._store_offset(member, wall - self._env.now)
 
-    def _note(self, member: int, ahead: int) -> None:
+    def _store_offset(self, member: int, ahead: int) -> None:
         """Store a peer's clock offset, and evict the oldest report if there are too many."""
-        known = self._known
+        known = self._reports
         known.pop(member, None)
         known[member] = ahead, self._env.now
         if len(known) > CLOCKS_MAX:
@@ -74,13 +80,13 @@ class PeerClocks:
         self._is_outdated = True
 
     def _is_known(self, member: int) -> bool:
-        known = self._known.get(member)
-        return known is not None and known[1] >= self._env.now - CLOCK_LIFETIME
+        known = self._reports.get(member)
+        return known is not None and known[1] >= self._env.now - CLOCK_REPORT_LIFETIME_US
 
     def forget(self, member: int) -> None:
-        self._known.pop(member, None)
+        self._reports.pop(member, None)
 
-    def judge(self) -> None:
+    def check_skew(self) -> None:
         """Compare this node's clock with the peers' clocks. Called periodically."""
         self._is_outdated = False
         self._was_skewed = is_skewed(list(self.offsets.values()), self._max_clock_skew)
@@ -89,11 +95,11 @@ class PeerClocks:
     @property
     def offsets(self) -> dict[int, int]:
         """For each member with a recent report, how many microseconds its clock is ahead of ours."""
-        oldest = self._env.now - CLOCK_LIFETIME
+        oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
         shift = self._env.now - self._env.wall
         return {
             member: ahead + shift
-            for member, (ahead, heard_at) in self._known.items()
+            for member, (ahead, heard_at) in self._reports.items()
             if heard_at >= oldest
         }
 
@@ -107,7 +113,7 @@ class PeerClocks:
         """Whether this node's clock is skewed. A large jump of the wall clock is detected at once."""
         moved = self._env.wall - self._env.now - self._wall_base
         if self._is_outdated or abs(moved) > self._max_clock_skew:
-            self.judge()
+            self.check_skew()
         return self._was_skewed
 
     @property
@@ -121,7 +127,7 @@ class PeerClocks:
         wall = self.wall
         return wall - self._max_clock_skew if wall else 0
 
-    def lifetime(self, ttl: int) -> int:
+    def corrected_ttl(self, ttl: int) -> int:
         """Correct a TTL so that the value lives for ``ttl`` by the peers' clocks. Never returns 0.
 
         Without the correction, peers could treat a new value as expired if this node's clock is far

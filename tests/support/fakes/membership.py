@@ -10,7 +10,7 @@ from kvorum.model.cluster.member_status import Belief, Members, State
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
-from kvorum.protocol.broadcast_queue import Rumours
+from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.peer_features import Abilities
 from kvorum.protocol.timers import Timers
@@ -88,7 +88,7 @@ class OneMember:
         self.members = Members(ids[1:], self.env.now)
         core: Any = SimpleNamespace(
             members=self.members,
-            rumours=Rumours(self.members, self.config.gossip_bytes_max),
+            rumours=BroadcastQueue(self.members, self.config.gossip_bytes_max),
             abilities=Abilities(self.env),
             env=self.env,
             others=ids[1:],

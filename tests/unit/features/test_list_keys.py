@@ -53,7 +53,7 @@ def test_only_keys_with_a_value_count() -> None:
         (b"other", b"sorted"),
     ]
     assert page(one, query(prefix=b"lo")).keys == [(b"long", b"")]
-    one.node.clocks.learn(2, one.env.now, one.env.wall + 60_000_000)
+    one.node.clocks.on_response(2, one.env.now, one.env.wall + 60_000_000)
     answer = page(one, query(prefix=b"sh"))
     assert answer.keys == [(b"short", b"")], "by a clock that is off nothing has expired"
 

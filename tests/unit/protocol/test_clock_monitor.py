@@ -5,7 +5,7 @@ import pytest
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
-from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX, PeerClocks
+from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US, PeerClocks
 from tests.support.fakes.recording import OneNode, RecordingEnvironment
 from tests.support.members import some_topology
 
@@ -29,11 +29,11 @@ def test_an_answer_tells_a_clock_to_within_half_its_round_trip(
     asked_at = env.now
     env.now += 2_000
     env.wall += 2_000
-    clocks.learn(2, asked_at, env.wall + 7_000)
+    clocks.on_response(2, asked_at, env.wall + 7_000)
     assert clocks.offsets == {2: 8_000}, "half the round trip is added"
-    clocks.learn(3, env.now + 10, env.wall)
+    clocks.on_response(3, env.now + 10, env.wall)
     assert clocks.offsets == {2: 8_000}, "an answer from before its question says nothing"
-    clocks.learn(2, env.now - ROUND_TRIP_MAX - 1, env.wall)
+    clocks.on_response(2, env.now - ROUND_TRIP_MAX_US - 1, env.wall)
     assert clocks.offsets == {2: 8_000}, "one that took so long says too little"
     assert clocks.offset == 8_000
     assert not clocks.ours_is_skewed
@@ -46,13 +46,13 @@ def test_what_came_unasked_tells_the_least_that_a_clock_shows(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
     """A node that was paused reads what others sent it long ago, and its own clock is right."""
-    clocks.learn_unasked(2, env.wall - SKEW - 1)
+    clocks.on_unsolicited(2, env.wall - SKEW - 1)
     assert clocks.offsets == {}
-    clocks.learn_unasked(2, env.wall + SKEW + 1)
+    clocks.on_unsolicited(2, env.wall + SKEW + 1)
     assert clocks.offsets == {2: SKEW + 1}
     assert clocks.ours_is_skewed
-    clocks.learn(2, env.now, env.wall + 5)
-    clocks.learn_unasked(2, env.wall + SKEW + 1)
+    clocks.on_response(2, env.now, env.wall + 5)
+    clocks.on_unsolicited(2, env.wall + SKEW + 1)
     assert clocks.offsets == {2: 5}, "what was asked for is known better"
     assert not clocks.ours_is_skewed
 
@@ -60,17 +60,17 @@ def test_what_came_unasked_tells_the_least_that_a_clock_shows(
 def test_no_value_lives_for_ever_because_its_end_is_now(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
-    assert clocks.lifetime(HOUR) == HOUR, "while nobody says that our clock is off"
+    assert clocks.corrected_ttl(HOUR) == HOUR, "while nobody says that our clock is off"
     for member in (2, 3):
-        clocks.learn(member, env.now, env.wall - HOUR)
+        clocks.on_response(member, env.now, env.wall - HOUR)
     assert clocks.ours_is_skewed
-    assert clocks.lifetime(HOUR) == 1, "for 0 would be for ever"
+    assert clocks.corrected_ttl(HOUR) == 1, "for 0 would be for ever"
 
 
 def test_a_value_does_not_end_early_because_the_only_peer_there_is_behind() -> None:
     """Else it goes as soon as that peer's clock is set right."""
     one = OneNode().connect(2)
-    one.node.clocks.learn(2, one.env.now, one.env.wall - HOUR)
+    one.node.clocks.on_response(2, one.env.now, one.env.wall - HOUR)
     assert one.node.clocks.ours_is_skewed
     one.put(ttl=HOUR // 60, w=1, durability=0)
     (encoded,) = split_values(record_of(one.store.get(one.key()) or b""))

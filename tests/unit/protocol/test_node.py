@@ -35,7 +35,7 @@ def test_a_frame_of_unknown_kind_ends_the_connection() -> None:
 
 def test_a_clock_is_forgotten_with_its_connection() -> None:
     one = OneNode().connect()
-    one.node.clocks.learn(2, one.env.now, one.env.wall + 50)
+    one.node.clocks.on_response(2, one.env.now, one.env.wall + 50)
     assert one.node.clocks.offsets == {2: 50}
     one.disconnect(2)
     assert one.node.clocks.offsets == {}
@@ -99,7 +99,7 @@ def test_only_links_with_requests_are_looked_after() -> None:
 def test_a_clock_that_nobody_contradicts_any_more_is_trusted_again_within_an_interval() -> None:
     one = OneNode()
     clocks = one.node.clocks
-    clocks.learn(2, one.env.now, one.env.wall + 60_000_000)
+    clocks.on_response(2, one.env.now, one.env.wall + 60_000_000)
     assert clocks.ours_is_skewed
     one.node.on_data_closed(2)
     one.advance(PROBE_INTERVAL)

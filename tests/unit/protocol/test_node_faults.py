@@ -53,7 +53,7 @@ def with_newest_table() -> tuple[OneNode, bytes]:
     """A node with a last-write-wins table, whose peers have told it their clocks."""
     one = OneNode()
     for member in (2, 3):
-        one.node.clocks.learn(member, one.env.now, one.env.wall)
+        one.node.clocks.on_response(member, one.env.now, one.env.wall)
     one.question(TableCreate(1, "newest", resolution="lww", durability="none", w=1))
     one.sync()
     one.advance(2 * SECOND)
@@ -69,7 +69,7 @@ def test_a_clock_that_steps_is_not_used_until_it_is_set_right(step: int) -> None
     one.put(table=table)
     one.client.stored()
     one.env.wall += step
-    one.node.clocks.learn(2, one.env.now, one.env.wall - step)
+    one.node.clocks.on_response(2, one.env.now, one.env.wall - step)
     one.put(b"bob", table=table)
     refusal = one.client.refused()
     assert refusal.code == OVERLOADED

@@ -215,7 +215,7 @@ def test_clocks_are_compared_with_those_of_the_same_region() -> None:
     clocks = one.node.clocks
     hour = 3_600_000_000
     for member in (*HERE, *THERE):
-        clocks.learn(member, one.env.now, one.env.wall + hour * (member in THERE))
+        clocks.on_response(member, one.env.now, one.env.wall + hour * (member in THERE))
     assert {*clocks.offsets} == {*HERE}
     assert not clocks.ours_is_skewed
 

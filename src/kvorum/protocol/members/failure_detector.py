@@ -264,7 +264,7 @@ class FailureDetector:
 
     def on_ack(self, member: int, ack: ProbeAck) -> None:
         """Take an ack, and pass it on if the probe was made for another member."""
-        self._core.clocks.learn(member, ack.echo, ack.wall)
+        self._core.clocks.on_response(member, ack.echo, ack.wall)
         relay = self._relays.get(ack.number)
         if relay is not None and relay.target == member:
             del self._relays[ack.number]

@@ -71,7 +71,7 @@ class Gossip:
             return  # This node's topology does not name the member.
         if self._members.merge_belief(belief, self._core.env.now):
             if held.incarnation or held.state or not old:
-                self._core.rumours.spread(belief.member, belief)
+                self._core.rumours.enqueue(belief.member, belief)
             self._core.membership.on_belief(held, belief)
         elif (
             belief.state == State.SUSPECT
@@ -79,7 +79,7 @@ class Gossip:
             and belief.incarnation == held.incarnation
             and self._core.membership.detector.on_same(belief)
         ):
-            self._core.rumours.spread(belief.by << MEMBER_BITS | belief.member, belief)
+            self._core.rumours.enqueue(belief.by << MEMBER_BITS | belief.member, belief)
 
     def merge_news(self, member: int, news: News) -> None:
         """Merge the news in a message of ``member``, and compare versions."""
@@ -128,7 +128,7 @@ class Gossip:
             news.beliefs.extend(corrections.values())
         if held is not None and held.state != State.ALIVE and held not in news.beliefs:
             news.beliefs.append(held)  # A suspect must learn of it, to refute it.
-        self._core.rumours.fill(news, member)
+        self._core.rumours.piggyback(news, member)
         return news
 
     # Push-pull.

@@ -181,7 +181,7 @@ class Tables:
         if not self._merge(settings):
             return False
         self._core.store.put(SPACE_TABLES + settings.id, _encode(settings))
-        self._core.rumours.spread(settings.id, settings)
+        self._core.rumours.enqueue(settings.id, settings)
         self._core.lease.renew()
         self.dropped.wake()
         return True
@@ -226,7 +226,7 @@ class Tables:
                 assert held is not None
                 name = f"{register.user}\0{register.tables}".encode()
                 core.store.put(SPACE_USERS + name, _encode(held))
-                core.rumours.spread(name, held)
+                core.rumours.enqueue(name, held)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
         """Take a member's confirmation.

@@ -2,7 +2,7 @@
 
 from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.broadcast_queue import BELIEFS_MAX, TELL_FACTOR
+from kvorum.protocol.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPulled, TopologyTold
 from tests.support.fakes.membership import EPOCH, VERSION, OneMember, news_of, word_of
 
@@ -38,7 +38,7 @@ def test_a_rumour_is_told_about_four_times_log_n_times_and_a_suspicion_half_as_o
             times = 1  # in the answer to whoever told it
             while told_to(one, 5):
                 times += 1
-            assert times == TELL_FACTOR * members.bit_length() // share
+            assert times == RETRANSMIT_FACTOR * members.bit_length() // share
 
 
 def test_refutations_go_before_suspicions() -> None:
@@ -52,7 +52,7 @@ def test_what_was_told_least_often_goes_first_and_messages_have_a_bound() -> Non
     one = OneMember(members=60)
     one.learn(*(word_of(member, state=State.SUSPECT, by=2) for member in range(3, 23)))
     second, third = told_to(one, 50), told_to(one, 50)
-    assert len(second) == len(third) == BELIEFS_MAX
+    assert len(second) == len(third) == UPDATES_PER_MESSAGE_MAX
     # Eight were told in the answer; the second message has eight others, the third the last four.
     told = {belief.member for belief in [*second, *third[:4]]}
     assert len(told) == 12

@@ -6,7 +6,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX
+from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
 from kvorum.protocol.members.handshake import TWICE_PATIENCE
 from kvorum.wire.framing import PROTOCOL_VERSION
 from kvorum.wire.messages import Hello, Reject, StoreStart, Welcome
@@ -223,7 +223,7 @@ def test_a_welcome_tells_a_clock_unless_it_came_too_late() -> None:
     handshakes = one.node.handshakes
     welcome = welcomed(two, handshakes.hello(2, "control"))
     told = msgspec.structs.replace(welcome, wall=one.env.wall - 9)
-    assert handshakes.on_welcome(2, told, one.env.now - ROUND_TRIP_MAX - 1) == ""
+    assert handshakes.on_welcome(2, told, one.env.now - ROUND_TRIP_MAX_US - 1) == ""
     assert one.node.clocks.offsets == {}
     assert handshakes.on_welcome(2, told, one.env.now) == ""
     assert one.node.clocks.offsets == {2: -9}

@@ -52,7 +52,7 @@ def test_values_that_have_expired_are_shown_as_deleted_unless_the_clock_is_off()
     one.client.take()
     one.get(r=1)
     assert found(one).deleted
-    one.node.clocks.learn(2, one.env.now, one.env.wall + 60_000_000)
+    one.node.clocks.on_response(2, one.env.now, one.env.wall + 60_000_000)
     one.get(r=1)
     assert found(one).values == (b"book",)
 
