@@ -125,7 +125,7 @@ def test_the_unit_starts_a_node_as_the_command_line_has_it() -> None:
     (command,) = re.findall(r"^ExecStart=\S+ (.*)$", UNIT.read_text(), re.MULTILINE)
     _check_command(command.split())
     text = (OPERATE / "cluster.md").read_text()
-    commands = re.findall(r"^kvorum (serve .*)$", text, re.MULTILINE)
+    commands = re.findall(r"^ *kvorum (serve .*)$", text, re.MULTILINE)
     assert commands
     for typed in commands:
         _check_command(typed.split())
