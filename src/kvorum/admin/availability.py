@@ -1,20 +1,53 @@
-"""Finds the regions in which atomic and DynamoDB tables are unavailable.
+"""Finds the regions in which tables are unavailable.
 
-These tables need a majority of each partition's owners in the primary region. Other tables stay
-available without it, so a cluster can look healthy in every other respect during such an outage.
+Atomic and DynamoDB tables need a majority of each partition's owners in the primary region. Other
+tables stay available without it, so a cluster can look healthy in every other respect during such
+an outage.
 """
 
-from kvorum.admin.fault_tolerance import Tables, is_atomic
+from collections.abc import Container
+
+from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
 from kvorum.client.inspection_results import Statuses, answers_in
-from kvorum.model.cluster.regions import entries_of, home_of, region_name
+from kvorum.model.cluster.regions import entries_of, home_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.dynamodb_names import public_names
 from kvorum.wire.messages import StatusAnswer
+
+
+def unavailable_tables(
+    topology: Topology, statuses: Statuses, tables: Tables, up: Container[int]
+) -> dict[str, list[str]]:
+    """Return, by region, the tables that refuse reads or writes for at least some keys.
+
+    ``up`` has the ids of the members that respond and accept writes. A region in which no node
+    responds is left out, because it may still be serving clients behind a network partition.
+    """
+    tables = list(tables)
+    atomic = [table.name for table in tables if is_atomic(table)]
+    others = [table for table in tables if not is_atomic(table)]
+    answers = answers_in(statuses)
+    atomic_outage_in = _atomic_outages_by_region(topology, statuses) if atomic else {}
+    unavailable = {}
+    for region, view in zip(topology.regions, views_of(topology), strict=True):
+        if not any(member.name in answers for member in view.members):
+            continue
+        names = tables_without_quorum(view, others, up)
+        if region in atomic_outage_in:
+            names += public_names(atomic)
+        if names:
+            unavailable[region_name(region)] = sorted(names)
+    return unavailable
 
 
 def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> list[str]:
     """Return a sentence for each outage of atomic and DynamoDB tables that the statuses prove."""
     if not any(is_atomic(table) for table in tables):
         return []
+    return list(_atomic_outages_by_region(topology, statuses).values())
+
+
+def _atomic_outages_by_region(topology: Topology, statuses: Statuses) -> dict[str, str]:
     primary = home_of(topology.members, topology.voters)
     answers = answers_in(statuses)
     by_region: dict[str, list[StatusAnswer]] = {region: [] for region in topology.regions}
@@ -22,13 +55,13 @@ def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> li
         if member.name in answers:
             by_region[member.region].append(answers[member.name])
 
-    outages = []
+    outages = {}
     for region, reports in by_region.items():
         outage = _outage_seen_by(topology, primary, reports, answers) if reports else ""
         if not outage:
             continue
         where = f" in region {region_name(region)}" if len(by_region) > 1 else ""
-        outages.append(f"Outage: atomic and DynamoDB tables are unavailable{where}{outage}.")
+        outages[region] = f"Outage: atomic and DynamoDB tables are unavailable{where}{outage}."
     return outages
 
 

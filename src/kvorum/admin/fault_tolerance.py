@@ -13,6 +13,7 @@ import msgspec
 from kvorum.client.inspection_results import TableDescription
 from kvorum.model.cluster.regions import home_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 
@@ -58,10 +59,7 @@ def _margin_within(
 ) -> Margin:
     """Return how a cluster stands that has one region."""
     members = topology.members
-    placements = dict.fromkeys(entry.owners for entry in topology.partitions)
-    copies = min(map(len, placements))
-    owners = min(sum(owner in up for owner in each) for each in placements)
-    nodes = sum(member.id in up for member in members)
+    copies, owners, nodes = _available_counts(topology, up)
     everywhere = len(members) <= copies  # Each node has a copy of everything.
     lacking = max(topology.n - len(topology.staying), 0)
     if now := _stopped(tables, copies, owners, nodes, everywhere):
@@ -82,6 +80,33 @@ def _margin_within(
     elif nodes == len(members):
         parts.append(_zones_text(topology, tables, copies))
     return Margin(" ".join(filter(None, parts)), lacking)
+
+
+def tables_without_quorum(region: Topology, tables: Tables, up: Container[int]) -> list[str]:
+    """Return the tables that lack a read or write quorum for some keys in the view of a region."""
+    return _lacking_quorum(tables, *_available_counts(region, up))
+
+
+def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, int]:
+    """Return the replica count, the fewest available owners of a partition, and the nodes up."""
+    placements = dict.fromkeys(entry.owners for entry in region.partitions)
+    copies = min(map(len, placements))
+    owners = min(sum(owner in up for owner in placement) for placement in placements)
+    return copies, owners, sum(member.id in up for member in region.members)
+
+
+def _lacking_quorum(tables: Tables, copies: int, owners: int, nodes: int) -> list[str]:
+    """Return the tables that fail with this many ``owners`` of a partition and ``nodes`` in all."""
+    names = []
+    for table in tables:
+        able, needed = owners, min(max(table.r, table.w), copies)
+        if is_atomic(table):
+            needed = copies // 2 + 1
+        elif table.sloppy:
+            able = min(nodes, owners + FALLBACKS_MAX)
+        if able < needed:
+            names.append(table.name)
+    return names
 
 
 def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
@@ -106,15 +131,7 @@ def _stopped(
     everywhere: bool,
 ) -> str:
     """Return what fails if so many ``owners`` of a partition and ``nodes`` in all answer."""
-    names = []
-    for table in tables:
-        able, needed = owners, min(max(table.r, table.w), copies)
-        if is_atomic(table):
-            needed = copies // 2 + 1
-        elif table.sloppy:
-            able = min(nodes, owners + FALLBACKS_MAX)
-        if able < needed:
-            names.append(table.name)
+    names = _lacking_quorum(tables, copies, owners, nodes)
     if not names:
         return ""
     if len(names) == len(tables):
@@ -123,6 +140,7 @@ def _stopped(
             if everywhere
             else "some keys can be neither read nor written"
         )
+    names = public_names(names)
     shown = ", ".join(names[:NAMES_MAX])
     if len(names) > NAMES_MAX:
         shown += f" and {len(names) - NAMES_MAX} more tables"

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from kvorum.admin.availability import atomic_outages
+from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import Margin, Tables, margin_of
 from kvorum.admin.rebalance_progress import Moves, moves_of, moves_text
 from kvorum.admin.region_status import Region, beyond_cuts, cut_text, regions_of
@@ -20,7 +20,7 @@ from kvorum.admin.status import (
     problems_of,
     states_of,
 )
-from kvorum.client.inspection_results import Statuses
+from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.http.openapi_schemas import No, Yes, either
 from kvorum.model.cluster.regions import region_name
@@ -95,6 +95,7 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
     in_flight: int
     overlay_bytes: int
     records: int
+    records_aside: int
     used_bytes: int
     disk_free_bytes: int
     memory_bytes: int
@@ -108,6 +109,15 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
 _SAME: Final = {*NodeOverview.__struct_fields__} & {*StatusAnswer.__struct_fields__}
 
 
+class LastBackups(msgspec.Struct, forbid_unknown_fields=True):
+    """The latest backups that any node knows of. Times are seconds since 1970, or 0 for never."""
+
+    ended: int  # When the last complete backup ended.
+    due: int  # When that backup becomes too old.
+    incomplete_ended: int  # When a later, incomplete backup ended.
+    missing_regions: list[str]  # The regions whose writes the incomplete backup may lack.
+
+
 class Overview(msgspec.Struct, forbid_unknown_fields=True):
     """The state of each node, by name, and its counters."""
 
@@ -118,6 +128,9 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
     regions: list[Region]  # none if there is only one
     regions_text: str  # which of them do not hear each other; empty: all do
     outages: list[str]  # A sentence for each region in which atomic tables are unavailable.
+    # By region, the tables that refuse reads or writes for at least some keys.
+    unavailable_tables: dict[str, list[str]]
+    backup: LastBackups
     believes: dict[str, Belief]  # the node that tells this, of the others
     nodes: dict[str, Annotated[Any, either(SilentOverview, NodeOverview)]]
 
@@ -156,14 +169,17 @@ def overview_document(
     beyond = beyond_cuts(topology, statuses)
     regions = regions_of(topology, statuses)
     states, commands = states_of(topology, statuses), commands_of(statuses)
+    up = able_members(topology, states)
     return Overview(
         at_us=wall,
         topology_epoch=topology.epoch,
-        margin=margin_of(topology, tables, able_members(topology, states)),
+        margin=margin_of(topology, tables, up),
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
         regions_text=cut_text(regions),
         outages=atomic_outages(topology, statuses, tables),
+        unavailable_tables=unavailable_tables(topology, statuses, tables, up),
+        backup=last_backups(statuses),
         believes=beliefs_document(own),
         nodes={
             name: SilentOverview(
@@ -174,6 +190,18 @@ def overview_document(
             for name, answer in statuses.items()
         },
     )
+
+
+def last_backups(statuses: Statuses) -> LastBackups:
+    """Combine the reports of all nodes, because a node that was down may know only older ones."""
+    answers = answers_in(statuses).values()
+    ended, due = max(((node.backup_ended, node.backup_due) for node in answers), default=(0, 0))
+    incomplete = [
+        (node.backup_incomplete_ended, node.backup_missing_regions)
+        for node in answers
+        if node.backup_incomplete_ended > ended
+    ]
+    return LastBackups(ended, due, *max(incomplete, default=(0, [])))
 
 
 def _node(

@@ -9,6 +9,7 @@ No native table has that name. The data is in *storage tables*, which are atomic
 """
 
 import re
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 CATALOG_TABLE: Final = "dynamodb"
@@ -34,6 +35,18 @@ def parse_storage_name(name: str) -> StorageName | None:
 def is_storage_name(name: str) -> bool:
     """Return whether an atomic table with this name belongs to the DynamoDB API."""
     return name == CATALOG_TABLE or _STORAGE.fullmatch(name) is not None
+
+
+def public_names(names: Iterable[str]) -> list[str]:
+    """Replace the names of storage tables by names like ``dynamodb.carts``, without duplicates.
+
+    The catalog table is left out if a DynamoDB table is named, because it only serves those tables.
+    """
+    parsed = {name: parse_storage_name(name) for name in names}
+    if any(parsed.values()):
+        parsed.pop(CATALOG_TABLE, None)
+    renamed = (PREFIX + parts.table if parts else name for name, parts in parsed.items())
+    return list(dict.fromkeys(renamed))
 
 
 def native_write_refusal(name: str) -> str:
