@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 
 from kvorum.admin import item_browser
+from kvorum.admin.item_attributes import Attribute, attributes_of
 from kvorum.admin.json_views import (
     context_from_text,
     context_text,
@@ -71,6 +72,8 @@ class BrowsedRecord(msgspec.Struct, forbid_unknown_fields=True):
     values: list[BrowsedValue]
     merges: bool  # the one value shows a set or map, which is changed by its elements
     read_only: bool = False  # it belongs to a DynamoDB table, which only that API may change
+    attributes: list[Attribute] = []  # For a DynamoDB item: its attributes, the key first.
+    attributes_left_out: int = 0  # How many more attributes the item has.
 
 
 class Records(msgspec.Struct, forbid_unknown_fields=True):
@@ -211,7 +214,16 @@ def _item_document(table: ItemTable, item: Item) -> BrowsedRecord:
     shown = bytes_document(cut_text(json, VALUE_SHOWN_BYTES))
     value = BrowsedValue(shown, len(json), "application/json", written_at="", expires_at="")
     sort_key = bytes_document(table.key_bytes(1, item))
-    return BrowsedRecord(sort_key, "", [value], merges=False, read_only=True)
+    attributes = attributes_of(item, [name for name, _ in table.keys])
+    return BrowsedRecord(
+        sort_key,
+        "",
+        [value],
+        merges=False,
+        read_only=True,
+        attributes=attributes,
+        attributes_left_out=len(item) - len(attributes),
+    )
 
 
 def _record_document(
