@@ -67,6 +67,9 @@ PAGES: Final = {  # path: file, media type
     "/cluster.js": ("cluster.js", SCRIPT),
     "/data.js": ("data.js", SCRIPT),
 }
+# Scripts that are split into several source files. The parts are served in front of the main file,
+# as one script, so that reorganizing the sources does not change the HTTP routes.
+SCRIPT_PARTS: Final[dict[str, tuple[str, ...]]] = {}
 # What any request can meet: the guard, a missing login, a limit of the server.
 _ANYWHERE: Final = (400, 401, 403, 421)
 _CLUSTER: Final = (500, 503, 504)
@@ -89,7 +92,9 @@ class Operation(NamedTuple):
 
 def _page(file: str, media_type: str) -> Operation:
     """Return what answers with a file, for browsers, which load all that they need from here."""
-    found = answer_of(media_type, files("kvorum.admin").joinpath("web", file).read_bytes())
+    folder = files("kvorum.admin") / "web"
+    sources = [(folder / name).read_bytes() for name in (*SCRIPT_PARTS.get(file, ()), file)]
+    found = answer_of(media_type, b"\n".join(sources))
 
     async def show(api: Api, request: Request) -> Answer:
         return found
