@@ -3,26 +3,14 @@
 Pictures of what it looked like are kept in ``test-results``.
 """
 
-import asyncio
-import json
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from random import Random
-from typing import Any, cast
-from urllib.parse import urlsplit
 
 from selenium.webdriver.common.keys import Keys
 
-from kvorum.admin.origin_check import SEAL
-from kvorum.admin.repair_status import TO_DO, WORK
-from kvorum.admin.routes import PAGES, ROUTES
-from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.wire.messages import StatusAnswer
+from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
 from tests.support.processes.browser import Browser, open_browser
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.requirements import requires
@@ -263,171 +251,10 @@ def test_a_keyboard_and_a_phone_are_enough(cluster: RunningCluster) -> None:
             assert browser.run("return document.querySelectorAll('h1').length") == 1
 
 
-class LargeCluster:
-    """What the port of a node among a hundred, with 1,024 partitions, would answer."""
-
-    def __init__(self) -> None:
-        self.dice = Random(100)
-        self.asked = 0
-        names = [f"node-{index}" for index in range(1, 101)]
-        self.members = [
-            {"id": index, "name": name, "address": f"10.0.0.{index}:7401", "zone": f"z{index % 3}"}
-            for index, name in enumerate(names, 1)
-        ]
-        self.partitions = [self.dice.sample(range(1, 101), 3) for _ in range(1024)]
-        self.durations = {name: [0] * (len(DURATION_BOUNDS) + 1) for name in names}
-
-    def answer(self, path: str) -> Any:
-        if path == "/api/about":
-            return {
-                "node": "node-1",
-                "software": "kvorum 1",
-                "counters": MEANINGS,
-                "duration_bounds_us": DURATION_BOUNDS,
-            }
-        if path == "/api/topology":
-            return {
-                "cluster": "00" * 8,
-                "epoch": 1,
-                "n": 3,
-                "members": self.members,
-                "partitions": self.partitions,
-            }
-        if path == "/api/overview":
-            self.asked += 1
-            nodes = {
-                str(member["name"]): self._node(str(member["name"])) for member in self.members
-            }
-            believes = {
-                name: {"belief": self.dice.choice(("alive", "suspect", "dead")), "for_us": 10**7}
-                for name in list(nodes)[1:]
-            }
-            return {
-                "at_us": self.asked * 1_000_000,
-                "topology_epoch": 1,
-                "nodes": nodes,
-                "margin": {"text": "Reads and writes go on.", "lacking": 0},
-                "regions": [],
-                "regions_text": "",
-                "moves": {
-                    "joining": ["node-9"],
-                    "leaving": [],
-                    "coming": 31,
-                    "kept": 0,
-                    "text": "node-9 joins; 3 of 31 copies have moved, a few seconds left",
-                },
-                "believes": believes,
-            }
-        if path == "/api/repairs":
-            return self._repairs()
-        if path == "/api/history":
-            return {"seconds": 10, "without": [], "samples": self._samples()}
-        return []
-
-    def _samples(self) -> list[dict[str, int]]:
-        now = int(time.time()) // 10 * 10
-        counts = ("gets", "puts", "deletes", "failed", "median_us", "p99_us")
-        return [
-            {"at_us": at * 1_000_000} | {name: self.dice.randrange(9999) for name in counts}
-            for at in range(now - 3600, now, 10)
-        ]
-
-    def _repairs(self) -> dict[str, Any]:
-        names = [str(member["name"]) for member in self.members]
-        owed = [
-            {"keeper": keeper, "owner": names[0], "hints": 9, "bytes": 99, "oldest_us": 10**9}
-            for keeper in names
-        ]
-        to_do = {name: dict.fromkeys(TO_DO, self.dice.randrange(9)) for name in names}
-        work = {kind: dict.fromkeys(counters, self.asked * 7) for kind, counters in WORK.items()}
-        return {
-            "hints": 900,
-            "hints_oldest_us": 10**9,
-            "owed": owed,
-            "owed_left_out": 9800,
-            "differ": [{"node": name, "peer": "node-1"} for name in names],
-            "differ_left_out": 5,
-            "to_do": to_do,
-            "work": work,
-        }
-
-    def _node(self, name: str) -> dict[str, Any]:
-        if self.dice.random() < 0.05:
-            return {
-                "answers": False,
-                "state": "no answer",
-                "problems": ["Connection refused"],
-                "command": f"kvorum serve --name {name} --data /var/lib/kvorum/{name}",
-            }
-        counts = self.durations[name]
-        for bucket in range(len(counts)):
-            counts[bucket] += self.dice.randrange(100)
-        faults = ["gets no answers from node-7"] * (self.asked % 2)
-        return {
-            "answers": True,
-            "state": "has trouble" if faults else "up",
-            "problems": faults,
-            "faults": faults,
-            "records": 9**7,
-            "used_bytes": 9**9,
-            "disk_free_bytes": 9**11,
-            "memory_bytes": 9**8,
-            "partitions_behind": self.asked % 3,
-            "writable": True,
-            "engine": "lmdb",
-            "volatile": False,
-            "software": "kvorum 1",
-            "uptime_us": self.asked * 1_000_000,
-            "start_count": 1,
-            "partitions_owned": 31,
-            "in_flight": self.dice.randrange(99),
-            "overlay_bytes": self.dice.randrange(1 << 24),
-            "queued_bytes": self.dice.randrange(1 << 20),
-            "clock_offset_us": 30,
-            "counters": dict.fromkeys(MEANINGS, self.asked * 7),
-            "operations": [
-                [table, operation, self.asked, 0, counts]
-                for table in ("default", "carts", "sessions", "profiles")
-                for operation in ("get", "put", "delete")
-            ],
-        }
-
-
-@contextmanager
-def large_cluster() -> Iterator[str]:
-    """The address of a page whose answers are those of ``LargeCluster``."""
-    cluster = LargeCluster()
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            path = urlsplit(self.path).path
-            if path in PAGES:
-                page = asyncio.run(ROUTES[path]["GET"].answer(*cast(Any, (None, None))))
-                body, fields = page.body, page.fields
-            else:
-                body = json.dumps(cluster.answer(path)).encode()
-                fields = b"Content-Type: application/json\r\n"
-            head = b"HTTP/1.0 200 OK\r\n%bContent-Length: %d\r\n" % (fields + SEAL, len(body))
-            with suppress(ConnectionError):  # The browser leaves when the test does.
-                self.wfile.write(head + b"\r\n" + body)
-
-        def log_message(self, *_: object) -> None:
-            """Nothing."""
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.daemon_threads = False
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            yield f"127.0.0.1:{server.server_address[1]}"
-        finally:
-            server.shutdown()
-            thread.join()
-
-
 def test_a_hundred_nodes_and_1024_partitions_never_keep_the_page_busy() -> None:
-    with large_cluster() as address, open_browser(1280, 900, trace=True) as browser:
-        browser.get(f"http://{address}/")
+    cluster = FakeCluster(100, unstable=True)
+    with serve_admin_page(cluster) as url, open_browser(1280, 900, trace=True) as browser:
+        browser.get(url)
         members = "return document.querySelectorAll('#members tr[data-member]').length"
         browser.wait_until(lambda: browser.run(members) == 100, "no members")
         browser.wait_until(lambda: browser.run("return state.turns") >= 4, "no further turns")
