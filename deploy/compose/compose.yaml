@@ -1,19 +1,20 @@
-# A cluster that grows and shrinks on one machine. In this folder:
-#   docker compose up --detach --wait    # three nodes
-#   ./scale 5                            # two more join; ./scale 3 lets them leave again
-# stop, restart, down and up keep all members and their data: each has a volume of its own. Only
-# docker compose down --volumes deletes the data.
+# A cluster of containers on one machine. In this folder:
+#   docker compose up --detach --wait    # Start three nodes.
+#   ./scale 5                            # Add two nodes. ./scale 3 removes them again.
+# Each node has its own volume, so stop, restart, down and up keep the data. Only
+# `docker compose down --volumes` deletes it.
+# This file alone has no TLS and no authentication. tls.yaml adds both.
 name: kvorum
 
 x-node: &node
-  image: kvorum # which "found" builds; several builds of one image at once would fail
+  image: kvorum # Only the service "found" builds it, because concurrent builds of one image fail.
   pull_policy: never
-  init: true # process 1 would miss a signal that comes before it is ready
+  init: true # As process 1, the node would miss a signal that arrives while it is starting.
   restart: unless-stopped
   stop_grace_period: 60s
   depends_on:
     found: {condition: service_completed_successfully}
-  # A service is a node, named by its host name. Who is not in the topology file joins the others.
+  # Each node is named after its host name. A node that is not in the topology file joins the cluster.
   entrypoint:
     - sh
     - -c
@@ -28,7 +29,7 @@ x-node: &node
     - --allow-insecure-network
 
 services:
-  found: # writes the topology of a new cluster, once
+  found: # Writes the initial topology on the first start, and then exits.
     <<: *node
     build: {context: ../.., dockerfile: deploy/Containerfile}
     pull_policy: missing
@@ -52,7 +53,7 @@ services:
   second: {<<: *node, hostname: second, volumes: ["founding:/founding:ro", "second:/var/lib/kvorum"]}
   third: {<<: *node, hostname: third, volumes: ["founding:/founding:ro", "third:/var/lib/kvorum"]}
 
-  # Those that ./scale has written into COMPOSE_PROFILES in the file .env.
+  # These nodes run only if COMPOSE_PROFILES names them. ./scale sets that variable in the file .env.
   node4: {<<: *node, hostname: node4, profiles: [node4], volumes: ["founding:/founding:ro", "node4:/var/lib/kvorum"]}
   node5: {<<: *node, hostname: node5, profiles: [node5], volumes: ["founding:/founding:ro", "node5:/var/lib/kvorum"]}
   node6: {<<: *node, hostname: node6, profiles: [node6], volumes: ["founding:/founding:ro", "node6:/var/lib/kvorum"]}

@@ -1,14 +1,14 @@
 # The DynamoDB API in one container, in place of a dynamodb-local service. In this folder:
 #   docker compose --file dynamodb.yaml up --detach --wait
 # Other services of the project use http://dynamodb:8000, and the host uses http://127.0.0.1:8000.
-# There is no TLS and no login: whoever reaches the port can read and change everything.
+# There is no TLS and no authentication, so anybody who can reach the port can read and change all data.
 name: kvorum-dynamodb
 
 services:
   dynamodb:
     image: kvorum
     build: {context: ../.., dockerfile: deploy/Containerfile}
-    init: true # Process 1 would miss a signal that comes before it is ready.
+    init: true # As process 1, the node would miss a signal that arrives while it is starting.
     entrypoint: [kvorum, dynamodb]
     command:
       - --listen=0.0.0.0:8000

@@ -1,11 +1,11 @@
-# A backup every hour, on a volume of its own. Name this file in kustomization.yaml beside kvorum.yaml.
+# Backs up the cluster every hour to a separate volume. Enable this file in kustomization.yaml.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: kvorum-backup
 spec:
   accessModes: [ReadWriteOnce]
-  resources: {requests: {storage: 100Gi}} # twice the data, and the changes of 30 days
+  resources: {requests: {storage: 100Gi}} # Allow for twice the data plus 30 days of changes.
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -13,7 +13,7 @@ metadata:
   name: kvorum-backup
 spec:
   replicas: 1
-  strategy: {type: Recreate} # A second one would be refused.
+  strategy: {type: Recreate} # Only one process at a time can write to a backup directory.
   selector:
     matchLabels: {app: kvorum-backup}
   template:

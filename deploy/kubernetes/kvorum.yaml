@@ -1,18 +1,19 @@
-# Pods join the cluster when the set grows, and leave it when it shrinks (member.py says how).
+# A kvorum cluster as a StatefulSet. Nodes join the cluster when you scale it up, and leave when you
+# scale it down (see member.py).
 apiVersion: v1
 kind: Service
 metadata:
   name: kvorum
 spec:
-  clusterIP: None # each pod has a name of its own
-  publishNotReadyAddresses: true # nodes find each other before they are ready
+  clusterIP: None # A headless Service gives each pod a stable DNS name.
+  publishNotReadyAddresses: true # Nodes must reach each other to become ready.
   selector: {app: kvorum}
   ports:
     - {name: native, port: 7401}
     - {name: http, port: 7480}
     - {name: admin, port: 7490}
 ---
-# For clients, as http://kvorum-ready:7480: it leads only to nodes that can serve requests.
+# The Service for clients, for example http://kvorum-ready:7480. It routes only to ready nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,8 +30,8 @@ metadata:
   name: kvorum
 spec:
   serviceName: kvorum
-  replicas: 3 # the members of topology.json
-  podManagementPolicy: Parallel # several changes at once move fewer copies
+  replicas: 3 # The initial members in topology.json. kustomization.yaml overrides this count.
+  podManagementPolicy: Parallel # Adding or removing nodes together moves less data.
   selector:
     matchLabels: {app: kvorum}
   template:
@@ -39,16 +40,16 @@ spec:
     spec:
       serviceAccountName: kvorum
       enableServiceLinks: false
-      # For a node that leaves: it has to give its data away. One that is only stopped needs seconds.
+      # One week, because a node that leaves must first transfer its data. A restart takes seconds.
       terminationGracePeriodSeconds: 604800
-      # As process 1 of its container, a program would miss a signal that comes before it is ready.
+      # As process 1, the node would miss a signal that arrives while it is starting.
       shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
-        # By default the kubelet changes the mode of every file at each start. A node would then take
-        # its data directory for a copy, and start as it does after a crash.
+        # By default, the kubelet changes the mode of every file at each start. The node would then
+        # assume that its data directory had been copied, and would recover as it does after a crash.
         fsGroupChangePolicy: OnRootMismatch
       topologySpreadConstraints:
         - maxSkew: 1
@@ -78,18 +79,18 @@ spec:
           command:
             - kvorum
             - serve
+            - --allow-insecure-network # tls/require-tls.yaml removes this option by its position.
             - --name=$(POD_NAME)
             - --topology=/etc/kvorum/topology.json
             - --join=$(KVORUM_NODES)
             - --listen=$(POD_NAME).kvorum.$(POD_NAMESPACE).svc:7401
             - --data=/var/lib/kvorum/node
-            - --http=[$(POD_IP)]:7480 # brackets do for IPv4, too
+            - --http=[$(POD_IP)]:7480 # The brackets are needed for IPv6 and allowed for IPv4.
             - --admin=[$(POD_IP)]:7490
-            - --allow-insecure-network
             - --log-json
           env: *environment
           volumeMounts: *mounts
-          resources: # Pods without requests are the first to go when a machine lacks memory.
+          resources: # Pods without requests are evicted first when a machine runs out of memory.
             requests: {cpu: 250m, memory: 512Mi}
           ports:
             - {name: native, containerPort: 7401}
@@ -99,11 +100,11 @@ spec:
             preStop:
               exec:
                 command: [python, /etc/kvorum/member.py, stop]
-          startupProbe: # reading a long log takes its time
+          startupProbe: # Allows 20 minutes for replaying a long write-ahead log.
             httpGet: {path: /health/live, port: admin}
             periodSeconds: 5
             failureThreshold: 240
-            terminationGracePeriodSeconds: 60 # else it is that of the pod: a week
+            terminationGracePeriodSeconds: 60 # Otherwise the pod's one week would apply.
           livenessProbe:
             httpGet: {path: /health/live, port: admin}
             timeoutSeconds: 5
@@ -130,7 +131,7 @@ spec:
   selector:
     matchLabels: {app: kvorum}
 ---
-# member.py asks how many pods the set is to have.
+# member.py reads the replica count of the StatefulSet, to tell a scale-down from a restart.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

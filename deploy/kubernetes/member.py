@@ -1,11 +1,13 @@
-"""Lets the node of a pod join and leave as its StatefulSet is scaled.
+"""Adds a pod's node to the cluster or removes it when the StatefulSet is scaled.
 
-``member.py stop`` runs before the pod stops. Only if the set is to have fewer pods now, and this
-one is not among them, the node leaves, and the pod goes on until others have all that it had. A
-restart, an update, a drained machine and a scale to 0 only stop the node, and its data stays.
+``member.py stop`` is the pod's preStop hook. If the StatefulSet was scaled down and no longer
+includes this pod, the node leaves the cluster, and the pod keeps running until the other nodes have
+its data. A restart, an update, a drained machine or scaling to 0 only stops the node, which remains
+a member and keeps its data.
 
-``member.py start`` runs before the node does. A node that has left joins anew, with an empty
-folder. If it was stopped before it had left, it stays a member.
+``member.py start`` runs in an init container. If the node has left the cluster, its data directory
+is deleted so that it can join as a new member. If the pod was stopped before the node had finished
+leaving, the node remains a member.
 """
 
 import json
@@ -22,58 +24,58 @@ from pathlib import Path
 import kvorum
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-PAUSE_SECONDS = 5.0
-PATIENCE_SECONDS = 60.0  # for Kubernetes to say how many pods there are to be
+RETRY_SECONDS = 5.0
+API_TIMEOUT_SECONDS = 60.0  # How long to retry if the Kubernetes API does not respond.
 
 
 class Pod:
-    """One pod, and the node in it."""
+    """A pod and the kvorum node that runs in it."""
 
     def __init__(self, name: str, set_url: str, nodes: str, data: Path) -> None:
         self.name = name
-        self.set_url = set_url  # of the StatefulSet
-        self.nodes = nodes  # addresses of nodes, of which one has to answer
-        self.data = data  # the node's folder
-        self.leaving = data.with_name("leaving")  # exists from the begin of a leave on
+        self.set_url = set_url  # The StatefulSet's URL in the Kubernetes API.
+        self.nodes = nodes  # Addresses of nodes. At least one must be reachable.
+        self.data = data  # The node's data directory.
+        self.leaving = data.with_name("leaving")  # Created when the node starts to leave.
 
     def is_wanted(self) -> bool:
-        """Return whether the set is to have this pod, or is only stopped as a whole."""
+        """Return whether the node should remain a member, as it does unless it was scaled away."""
         request = urllib.request.Request(self.set_url)
         context = None
         if self.set_url.startswith("https:"):
             request.add_header("Authorization", f"Bearer {(ACCOUNT / 'token').read_text()}")
             context = ssl.create_default_context(cafile=str(ACCOUNT / "ca.crt"))
-        with urllib.request.urlopen(request, timeout=10, context=context) as answer:
-            found = json.load(answer)
-        first = found["spec"].get("ordinals", {}).get("start", 0)
-        replicas = found["spec"]["replicas"]
-        if not replicas or "deletionTimestamp" in found["metadata"]:
+        with urllib.request.urlopen(request, timeout=10, context=context) as response:
+            stateful_set = json.load(response)
+        first = stateful_set["spec"].get("ordinals", {}).get("start", 0)
+        replicas = stateful_set["spec"]["replicas"]
+        if not replicas or "deletionTimestamp" in stateful_set["metadata"]:
             return True
         return int(self.name.rpartition("-")[2]) < first + replicas
 
     def stop(self) -> None:
-        """Return when the node may be stopped; one that leaves ends by itself, and the pod too."""
-        asked_at = time.monotonic()
+        """Block until the node may be stopped. A leaving node exits by itself when it is done."""
+        api_responded_at = time.monotonic()
         while True:
             try:
                 if self.is_wanted():
                     self._stay()
                     return
-                asked_at = time.monotonic()
+                api_responded_at = time.monotonic()
                 if not self.leaving.exists():
                     with kvorum.connect(self.nodes) as client:
                         client.change_member(self.name, "leave")
                     self.leaving.touch()
-                    print(f"{self.name} leaves", flush=True)
+                    print(f"{self.name} is leaving the cluster", flush=True)
             except (OSError, kvorum.KvorumError) as error:
                 print(f"{self.name} cannot leave yet: {error}", flush=True)
-                # Without an answer this is taken for a restart, which must never leave.
-                if time.monotonic() - asked_at > PATIENCE_SECONDS:
+                # Without the Kubernetes API, assume a restart, which must never remove the node.
+                if time.monotonic() - api_responded_at > API_TIMEOUT_SECONDS:
                     return
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(RETRY_SECONDS)
 
     def start(self) -> None:
-        """Prepare the folder for the start of the node."""
+        """Delete the data directory if the node has left the cluster."""
         if not self.leaving.exists():
             return
         with kvorum.connect(self.nodes) as client:
@@ -81,7 +83,7 @@ class Pod:
         if self.name in members:
             self._stay()
             return
-        shutil.rmtree(self.data, ignore_errors=True)  # The others have all that it had.
+        shutil.rmtree(self.data, ignore_errors=True)  # The other nodes have its data.
         self.leaving.unlink()
 
     def _stay(self) -> None:
@@ -92,37 +94,37 @@ class Pod:
 
 
 def wait_for_name(host: str, address: str) -> None:
-    """Return when the pod's name leads to its address, so that the node can listen there.
+    """Block until the pod's DNS name resolves to its address, so that the node can listen on it.
 
-    Name servers may give the address of the pod before for half a minute.
+    DNS servers can return the address of the previous pod for half a minute.
     """
     own = ip_address(address)
     while True:
         try:
-            found = {each[4][0] for each in socket.getaddrinfo(host, None)}
+            resolved = {info[4][0] for info in socket.getaddrinfo(host, None)}
         except socket.gaierror:
-            found = set()
-        if own in map(ip_address, found):
+            resolved = set()
+        if own in map(ip_address, resolved):
             return
         time.sleep(1.0)
 
 
 def main() -> None:
-    """Do what the command line says, for the pod that the environment names."""
-    name, space = os.environ["POD_NAME"], os.environ["POD_NAMESPACE"]
+    """Run ``start`` or ``stop`` for the pod that the environment variables describe."""
+    name, namespace = os.environ["POD_NAME"], os.environ["POD_NAMESPACE"]
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
     server = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
     owner = name.rpartition("-")[0]
     pod = Pod(
         name,
-        f"{server}/apis/apps/v1/namespaces/{space}/statefulsets/{owner}",
+        f"{server}/apis/apps/v1/namespaces/{namespace}/statefulsets/{owner}",
         os.environ["KVORUM_NODES"],
         Path("/var/lib/kvorum/node"),
     )
     if sys.argv[1] == "stop":
         pod.stop()
     else:
-        wait_for_name(f"{name}.{owner}.{space}.svc", os.environ["POD_IP"])
+        wait_for_name(f"{name}.{owner}.{namespace}.svc", os.environ["POD_IP"])
         pod.start()
 
 

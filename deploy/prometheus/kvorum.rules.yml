@@ -1,4 +1,5 @@
-# Alerts on a kvorum cluster. Metrics: docs/reference/metrics.md. The job's name is that of the scrape.
+# Alert rules for one kvorum cluster, scraped as the job "kvorum" (see prometheus.yml). The annotation
+# `runbook` names the entry in the manual that explains each alert.
 groups:
   - name: kvorum
     rules:
@@ -7,48 +8,63 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: "Look at its log. The others take its writes; start it again on the same data directory."
+          summary: "{{ $labels.instance }} is unreachable"
+          action: "Check the node's log, and restart it with the same data directory."
+          runbook: docs/operate/alerts.md#kvorumnodedown
 
       - alert: KvorumTwoNodesDown
         expr: count(up{job="kvorum"} == 0) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} nodes do not answer"
-          action: "Some keys may be without a quorum: kvorum status says how many partitions are."
+          summary: "{{ $value }} nodes are unreachable"
+          action: "Some keys may have lost their quorum. Run kvorum status to see which tables are affected, and restart the nodes."
+          runbook: docs/operate/alerts.md#kvorumtwonodesdown
 
       - alert: KvorumTooFewNodes
         expr: min(kvorum_members{state="staying"}) < max(kvorum_copies)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Each record has {{ $value }} copies, fewer than it should"
-          action: "Add a node: if one more fails, reads and writes may stop. kvorum status says what would."
+          summary: "A region has only {{ $value }} nodes, which is fewer than the replication factor"
+          action: "Add a node. Another failure could make tables unavailable."
+          runbook: docs/operate/alerts.md#kvorumtoofewnodes
 
       - alert: KvorumTakesNoWrites
         expr: kvorum_writable == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} takes no writes"
-          action: "Its disk is full or has failed: /health/ready on its administration port says which."
+          summary: "{{ $labels.instance }} is refusing writes"
+          action: "Run kvorum status for the reason. Usually the disk is full or has failed, or the node's region was declared lost."
+          runbook: docs/operate/alerts.md#kvorumtakesnowrites
 
       - alert: KvorumPeersApart
         expr: kvorum_peer_connected == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no connection to {{ $labels.peer }}"
-          action: "If both run, look at the network between them."
+          summary: "{{ $labels.instance }} is not connected to node {{ $labels.peer }}"
+          action: "If both nodes are running, check the network and the firewall between them."
+          runbook: docs/operate/alerts.md#kvorumpeersapart
+
+      - alert: KvorumAtomicTablesDegraded
+        expr: kvorum_logs_behind > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot vote or cannot reach a majority in {{ $value }} Raft groups"
+          action: "Atomic and DynamoDB tables are unavailable or have less redundancy. Run kvorum status, and start any node that is down."
+          runbook: docs/operate/alerts.md#kvorumatomictablesdegraded
 
       - alert: KvorumRegionBehind
         expr: max by (region) (kvorum_region_behind_seconds) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Region {{ $labels.region }} lacks the writes of others from the last {{ $value | humanizeDuration }}"
-          action: "Look at the network between the regions. Both go on; kvorum status says how long disks can keep deletes."
+          summary: "The replication lag of region {{ $labels.region }} is {{ $value | humanizeDuration }}"
+          action: "A failover could lose the writes of that period. Check that all nodes are up and that the regions can reach each other. +Inf means that the lag is unknown."
+          runbook: docs/operate/alerts.md#kvorumregionbehind
 
       - alert: KvorumRequestsFail
         expr: >-
@@ -57,8 +73,20 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests are refused or have an unknown outcome"
-          action: "Which table and outcome: sum by (table, operation, outcome) (rate(kvorum_requests_total[5m]))."
+          summary: "{{ $value | humanizePercentage }} of requests are refused or have an unknown outcome"
+          action: "Run kvorum status to find unreachable nodes and unavailable tables."
+          runbook: docs/operate/alerts.md#kvorumrequestsfail
+
+      - alert: KvorumDynamoDBErrors
+        expr: >-
+          sum(rate(kvorum_dynamodb_requests_total{outcome="server_error"}[5m]))
+          / sum(rate(kvorum_dynamodb_requests_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of DynamoDB requests fail with a server error"
+          action: "Run kvorum status, and check that the primary region is reachable and has a majority of its nodes."
+          runbook: docs/operate/alerts.md#kvorumdynamodberrors
 
       - alert: KvorumSlow
         expr: >-
@@ -67,8 +95,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One {{ $labels.operation }} in a hundred takes longer than {{ $value | humanizeDuration }}"
-          action: "Compare the nodes' loop lag and disks: one slow owner slows down all whose keys it holds."
+          summary: "The 99th percentile latency of {{ $labels.operation }} requests is {{ $value | humanizeDuration }}"
+          action: "Compare the event loop lag and the disk latency of the nodes. One slow node can delay requests for all keys that it stores."
+          runbook: docs/operate/alerts.md#kvorumslow
 
       - alert: KvorumLoopBusy
         expr: >-
@@ -76,16 +105,18 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "What reaches {{ $labels.instance }} waits {{ $value | humanizeDuration }} until it is looked at"
-          action: "The node has more to do than one core can: take other work from its machine, or send it fewer requests."
+          summary: "Requests wait up to {{ $value | humanizeDuration }} in the event loop of {{ $labels.instance }}"
+          action: "The node needs more CPU time than it gets. Move other work off its machine, or add nodes."
+          runbook: docs/operate/alerts.md#kvorumloopbusy
 
       - alert: KvorumOverloaded
         expr: rate(kvorum_overloads_total[5m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses requests because a bound is reached"
-          action: "Its log and kvorum status say which bound; clients try again elsewhere by themselves."
+          summary: "{{ $labels.instance }} is refusing requests because it is overloaded"
+          action: "Clients retry on other nodes. Look for a slow disk or a slow peer, and reduce the load or add nodes."
+          runbook: docs/operate/alerts.md#kvorumoverloaded
 
       - alert: KvorumDiskFillsUp
         expr: >-
@@ -94,24 +125,27 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day, or has less than 2 GiB left"
-          action: "A node whose disk is full takes no writes. Add space, or drop tables that nobody needs."
+          summary: "The disk of {{ $labels.instance }} will be full within a day or has less than 2 GiB free"
+          action: "Add disk space or nodes, or drop unused tables. A node with a full disk refuses writes."
+          runbook: docs/operate/alerts.md#kvorumdiskfillsup
 
       - alert: KvorumBackupOld
         expr: time() - max(kvorum_backup_due_seconds > 0) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The last complete backup is too old: the next one has been due for {{ $value | humanizeDuration }}"
-          action: "See what kvorum backup says, in its terminal or the log of its service."
+          summary: "The next complete backup is overdue by {{ $value | humanizeDuration }}"
+          action: "Check that the backup service is running, and read its log."
+          runbook: docs/operate/alerts.md#kvorumbackupold
 
       - alert: KvorumBackupIncomplete
         expr: max(kvorum_backup_incomplete_ended_seconds) > max(kvorum_backup_ended_seconds)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The last backup is incomplete: it may lack acknowledged writes"
+          summary: "The last backup is incomplete and may lack acknowledged writes"
           action: "kvorum status names the regions that the backup could not read. Make a new backup when they are reachable."
+          runbook: docs/operate/alerts.md#kvorumbackupincomplete
 
       - alert: KvorumBackupMissing
         expr: max(kvorum_backup_ended_seconds) == 0
@@ -120,41 +154,56 @@ groups:
         annotations:
           summary: "This cluster has never had a complete backup"
           action: "Start the backup service. If the cluster needs no backups, remove this rule."
+          runbook: docs/operate/alerts.md#kvorumbackupmissing
 
       - alert: KvorumClockOff
         expr: abs(kvorum_clock_offset_seconds) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off those of its peers"
-          action: "Repair its time service: past max_clock_skew_ms it coordinates no last-write-wins put."
+          summary: "The clock of {{ $labels.instance }} differs from those of the other nodes by {{ $value | humanizeDuration }}"
+          action: "Fix time synchronization on that machine. Beyond max_clock_skew_ms, the node refuses to coordinate writes that depend on the clock."
+          runbook: docs/operate/alerts.md#kvorumclockoff
+
+      - alert: KvorumCertificateExpires
+        expr: (kvorum_certificate_ends_seconds > 0) - time() < 14 * 24 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          action: "Issue a new certificate and replace the node's file. The node loads it without a restart."
+          runbook: docs/operate/alerts.md#kvorumcertificateexpires
 
       - alert: KvorumCopiesMissing
         expr: sum(kvorum_copies_missing) > 0 and sum(kvorum_copies_missing) >= sum(kvorum_copies_missing offset 1h)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} copies are not whole, and in an hour they have not become fewer"
-          action: "kvorum status says which node has yet to get them, and which one does not answer."
+          summary: "{{ $value }} partition replicas are incomplete, and that number has not fallen for an hour"
+          action: "Run kvorum status to see which node is catching up, and start any node that is down."
+          runbook: docs/operate/alerts.md#kvorumcopiesmissing
 
       - alert: KvorumKeepsCopies
         expr: kvorum_partitions_kept > 0
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps copies of {{ $value }} partitions that have other owners"
-          action: "It waits for an owner that does not answer. If that one is gone for good: kvorum remove NAME --lost"
+          summary: "{{ $labels.instance }} has kept {{ $value }} partitions that it no longer owns for a day"
+          action: "Rebalancing is waiting for an owner that is unreachable. Run kvorum status, and start or replace that node."
+          runbook: docs/operate/alerts.md#kvorumkeepscopies
 
       - alert: KvorumDamagedRecords
         expr: increase(kvorum_quarantined_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has found damaged records"
-          action: "They are healed from the replicas; look after the disk that damaged them."
+          summary: "{{ $labels.instance }} has found corrupt records"
+          action: "The records are repaired from other replicas automatically. Check the node's disk and memory."
+          runbook: docs/operate/alerts.md#kvorumdamagedrecords
 
       - alert: KvorumRestartsOften
         expr: changes(kvorum_store_starts[1h]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has started {{ $value }} times within an hour"
-          action: "The end of its log says why it stops."
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in the last hour"
+          action: "Read the end of the node's log before each restart, and check for out-of-memory kills."
+          runbook: docs/operate/alerts.md#kvorumrestartsoften

@@ -92,7 +92,7 @@ def test_every_alert_says_what_is_wrong_and_what_to_do() -> None:
     assert len(set(names)) == len(names) > 8
     for alert in alerts():
         assert alert["labels"]["severity"] in ("warning", "critical")
-        assert set(alert["annotations"]) == {"summary", "action"}
+        assert set(alert["annotations"]) == {"summary", "action", "runbook"}
 
 
 @requires("promtool")
@@ -177,6 +177,17 @@ def test_one_service_builds_the_image_of_all() -> None:
     others = [service for name, service in services.items() if name != "found"]
     assert {service["pull_policy"] for service in others} == {"never"}
     assert all("found" in service["depends_on"] for service in others)
+
+
+def test_compose_tls_file_covers_every_node() -> None:
+    base, tls = (
+        yaml.safe_load((DEPLOY / "compose" / name).read_text())["services"]
+        for name in ("compose.yaml", "tls.yaml")
+    )
+    for name in base.keys() - {"found"}:
+        insecure, secure = set(base[name]["command"]), set(tls[name]["command"])
+        assert insecure - secure == {"--allow-insecure-network"}
+        assert secure - insecure == {"--secure=/founding/cluster.pem"}
 
 
 def test_a_service_leads_clients_to_pods_that_are_ready() -> None:
