@@ -5,9 +5,7 @@ They share a network of their own, in which each has its host name and an addres
 """
 
 import json
-import os
 import re
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,6 +17,7 @@ import pytest
 import yaml
 
 from tests.support.processes.container import texts_of
+from tests.support.processes.host_network import HostNetwork, stop_all
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
@@ -29,33 +28,30 @@ SERVICES: dict[str, Any] = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").
 
 
 class Project:
-    """The services of the file, as processes."""
+    """The services of the Compose files, as processes."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._hosts = folder / "hosts"
-        self._hosts.touch()
         self._containers: dict[str, subprocess.Popen[bytes]] = {}
-        enter = 'ip link set lo up && mount --bind "$1" /etc/hosts && echo && exec sleep infinity'
-        self._network = subprocess.Popen(
-            ["unshare", "--net", "--mount", "sh", "-c", enter, "sh", str(self._hosts)],
-            stdout=subprocess.PIPE,
-        )
-        assert self._network.stdout is not None
-        assert self._network.stdout.read(1) == b"\n"
+        self.services = SERVICES
+        self.network = HostNetwork(folder)
 
-    def _start(self, words: list[str], **variables: str) -> subprocess.Popen[bytes]:
-        bin_folder = str(Path(sys.executable).parent)
-        environment = os.environ | {"PATH": f"{bin_folder}:{os.environ['PATH']}"} | variables
-        command = ["nsenter", "--net", "--mount", f"--target={self._network.pid}", *words]
-        with (self._folder / "log").open("ab") as log:
-            return subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+    def add_file(self, name: str) -> None:
+        """Merge another Compose file: mappings are combined, and other values are replaced."""
+        self.services = dict(self.services)
+        added = yaml.safe_load((DEPLOY / "compose" / name).read_text())["services"]
+        for service, settings in added.items():
+            base = self.services.get(service, {})
+            depends_on = base.get("depends_on", {}) | settings["depends_on"]
+            self.services[service] = base | settings | {"depends_on": depends_on}
 
     def up(self, *profiles: str) -> None:
-        """Start what does not run of the services without a profile, and those of ``profiles``."""
-        assert self._run(SERVICES["found"]).wait() == 0
-        for name, service in SERVICES.items():
-            is_wanted = name != "found" and set(service.get("profiles", ())) <= set(profiles)
+        """Start the services without a profile and those of ``profiles``, unless they run."""
+        setup = self.services["first"]["depends_on"]
+        for name in setup:
+            assert self._run(self.services[name]).wait() == 0
+        for name, service in self.services.items():
+            is_wanted = name not in setup and set(service.get("profiles", ())) <= set(profiles)
             if is_wanted and name not in self._containers:
                 self._containers[name] = self._run(service)
 
@@ -64,49 +60,46 @@ class Project:
         self._containers[name] = self._run(service | {"hostname": name}, is_alone=True)
         return self._containers[name]
 
+    def execute(self, name: str, script: str) -> bool:
+        """Return whether a shell script succeeds in a service, as in ``docker compose exec``."""
+        command = {"entrypoint": ["sh", "-c"], "command": [script]}
+        return self._run(self.services[name] | command).wait() == 0
+
     def python(self, program: str) -> bool:
         """Return whether a program succeeds in the network of the project."""
-        return not self._start([sys.executable, "-c", program], NO_PROXY="*", no_proxy="*").wait()
+        return self.network.succeeds(sys.executable, "-c", program)
 
     def _run(self, service: dict[str, Any], is_alone: bool = False) -> subprocess.Popen[bytes]:
         """Start a container. One that is alone in the network keeps the addresses of the file."""
         host = service.get("hostname", uuid4().hex[:12])
-        lines = self._hosts.read_text().splitlines()
-        address = next((line.split()[0] for line in lines if line.endswith(f" {host}")), "")
-        if not address:
-            address = f"127.0.9.{len(lines) + 1}"
-            with self._hosts.open("a") as hosts:
-                hosts.write(f"{address} {host}\n")
-        # The container's own addresses, as the file has them.
-        places = {} if is_alone else {"0.0.0.0": address, "127.0.0.1": address}
-        volumes = {"/var/lib/kvorum": uuid4().hex}  # which the image declares, without a name
-        volumes |= {each.split(":")[1]: each.split(":")[0] for each in service["volumes"]}
+        address = self.network.address_of(host)
+        replacements = {} if is_alone else {"0.0.0.0": address, "127.0.0.1": address}
+        volumes = {"/var/lib/kvorum": uuid4().hex}  # The image declares this anonymous volume.
+        volumes |= {entry.split(":")[1]: entry.split(":")[0] for entry in service["volumes"]}
         for mount, volume in volumes.items():
-            places[mount] = str(self._folder / volume)
+            replacements[mount] = str(self._folder / volume)
             (self._folder / volume).mkdir(exist_ok=True)
-        found = re.compile("|".join(map(re.escape, places)))
-        words = [
-            found.sub(lambda place: places[place[0]], word.replace("$$", "$"))
-            for word in [*service["entrypoint"], *service["command"]]
-        ]
-        return self._start(words, HOSTNAME=host)
+        pattern = re.compile("|".join(map(re.escape, replacements)))
+
+        def expand(text: str) -> str:
+            return pattern.sub(lambda match: replacements[match[0]], text.replace("$$", "$"))
+
+        words = [expand(word) for word in [*service["entrypoint"], *service["command"]]]
+        variables = {name: expand(text) for name, text in service.get("environment", {}).items()}
+        return self.network.start(words, variables | {"HOSTNAME": host})
 
     def down(self) -> None:
         """Stop and remove all containers."""
-        for container in self._containers.values():
-            container.send_signal(signal.SIGTERM)
-        for container in self._containers.values():
-            container.wait()
+        stop_all(self._containers.values())
         self._containers.clear()
 
     def kvorum(self, *words: str) -> bool:
         """Return whether a command succeeds on the first node."""
-        return not self._start(["kvorum", *words], KVORUM_NODES="first:7401").wait()
+        return self.network.succeeds("kvorum", *words, KVORUM_NODES="first:7401")
 
     def close(self) -> None:
         self.down()
-        self._network.kill()
-        self._network.communicate()
+        self.network.close()
 
 
 @pytest.fixture
@@ -126,6 +119,33 @@ def test_down_and_up_keep_the_members_and_their_data(project: Project) -> None:
     project.down()
     project.up("node4")
     wait_until(lambda: project.kvorum("get", "alice", "--r=3"), "the data is gone")
+
+
+@requires("namespaces")
+def test_tls_file_requires_credentials_and_keeps_them_across_restarts(
+    project: Project, tmp_path: Path
+) -> None:
+    project.add_file("tls.yaml")
+    project.up()
+    wait_until_stable = "kvorum status --check --wait 2min --nodes first:7401"
+    assert project.execute("first", wait_until_stable)
+    add_user = "kvorum user add shop --write default --nodes first:7401"
+    assert project.execute("first", f"{add_user} > {tmp_path}/user")
+    assert project.execute("first", f"kvorum secure ca > {tmp_path}/ca.pem")
+    [credentials] = re.findall(r"kvorum://(shop\.1:[^@]+)@", (tmp_path / "user").read_text())
+    curl = ["curl", "--fail", "--silent", "--cacert", str(tmp_path / "ca.pem")]
+    url = "first:7480/tables/default/keys/alice"
+    put = ["-X", "PUT", "--data", "book"]
+    assert project.network.succeeds(*curl, "--user", credentials, *put, f"https://{url}")
+    assert not project.network.succeeds(*curl, f"https://{url}")
+    assert not project.network.succeeds(*curl, f"http://{url}")
+    assert not project.kvorum("get", "alice")
+    project.down()
+    project.up("node4")
+    is_member = "kvorum topology --nodes first:7401 | grep ^node4"
+    wait_until(lambda: project.execute("first", is_member), "the fourth node does not join")
+    read = [*curl, "--user", credentials, f"https://{url}"]
+    wait_until(lambda: project.network.succeeds(*read), "the key no longer works")
 
 
 SCAN = """

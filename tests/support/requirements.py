@@ -124,6 +124,7 @@ CHECKS: dict[str, Check] = {
     "wrk": lambda: "" if shutil.which("wrk") else "wrk is not installed",
     "chromium": _runs("chromium --version", "chromedriver --version"),
     "actionlint": _runs("actionlint --version"),
+    "prometheus": _runs("prometheus --version"),
     "promtool": _runs("promtool --version"),
     "systemd-analyze": _runs("systemd-analyze --version"),
 }
