@@ -109,6 +109,21 @@ def _lacking_quorum(tables: Tables, copies: int, owners: int, nodes: int) -> lis
     return names
 
 
+def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
+    """Return, by region, which requests fail while one node is down and all others are up.
+
+    The text is empty for a region that tolerates the failure.
+    """
+    tables = list(tables)
+    primary = home_of(topology.members, topology.voters)
+    impacts = {}
+    for region, view in zip(topology.regions, views_of(topology), strict=True):
+        served = [table for table in tables if region == primary or not is_atomic(table)]
+        copies, nodes = min(len(entry.owners) for entry in view.partitions), len(view.members)
+        impacts[region] = _stopped(served, copies, copies - 1, nodes - 1, nodes <= copies)
+    return impacts
+
+
 def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
     """Return how its region will stand without a member, when all copies have their places."""
     for view in views_of(topology):

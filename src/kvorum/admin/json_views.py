@@ -93,6 +93,11 @@ def context_from_text(text: str) -> bytes:
     return context
 
 
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as "1 partition" or "1,024 partitions"."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def duration_text(microseconds: int) -> str:
     """Return a duration for people, in the largest units that say enough."""
     seconds = microseconds // 1_000_000

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
-from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, StatusAnswer
+from kvorum.wire.messages import LAG_NOT_MEASURED, LAG_UNKNOWN, RegionStatus, StatusAnswer
 
 Answers = Mapping[str, StatusAnswer]  # by node name
 
@@ -38,6 +38,15 @@ def last_lag_into(topology: Topology, answers: Answers, target: str) -> int:
     return _largest(lags)
 
 
+def nodes_without_lag_measurement(answers: Answers) -> list[str]:
+    """Return the nodes whose release does not take part in measuring the lag."""
+    return [
+        name
+        for name, answer in answers.items()
+        if any(region.last_incoming_lag == LAG_NOT_MEASURED for region in answer.regions)
+    ]
+
+
 def _others(topology: Topology, region: str) -> list[str]:
     return [other for other in topology.regions if other != region]
 
@@ -52,4 +61,4 @@ def _reports(topology: Topology, answers: Answers, by: str, about: str) -> Itera
 
 
 def _largest(lags: list[int]) -> int:
-    return LAG_UNKNOWN if LAG_UNKNOWN in lags else max(lags, default=LAG_UNKNOWN)
+    return LAG_UNKNOWN if not lags or min(lags) < 0 else max(lags)

@@ -1,5 +1,6 @@
 """What the nodes of a cluster say of themselves, what that means, and how JSON has it."""
 
+import re
 from collections.abc import Container, Mapping
 from typing import Annotated, Any, Final, Literal
 
@@ -9,13 +10,19 @@ from kvorum.admin.json_views import duration_text
 from kvorum.admin.rebalance_progress import Moves, lacking, moves_of, unheard_regions
 from kvorum.admin.region_status import CONNECTS_WITHIN, Region, beyond_cuts, regions_of
 from kvorum.client.inspection_results import Statuses, answers_in
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, NotAllowed
 from kvorum.http.openapi_schemas import No, Yes, documented, either
 from kvorum.model.cluster.member_status import State
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
-from kvorum.wire.messages import OperationStatus, PeerStatus, RegionStatus, StatusAnswer
+from kvorum.wire.messages import (
+    LAG_UNKNOWN,
+    OperationStatus,
+    PeerStatus,
+    RegionStatus,
+    StatusAnswer,
+)
 
 HINTS_OVERDUE: Final = 600_000_000  # microseconds that a hint may wait before people are told
 NOT_SHOWN: Final = ("request", "member", "name", "samples", "whole")  # in the document of a status
@@ -50,6 +57,15 @@ def commands_of(statuses: Statuses) -> dict[str, str]:
         for answer in answers_in(statuses).values()
         for name, command in answer.commands.items()
     }
+
+
+def error_text(error: KvorumError) -> str:
+    """Describe a node whose status request failed, in words that can follow "the node is"."""
+    if isinstance(error, NotAllowed):
+        return f"refusing this client ({error})"
+    # The client's message is about a whole cluster. Only its end is about this node.
+    address_and_cause = re.search(r"\S+:\d+: .*", str(error))
+    return f"unreachable ({address_and_cause[0] if address_and_cause else error})"
 
 
 def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -> list[str]:
@@ -267,6 +283,12 @@ def status_document(topology: Topology, statuses: Statuses) -> Status:
     )
 
 
+def _region_document(region: RegionStatus) -> Any:
+    values = msgspec.structs.asdict(region)
+    values["last_incoming_lag"] = max(region.last_incoming_lag, LAG_UNKNOWN)
+    return FarRegion(**values)
+
+
 def _node_document(
     member: Member, answer: StatusAnswer | KvorumError, beyond: Container[str]
 ) -> Any:
@@ -280,5 +302,5 @@ def _node_document(
     values["store_id"] = answer.store_id.hex()
     values["peers"] = [Peer(*msgspec.structs.astuple(peer)) for peer in answer.peers]
     values["operations"] = [Operation(*msgspec.structs.astuple(one)) for one in answer.operations]
-    values["regions"] = [FarRegion(*msgspec.structs.astuple(one)) for one in answer.regions]
+    values["regions"] = [_region_document(region) for region in answer.regions]
     return SpeakingNode(*place, True, problems_of(answer, beyond), **values)

@@ -1,7 +1,7 @@
 """``kvorum status``: what each node says of itself, and what that means for the partitions."""
 
 from collections.abc import Mapping
-from time import time
+from time import monotonic, sleep, time
 from typing import Annotated, Final
 
 from msgspec import to_builtins
@@ -12,6 +12,7 @@ from kvorum.admin.json_views import duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
 from kvorum.admin.region_status import beyond_cuts, cut_text, kept_text, regions_of
 from kvorum.admin.repair_status import hints_owed
+from kvorum.admin.restart_check import RestartCheck, check_restart
 from kvorum.admin.status import (
     NodeState,
     able_members,
@@ -24,15 +25,18 @@ from kvorum.admin.status import (
 from kvorum.build_info import COMPILE_ADVICE, is_pure
 from kvorum.cli.data.tables import size_cells
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
+from kvorum.cli.framework.error_handling import OK, REFUSED
 from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out, size_text
+from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.counters import MEANINGS
-from kvorum.errors import KvorumError, NotAllowed
+from kvorum.errors import PASSING, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import HOME, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
 
 TABLES_SHOWN: Final = 5
+CHECK_INTERVAL_SECONDS: Final = 1.0
 STYLES: Final[dict[NodeState, str]] = {
     "no answer": RED, "takes no writes": RED, "has trouble": YELLOW, "catches up": YELLOW,
     "joins": GREEN, "up": GREEN,
@@ -47,11 +51,66 @@ def status(
         bool, "--members", "Show what each node believes of each other one."
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
-) -> None:
-    """Show the nodes of the cluster, and how to start one that is down.
+    check: Annotated[
+        bool, "--check", "Exit with 0 if it is safe to restart one node, and otherwise with 1."
+    ] = False,
+    wait: Annotated[
+        Duration | None,
+        "--wait DURATION",
+        "With --check: wait up to this long for a restart to become safe, such as 90s or 10min.",
+    ] = None,
+) -> int:
+    """Show the state of the cluster's nodes and regions, and any problems.
 
-    A node that does not answer is shown with the reason; the exit code is 0 if any answers.
+    Without --check, the exit code is 0 if at least one node responds.
+
+    With --check, the command instead reports whether it is safe to restart the next node, and if
+    not, why. It is safe when all nodes in all regions are reachable and have caught up, no
+    rebalancing is in progress, and every table remains available without one node.
     """
+    if wait is not None and not check:
+        raise SettingsInvalid("--wait can only be used with --check")
+    if check and (counters or members):
+        raise SettingsInvalid("--check cannot be combined with --counters or --members")
+    if check:
+        return _check(nodes, wait or 0.0)
+    _show_status(nodes, counters, members)
+    return OK
+
+
+def _check(nodes: str, wait_seconds: float) -> int:
+    """Repeat the restart check until it passes or the time is up, and return the exit code."""
+    deadline = monotonic() + wait_seconds
+    result = _check_once(nodes)
+    while not result.safe and (remaining := deadline - monotonic()) > 0:
+        out.progress(f"waiting: {result.reasons[0]}")
+        sleep(min(CHECK_INTERVAL_SECONDS, remaining))
+        result = _check_once(nodes)
+    out.json(result)
+    if result.safe:
+        out.line(Styled("ok: it is safe to restart one node", GREEN))
+    else:
+        out.line(Styled("not safe to restart a node:", RED))
+    for reason in result.reasons:
+        out.line(f"  {reason}")
+    for note in result.notes:
+        out.line(Styled(f"note: {note}", YELLOW))
+    return OK if result.safe else REFUSED
+
+
+def _check_once(nodes: str) -> RestartCheck:
+    # Each attempt uses a new client, because an old one delays reconnecting to a restarted node.
+    try:
+        with connect_to(nodes) as client:
+            statuses = client.statuses()
+            topology = client.topology
+            _check_rights(statuses)
+            return check_restart(topology, statuses, client.tables())
+    except PASSING as error:
+        return RestartCheck(False, [f"the state of the cluster is unknown: {error}"])
+
+
+def _show_status(nodes: str, counters: bool, members: bool) -> None:
     with connect_to(nodes) as client:
         statuses = client.statuses()
         topology = client.topology

@@ -200,7 +200,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "status": Command(
             "kvorum.cli.cluster.status:status",
-            "Show the nodes of the cluster, and how to start one that is down.",
+            "Show the state of the cluster's nodes and regions, and any problems.",
         ),
         "explain": Command(
             "kvorum.cli.data.explain:explain", "Show who owns a key, and what each owner holds."

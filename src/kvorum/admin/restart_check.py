@@ -1,0 +1,139 @@
+"""Decides whether it is safe to restart a node, for ``kvorum status --check``.
+
+A restart is safe if any one node, in any region, can stop without making a table unavailable or
+leaving an acknowledged write unreadable. That requires a cluster at full strength, so everything
+that cannot be confirmed counts as an obstacle. Conditions that a restart does not make worse, such
+as an old backup or stale replicas that were set aside, are ignored.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from kvorum.admin.fault_tolerance import Tables, impact_of_one_failure
+from kvorum.admin.json_views import counted, duration_text
+from kvorum.admin.rebalance_progress import lacking, moves_of
+from kvorum.admin.region_status import CONNECTS_WITHIN
+from kvorum.admin.replication_lag import lag_into, nodes_without_lag_measurement
+from kvorum.admin.status import error_text
+from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.errors import KvorumError
+from kvorum.model.cluster.regions import region_name, views_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
+
+# After a restart, the replication lag grows until anti-entropy has compared the regions, which
+# needs all nodes. Without this limit, the lag would grow throughout a rolling restart.
+LAG_MAX_US: Final = 10_000_000
+
+
+class RestartCheck(msgspec.Struct, frozen=True):
+    """The result of the check, which ``--json`` prints as it is."""
+
+    safe: bool
+    reasons: list[str]  # Why a restart is not safe. Empty if it is.
+    notes: list[str] = []  # What the check could not measure.
+
+
+def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> RestartCheck:
+    """Return whether any one node can be restarted now."""
+    answers = answers_in(statuses)
+    unreachable = [name for name in statuses if name not in answers]
+    reasons = []
+    for name, status in statuses.items():
+        if isinstance(status, KvorumError):
+            reasons.append(f"node {name} is {error_text(status)}")
+        else:
+            obstacles = [*_node_obstacles(topology, status), *_peer_obstacles(status, unreachable)]
+            reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
+    reasons += _topology_obstacles(topology, statuses)
+    reasons += _redundancy_obstacles(topology, tables)
+
+    notes = []
+    if older := nodes_without_lag_measurement(answers):
+        # The lag stays unknown until a rolling upgrade has finished, so waiting for it would block
+        # the upgrade. The checks above still prove that each region has complete replicas.
+        notes.append(
+            "the replication lag between regions was not checked, because these nodes run a "
+            f"release that cannot measure it: {', '.join(older)}"
+        )
+    else:
+        reasons += _lag_obstacles(topology, statuses)
+    return RestartCheck(not reasons, reasons, notes)
+
+
+def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
+    if not status.writable:
+        yield f"refuses writes: {status.unwritable_reason}"
+    if status.uptime < CONNECTS_WITHIN:
+        # A node learns from its peers that it has missed writes, so its first reports are too good.
+        yield f"started less than {duration_text(CONNECTS_WITHIN)} ago"
+    if status.topology_epoch != topology.epoch:
+        yield f"uses topology epoch {status.topology_epoch} instead of {topology.epoch}"
+    if status.partitions_not_ready:
+        yield f"does not serve {counted(status.partitions_not_ready, 'partition')} yet"
+    if incomplete := lacking(status):
+        yield f"is catching up in {counted(incomplete, 'partition')}"
+    if status.logs_behind:
+        groups = counted(status.logs_behind, "Raft group")
+        yield f"cannot vote or cannot reach a majority in {groups} of atomic and DynamoDB tables"
+    if status.leaves_stale:
+        yield "is rebuilding its Merkle trees, which other nodes need in order to catch up"
+
+
+def _peer_obstacles(status: StatusAnswer, unreachable: list[str]) -> Iterator[str]:
+    """Yield the node's problems with its peers, except those already reported as unreachable."""
+    peers = [peer for peer in status.peers if peer.name not in unreachable]
+    if lost := [peer.name for peer in peers if not peer.connected or peer.silent]:
+        yield f"cannot reach {', '.join(lost)}"
+    doubted = [peer.name for peer in peers if peer.belief != "alive" and peer.name not in lost]
+    if doubted:
+        yield f"has not yet learned that these nodes are up: {', '.join(doubted)}"
+    # A hinted write is on fewer owners than usual, and a read could miss it if one of them stops.
+    if owners := [peer.name for peer in peers if peer.hints]:
+        yield f"still has hinted writes to deliver to {', '.join(owners)}"
+
+
+def _topology_obstacles(topology: Topology, statuses: Statuses) -> Iterator[str]:
+    for name in moves_of(topology, statuses).joining:
+        yield f"node {name} is joining the cluster"
+    for member in topology.members:
+        if member.state:
+            change = "leaving" if member.state == "leaving" else "being removed from"
+            yield f"node {member.name} is {change} the cluster"
+    moving = {
+        number % topology.ring_size
+        for number, entry in enumerate(topology.partitions)
+        if entry.others or entry.keepers
+    }
+    if moving:
+        yield f"rebalancing is in progress for {counted(len(moving), 'partition')}"
+    if topology.home_change is not None and topology.home_change.next is not None:
+        yield f"region {region_name(topology.home_change.next)} is becoming the primary region"
+
+
+def _redundancy_obstacles(topology: Topology, tables: Tables) -> Iterator[str]:
+    """Yield the reasons why one stopped node would be too many even in a healthy cluster."""
+    impacts = impact_of_one_failure(topology, tables)
+    for region, view in zip(topology.regions, views_of(topology), strict=True):
+        where = f" in region {region_name(region)}" if len(topology.regions) > 1 else ""
+        replicas = min(len(entry.owners) for entry in view.partitions)
+        if replicas < topology.n:
+            yield f"partitions{where} have only {replicas} of {topology.n} replicas"
+        elif replicas == 1:
+            yield f"each partition{where} has only one replica"
+        elif impacts[region]:
+            yield f"while one node{where} is stopped, {impacts[region]}"
+
+
+def _lag_obstacles(topology: Topology, statuses: Statuses) -> Iterator[str]:
+    if len(topology.regions) == 1:
+        return
+    for region in topology.regions:
+        lag_us = lag_into(topology, answers_in(statuses), region)
+        subject = f"the replication lag of region {region_name(region)}"
+        if lag_us == LAG_UNKNOWN:
+            yield f"{subject} is not known yet"
+        elif lag_us > LAG_MAX_US:
+            yield f"{subject} is {duration_text(lag_us)} (the limit is {duration_text(LAG_MAX_US)})"

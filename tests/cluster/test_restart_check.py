@@ -1,0 +1,33 @@
+"""``kvorum status --check`` as the gate of a rolling restart, on real processes."""
+
+import json
+import shutil
+
+from tests.support.command_line import kvorum
+from tests.support.processes.cluster import running_cluster
+
+KEYS = [f"k{number}" for number in range(40)]
+
+
+def test_data_survives_replacing_every_disk_when_each_step_waits_for_the_check() -> None:
+    with running_cluster(engine="lmdb", partitions=16) as cluster:
+        check = ("status", "--check", "--nodes", ",".join(cluster.addresses))
+        with cluster.connect() as client:
+            client.create_table("orders", resolution="atomic")
+            for key in KEYS:
+                client.table("default").put(key, b"plain")
+                client.table("orders").put(key, b"atomic")
+        for name in "abc":
+            passed = kvorum(*check, "--wait", "3min")
+            assert (passed.code, passed.out) == (0, "ok: it is safe to restart one node\n")
+            cluster.kill(name)
+            failed = kvorum(*check, "--json")
+            result = json.loads(failed.out)
+            assert (failed.code, result["safe"]) == (1, False)
+            assert any(f"node {name} is unreachable" in reason for reason in result["reasons"])
+            shutil.rmtree(cluster.data_dir(name))
+            cluster.start_again(name)
+        assert kvorum(*check, "--wait", "3min").code == 0
+        with cluster.connect() as client:
+            assert {client.table("default").get(key).value for key in KEYS} == {b"plain"}
+            assert {client.table("orders").get(key).value for key in KEYS} == {b"atomic"}
