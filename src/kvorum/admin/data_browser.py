@@ -181,7 +181,9 @@ async def change(api: "Api", request: Request) -> Answer:
         return json_response(stored_document(wish.key, stored, client.topology))
     found = await client.table(wish.table).get(place[0], sort_key=place[1])
     if any(each.content_type for each in found.siblings if each.value is not None):
-        raise BadRequest("its elements are not JSON: change them by the program that writes them")
+        raise BadRequest(
+            "the elements are not JSON, so only the application that wrote them can change them"
+        )
     changed: Stored[Any] | None = None
     if isinstance(before, dict) and isinstance(after, dict):
         fields = dict(_without([*after.items()], [*before.items()]))
@@ -190,9 +192,11 @@ async def change(api: "Api", request: Request) -> Answer:
         more, gone = _without(after, before), _without(before, after)
         changed = await client.sets(wish.table)[place].change(more, gone)
     else:
-        raise BadRequest("a map is an object, a set a list, and a counter a whole number")
+        raise BadRequest(
+            "`before` and `after` must both be objects (map), arrays (set) or integers (counter)"
+        )
     if changed is None:
-        raise BadRequest("nothing was changed")
+        raise BadRequest("nothing was changed, because `before` and `after` are equal")
     return json_response(stored_document(wish.key, changed, client.topology))
 
 
@@ -206,7 +210,7 @@ def _position(after: str) -> bytes:
     try:
         return from_base64url(after.encode())
     except ValueError:
-        raise BadRequest("after: not the cursor of an earlier answer") from None
+        raise BadRequest("`after` must be a cursor from an earlier response") from None
 
 
 def _item_document(table: ItemTable, item: Item) -> BrowsedRecord:

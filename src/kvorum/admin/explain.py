@@ -141,7 +141,7 @@ def verdict(replicas: list[ShownReplica], merged: bytes | None, resolution: int)
     damaged = [replica.node for replica in replicas if replica.state == "damaged"]
     parts = []
     if merged is None:
-        parts.append("nobody who answered holds anything under this key")
+        parts.append("none of the replicas that responded has this key")
     else:
         values = [Value(value) for value in split_values(merged)]
         count = sum(not value.tombstone for value in values)
@@ -151,12 +151,12 @@ def verdict(replicas: list[ShownReplica], merged: bytes | None, resolution: int)
             what += " (atomic)"
         elif merged[1] & LWW:
             what += " (last write wins)"
-        parts.append(f"all copies together: {what}")
-    for names, text in ((behind, "behind"), (damaged, "damaged"), (absent, "without an answer")):
+        parts.append(f"merged from all replicas: {what}")
+    for names, text in ((behind, "out of date"), (damaged, "corrupt"), (absent, "no response")):
         if names:
             parts.append(f"{text}: {', '.join(names)}")
     if merged is not None and len(parts) == 1:
-        parts.append("every owner is current")
+        parts.append("all owners are up to date")
     return "; ".join(parts)
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.admin.json_views import counted
 from kvorum.client.inspection_results import TableDescription
 from kvorum.model.cluster.regions import home_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
@@ -50,7 +51,7 @@ def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
     }
     if len(found) < 2:
         return next(iter(found.values()), None) or _margin_within(topology, tables, up)
-    told = [f"{region}: {margin.text}" for region, margin in found.items() if margin.text]
+    told = [f"Region {region}: {margin.text}" for region, margin in found.items() if margin.text]
     return Margin(" ".join(told), sum(margin.lacking for margin in found.values()))
 
 
@@ -65,16 +66,16 @@ def _margin_within(
     if now := _stopped(tables, copies, owners, nodes, everywhere):
         return Margin(f"{now[0].upper()}{now[1:]}.", lacking)
     after = _stopped(tables, copies, owners - 1, nodes - 1, everywhere)
-    parts = ["Reads and writes go on."] if nodes < len(members) else []
+    parts = ["All tables remain available."] if nodes < len(members) else []
     one = "one more node" if lacking or parts else "one node"
     if len(members) == 1:
         one = "the node"
     if lacking:
         left = min(copies, len(topology.staying))  # when who is lost or leaves has gone
-        few = "1 copy" if left == 1 else f"{left} copies"
-        risk = f": if {one} fails, {after}" if after else ""
+        few = counted(left, "replica")
+        risk = f" If {one} fails, {after}." if after else ""
         wanted = "a node" if lacking == 1 else f"{lacking} nodes"
-        parts.append(f"Each record has {few}, not {topology.n}{risk}. Add {wanted}.")
+        parts.append(f"Each record has only {few} instead of {topology.n}.{risk} Add {wanted}.")
     elif after:
         parts.append(f"If {one} fails, {after}.")
     elif nodes == len(members):
@@ -153,13 +154,14 @@ def _stopped(
         return (
             "nothing can be read or written"
             if everywhere
-            else "some keys can be neither read nor written"
+            else "some keys cannot be read or written"
         )
     names = public_names(names)
     shown = ", ".join(names[:NAMES_MAX])
     if len(names) > NAMES_MAX:
-        shown += f" and {len(names) - NAMES_MAX} more tables"
-    return f"{'' if everywhere else 'some '}requests for {shown} are refused"
+        shown += f" and {len(names) - NAMES_MAX} more"
+    noun = "table" if len(names) == 1 else "tables"
+    return f"{'' if everywhere else 'some '}requests for {noun} {shown} are refused"
 
 
 def _zones_text(
@@ -174,4 +176,6 @@ def _zones_text(
     after = _stopped(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
     if not after:
         return ""
-    return f"There are {len(zones)} zones for {copies} copies: if {zone or 'one'} fails, {after}."
+    failed = f"zone {zone}" if zone else "one zone"
+    spread = f"The {copies} replicas are spread over only {len(zones)} zones."
+    return f"{spread} If {failed} fails, {after}."

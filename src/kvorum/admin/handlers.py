@@ -72,9 +72,9 @@ class Api:
             return "the node is stopping"
         status = self._node.status()
         if not status.writable:
-            return f"the node takes no writes: {status.unwritable_reason}"
+            return f"the node refuses writes: {status.unwritable_reason}"
         if status.peers and not any(peer.connected for peer in status.peers):
-            return "the node is connected to no other node"
+            return "the node is not connected to any other node"
         return ""
 
     async def metrics(self, request: Request) -> Answer:
@@ -144,8 +144,8 @@ class Api:
         longest = max(map(len, found.values), default=0)
         if longest > SHOWN_BYTES_MAX:
             raise TooLarge(
-                f"a value has {longest} bytes, and at most {SHOWN_BYTES_MAX} are shown here; "
-                "use kvorum get"
+                f"a value of this key has {longest} bytes, but the admin port shows at most "
+                f"{SHOWN_BYTES_MAX}; read it with `kvorum get`"
             )
         return json_response(found_document(wanted.shown, found, client.topology))
 
@@ -167,7 +167,7 @@ def _context_of(wish: PutWish) -> bytes | None:
     if wish.context is msgspec.UNSET:
         return None
     if not wish.context:
-        raise BadContext("the context is empty; leave it out to write blindly")
+        raise BadContext("the context is empty; omit it to write without a context")
     return context_from_text(wish.context)
 
 

@@ -46,7 +46,7 @@ async def count_keys(
         try:
             request["ExclusiveStartKey"] = msgspec.json.decode(cursor, type=Item)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            raise BadRequest("after: not the cursor of an earlier answer") from None
+            raise BadRequest("`after` must be a cursor from an earlier response") from None
     page = msgspec.json.decode(await _run(client, "Scan", request), type=Page)
     keys = groupby(table.key_bytes(0, item) for item in page.items)
     counts = {key: len(list(same)) for key, same in keys if key.startswith(prefix)}

@@ -86,10 +86,10 @@ def context_from_text(text: str) -> bytes:
         context = from_base64url(text.encode())
     except ValueError:
         raise SettingsInvalid(
-            "--context: not a context as get and put print it with --json"
+            "--context is not valid; use the context that get or put prints with --json"
         ) from None
     if not context:
-        raise SettingsInvalid("--context: it is empty; give --blind to write over nothing")
+        raise SettingsInvalid("--context is empty; use --blind to write without a context")
     return context
 
 

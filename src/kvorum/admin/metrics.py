@@ -47,80 +47,167 @@ class Gauge(NamedTuple):
 
 
 GAUGES: Final = (
-    Gauge("uptime", "uptime_seconds", "how long the node has been running", MICROSECONDS),
-    Gauge("writable", "writable", "1 if the node takes writes, 0 if its disk does not"),
-    Gauge("clean_start", "clean_start", "1 if the node had been stopped cleanly before it started"),
-    Gauge("start_count", "store_starts", "how often this store has been opened"),
-    Gauge("topology_epoch", "topology_epoch", "epoch of the topology that the node knows"),
-    Gauge("partitions", "partitions", "partitions of the ring"),
-    Gauge("partitions_owned", "partitions_owned", "partitions owned by this node"),
-    Gauge("n", "copies", "copies of each record: n"),
-    Gauge("tables", "tables", "tables of the cluster"),
-    Gauge("in_flight", "requests_in_flight", "requests coordinated here and not yet answered"),
-    Gauge("overlay_bytes", "overlay_bytes", "writes in memory that are not in the engine yet"),
-    Gauge("hints", "hints", "hints kept here"),
-    Gauge("hint_bytes", "hint_bytes", "their size"),
-    Gauge("deletes_noted", "deletes_noted", "deleted or expired records noted for removal"),
-    Gauge("partitions_coming", "partitions_coming", "partitions that the node is going to own"),
-    Gauge("partitions_filled", "partitions_filled", "of these, complete"),
-    Gauge("partitions_kept", "partitions_kept", "partitions kept until their new owners have all"),
-    Gauge("partitions_unlisted", "partitions_unlisted", "partitions with more to remove"),
-    Gauge("partitions_not_ready", "partitions_not_ready", "partitions held and not served yet"),
+    Gauge("uptime", "uptime_seconds", "time since the node started", MICROSECONDS),
     Gauge(
-        "partitions_behind", "partitions_behind",
-        "partitions owned that do not count for r until the node has caught up",
+        "writable",
+        "writable",
+        "1 if the node accepts writes; 0 if its disk is full or has failed, or if it is fenced",
     ),
-    Gauge("partitions_led", "partitions_led", "partitions whose atomic tables this node leads"),
+    Gauge("clean_start", "clean_start", "1 if the node's last shutdown was clean"),
     Gauge(
-        "logs_behind", "logs_behind",
-        "partitions for whose atomic tables this node has no vote or reaches no majority",
+        "start_count",
+        "store_starts",
+        "number of times that the node has started with this data directory",
     ),
-    Gauge("leaves_stale", "leaves_stale", "of 65,536 leaves of the hash trees, yet to be counted"),
-    Gauge("records_aside", "records_aside", "records set aside because their copy was outdated"),
+    Gauge("topology_epoch", "topology_epoch", "epoch (version number) of the node's topology"),
+    Gauge("partitions", "partitions", "number of partitions in the ring"),
+    Gauge("partitions_owned", "partitions_owned", "partitions that this node owns"),
+    Gauge("n", "copies", "replication factor (n)"),
+    Gauge("tables", "tables", "number of tables in the cluster"),
     Gauge(
-        "clock_offset", "clock_offset_seconds",
-        "how far this clock is ahead of the median of its peers", MICROSECONDS,
+        "in_flight",
+        "requests_in_flight",
+        "requests that this node is coordinating and has not yet responded to",
     ),
     Gauge(
-        "backup_ended", "backup_ended_seconds",
-        "when the last complete backup ended, in seconds since 1970; 0 if there was none",
+        "overlay_bytes",
+        "overlay_bytes",
+        "size of the write buffer: writes that are in the write-ahead log but not yet in the "
+        "storage engine",
+    ),
+    Gauge("hints", "hints", "hinted writes that this node holds for other nodes"),
+    Gauge(
+        "hint_bytes", "hint_bytes", "size of the hinted writes that this node holds for other nodes"
     ),
     Gauge(
-        "backup_due", "backup_due_seconds",
-        "when that is too old: after twice `--every`, or 8 days without it",
+        "deletes_noted",
+        "deletes_noted",
+        "tombstones and expired records that are queued for removal",
     ),
     Gauge(
-        "backup_incomplete_ended", "backup_incomplete_ended_seconds",
-        "when the last backup ended, if that backup is incomplete; otherwise 0",
+        "partitions_coming",
+        "partitions_coming",
+        "partitions that this node is receiving during rebalancing",
     ),
-    Gauge("incarnation", "incarnation", "number by which the node refutes that it is dead"),
-    Gauge("health", "local_health", "0 is well; the higher, the longer this node waits for others"),
-)  # fmt: skip
+    Gauge(
+        "partitions_filled",
+        "partitions_filled",
+        "partitions that this node has fully received during rebalancing but does not own yet",
+    ),
+    Gauge(
+        "partitions_kept",
+        "partitions_kept",
+        "partitions that this node no longer owns but keeps until the new owners have all data",
+    ),
+    Gauge(
+        "partitions_unlisted",
+        "partitions_unlisted",
+        "partitions that have more tombstones than fit in the removal queue",
+    ),
+    Gauge(
+        "partitions_not_ready",
+        "partitions_not_ready",
+        "partitions that this node stores but does not serve yet",
+    ),
+    Gauge(
+        "partitions_behind",
+        "partitions_behind",
+        "partitions in which this node is catching up and does not count toward read quorums",
+    ),
+    Gauge(
+        "partitions_led",
+        "partitions_led",
+        "partitions in which this node is the Raft leader for atomic and DynamoDB tables",
+    ),
+    Gauge(
+        "logs_behind",
+        "logs_behind",
+        "Raft groups in which this node cannot vote or cannot reach a majority",
+    ),
+    Gauge(
+        "leaves_stale", "leaves_stale", "Merkle tree leaves that must be recomputed, out of 65,536"
+    ),
+    Gauge(
+        "records_aside",
+        "records_aside",
+        "records of stale replicas that were set aside; see `kvorum aside list`",
+    ),
+    Gauge(
+        "clock_offset",
+        "clock_offset_seconds",
+        "how far the median of the other nodes' clocks is ahead of this node's clock",
+        MICROSECONDS,
+    ),
+    Gauge(
+        "backup_ended",
+        "backup_ended_seconds",
+        "Unix time at which the last complete backup ended; 0 if there was none",
+    ),
+    Gauge(
+        "backup_due",
+        "backup_due_seconds",
+        "Unix time at which the last complete backup becomes too old: after twice the "
+        "interval of `kvorum backup --every`, or after 8 days without that option",
+    ),
+    Gauge(
+        "backup_incomplete_ended",
+        "backup_incomplete_ended_seconds",
+        "Unix time at which the last backup ended, if that backup is incomplete; otherwise 0",
+    ),
+    Gauge(
+        "incarnation",
+        "incarnation",
+        "the node's SWIM incarnation number, which it raises to refute a suspicion that it is down",
+    ),
+    Gauge(
+        "health",
+        "local_health",
+        "local health score of the failure detector; 0 is healthy, and higher values make the"
+        " node wait longer before it suspects other nodes",
+    ),
+)
 
 PEER_GAUGES: Final = (
-    Gauge("connected", "peer_connected", "1 while the data connection to the peer stands"),
-    Gauge("silent", "peer_silent", "1 while answers of the peer are overdue"),
+    Gauge("connected", "peer_connected", "1 if this node is connected to the peer"),
+    Gauge("silent", "peer_silent", "1 if responses from the peer are overdue"),
     Gauge(
-        "latency_mean", "peer_latency_seconds", "mean time that the peer takes to answer",
+        "latency_mean",
+        "peer_latency_seconds",
+        "mean response time of the peer",
         MICROSECONDS,
     ),
     Gauge(
-        "clock_offset", "peer_clock_offset_seconds", "how far the peer's clock is ahead of ours",
+        "clock_offset",
+        "peer_clock_offset_seconds",
+        "how far the peer's clock is ahead of this node's clock",
         MICROSECONDS,
     ),
-    Gauge("queued_bytes", "peer_queued_bytes", "bytes that wait for the peer or its answer"),
-    Gauge("incarnation", "peer_incarnation", "the peer's incarnation"),
     Gauge(
-        "believed_for", "peer_believed_seconds", "time since the belief about the peer changed",
-        MICROSECONDS,
+        "queued_bytes",
+        "peer_queued_bytes",
+        "bytes that are queued for the peer or are waiting for its response",
     ),
-    Gauge("hints", "peer_hints", "hints kept here for the peer"),
-    Gauge("hint_bytes", "peer_hint_bytes", "their size"),
+    Gauge("incarnation", "peer_incarnation", "the peer's SWIM incarnation number"),
     Gauge(
-        "hints_waiting", "peer_hints_waiting_seconds", "age of the oldest",
+        "believed_for",
+        "peer_believed_seconds",
+        "time since the peer's state in the failure detector (alive, suspect, dead or left) "
+        "last changed",
         MICROSECONDS,
     ),
-)  # fmt: skip
+    Gauge("hints", "peer_hints", "hinted writes that this node holds for the peer"),
+    Gauge(
+        "hint_bytes",
+        "peer_hint_bytes",
+        "size of the hinted writes that this node holds for the peer",
+    ),
+    Gauge(
+        "hints_waiting",
+        "peer_hints_waiting_seconds",
+        "age of the oldest hinted write for the peer",
+        MICROSECONDS,
+    ),
+)
 
 # Half octaves are enough for a graph; the status has the fine buckets.
 EXPORTED_BOUNDS: Final = tuple(
@@ -233,67 +320,177 @@ def _disk_free(seen: Scrape) -> float | None:
 
 
 OWN: Final = (
-    Described("node_info", "gauge", ("member", "name", "cluster", "store", "engine", "version",
-              "build", "python"), "always 1", _info),
-    Described("request_duration_seconds", "histogram", ("operation", "table"),
-              "duration of successful requests, at the node that received them from the client; "
-              "without the read that precedes some writes if that node coordinates them",
-              _durations),
-    Described("requests_total", "counter", ("operation", "table", "outcome"),
-              "requests that clients sent to this node, including those that it forwarded; the "
-              "operation is get, put, delete or range; the outcome is ok, refused, unknown, "
-              "conflict (a condition did not hold) or denied (missing right or rate limit)",
-              _requests),
-    Described("loop_lag_seconds", "histogram", (),
-              "how late timers are: as long may a request wait until it is looked at",
-              lambda seen: [((), exported(seen.node.turns.lags))]),
-    Described("client_connections", "gauge", (),
-              "connections of clients, and of nodes that forward",
-              _one(lambda seen: seen.node.turns.accepted.client_count)),
-    Described("connections", "gauge", (), "connections opened to this node",
-              _one(lambda seen: len(seen.node.turns.accepted.open))),
-    Described("plain_connections", "gauge", (),
-              "connections without TLS to a node that has it",
-              _one(lambda seen: seen.node.security.plain_count if seen.node.security else 0)),
-    Described("certificate_ends_seconds", "gauge", (),
-              "when the node's certificate ends, in seconds since 1970; 0 without TLS",
-              _one(lambda seen: seen.node.security.ends if seen.node.security else 0)),
-    Described("background_share_ratio", "gauge", (),
-              "share of the node's time that background work may take now",
-              _one(lambda seen: seen.node.turns.node.background.share / WHOLE)),
-    Described("background_latency_seconds", "gauge", (),
-              "99th percentile that the share follows; absent with too few requests",
-              _one(_background_latency)),
-    Described("background_work_total", "counter", (), "units of background work done",
-              _one(lambda seen: seen.node.turns.node.background.spent)),
-    Described("log_entries_total", "counter", (), "entries written to the log",
-              _one(lambda seen: seen.node.opened.store.written_position)),
-    Described("log_durable_entries_total", "counter", (), "of these, on disk",
-              _one(lambda seen: seen.node.opened.store.durable_position)),
-    Described("engine_records", "gauge", (), "records in the engine, about",
-              _one(lambda seen: seen.engine and seen.engine.records)),
-    Described("engine_used_bytes", "gauge", (), "disk space that the engine takes",
-              _one(lambda seen: seen.engine and seen.engine.used_bytes)),
-    Described("members", "gauge", ("state",),
-              "members of this region that are staying, leaving or lost", _members),
-    Described("copies_missing", "gauge", (),
-              "partitions that this node does not yet have all of; goes to 0",
-              _one(_copies_missing)),
-    Described("reaping_blocked_partitions", "gauge", ("peer",),
-              "partitions whose tombstones stay until this member answers", _blocked),
-    Described("peer_equal_seconds", "gauge", ("peer",),
-              "how long all records shared with the peer have been equal; else absent", _equal),
-    Described("region_behind_seconds", "gauge", ("region",),
-              "replication lag: the other region has all writes that this node's region "
-              "acknowledged longer ago; +Inf if unknown", _far_behind),
-    Described("region_incoming_lag_seconds", "gauge", ("region",),
-              "replication lag from the other region to this node's region; +Inf if unknown",
-              _incoming_lag),
-    Described("region_kept_bytes", "gauge", ("region",),
-              "deletes that this node keeps until an absent region has them, about", _far_kept),
-    Described("disk_free_bytes", "gauge", (), "free space where the data directory is",
-              _one(_disk_free)),
-)  # fmt: skip
+    Described(
+        "node_info",
+        "gauge",
+        ("member", "name", "cluster", "store", "engine", "version", "build", "python"),
+        "always 1; the labels describe the node",
+        _info,
+    ),
+    Described(
+        "request_duration_seconds",
+        "histogram",
+        ("operation", "table"),
+        "duration of successful requests, at the node that received them from the client; "
+        "without the read that precedes some writes if that node coordinates them",
+        _durations,
+    ),
+    Described(
+        "requests_total",
+        "counter",
+        ("operation", "table", "outcome"),
+        "requests that clients sent to this node, including those that it forwarded; the "
+        "operation is get, put, delete or range; the outcome is ok, refused, unknown, "
+        "conflict (a condition did not hold) or denied (missing right or rate limit)",
+        _requests,
+    ),
+    Described(
+        "loop_lag_seconds",
+        "histogram",
+        (),
+        "event loop lag: how late timers fire, which is how long a request can wait before "
+        "the node starts to process it",
+        lambda seen: [((), exported(seen.node.turns.lags))],
+    ),
+    Described(
+        "client_connections",
+        "gauge",
+        (),
+        "open connections from clients and from nodes that forward requests",
+        _one(lambda seen: seen.node.turns.accepted.client_count),
+    ),
+    Described(
+        "connections",
+        "gauge",
+        (),
+        "all open inbound connections",
+        _one(lambda seen: len(seen.node.turns.accepted.open)),
+    ),
+    Described(
+        "plain_connections",
+        "gauge",
+        (),
+        "open connections without TLS, if the node was started with `--secure`",
+        _one(lambda seen: seen.node.security.plain_count if seen.node.security else 0),
+    ),
+    Described(
+        "certificate_ends_seconds",
+        "gauge",
+        (),
+        "Unix time at which the node's certificate expires; 0 without TLS",
+        _one(lambda seen: seen.node.security.ends if seen.node.security else 0),
+    ),
+    Described(
+        "background_share_ratio",
+        "gauge",
+        (),
+        "share of the node's time that background work may currently use",
+        _one(lambda seen: seen.node.turns.node.background.share / WHOLE),
+    ),
+    Described(
+        "background_latency_seconds",
+        "gauge",
+        (),
+        "99th percentile of client latency, which controls the share of background work; "
+        "absent if there are too few requests",
+        _one(_background_latency),
+    ),
+    Described(
+        "background_work_total",
+        "counter",
+        (),
+        "units of background work done",
+        _one(lambda seen: seen.node.turns.node.background.spent),
+    ),
+    Described(
+        "log_entries_total",
+        "counter",
+        (),
+        "entries written to the write-ahead log",
+        _one(lambda seen: seen.node.opened.store.written_position),
+    ),
+    Described(
+        "log_durable_entries_total",
+        "counter",
+        (),
+        "entries of the write-ahead log that are synced to disk",
+        _one(lambda seen: seen.node.opened.store.durable_position),
+    ),
+    Described(
+        "engine_records",
+        "gauge",
+        (),
+        "approximate number of records in the storage engine",
+        _one(lambda seen: seen.engine and seen.engine.records),
+    ),
+    Described(
+        "engine_used_bytes",
+        "gauge",
+        (),
+        "disk space that the storage engine uses",
+        _one(lambda seen: seen.engine and seen.engine.used_bytes),
+    ),
+    Described(
+        "members",
+        "gauge",
+        ("state",),
+        "nodes in this node's region, by state: staying (normal), leaving, or lost (being "
+        "force-removed)",
+        _members,
+    ),
+    Described(
+        "copies_missing",
+        "gauge",
+        (),
+        "partitions of which this node's replica is incomplete; falls to 0 as the node catches up",
+        _one(_copies_missing),
+    ),
+    Described(
+        "reaping_blocked_partitions",
+        "gauge",
+        ("peer",),
+        "partitions whose tombstones cannot be removed until the peer responds",
+        _blocked,
+    ),
+    Described(
+        "peer_equal_seconds",
+        "gauge",
+        ("peer",),
+        "how long anti-entropy has found all records shared with the peer to be equal; absent"
+        " if they differ or were not compared",
+        _equal,
+    ),
+    Described(
+        "region_behind_seconds",
+        "gauge",
+        ("region",),
+        "replication lag: the other region has all writes that this node's region "
+        "acknowledged longer ago; +Inf if unknown",
+        _far_behind,
+    ),
+    Described(
+        "region_incoming_lag_seconds",
+        "gauge",
+        ("region",),
+        "replication lag from the other region to this node's region; +Inf if unknown",
+        _incoming_lag,
+    ),
+    Described(
+        "region_kept_bytes",
+        "gauge",
+        ("region",),
+        "approximate size of the tombstones that this node keeps until the other region has "
+        "received them",
+        _far_kept,
+    ),
+    Described(
+        "disk_free_bytes",
+        "gauge",
+        (),
+        "free space on the file system of the data directory",
+        _one(_disk_free),
+    ),
+)
 
 
 DYNAMODB: Final = (

@@ -38,8 +38,13 @@ FOREIGN_SITES: Final = (b"cross-site", b"same-site")  # another port of this hos
 HEALTH: Final = "/health"  # open to everybody: whoever restarts nodes has no login
 # What shows or changes the data of a table, which the right to monitor does not cover.
 KEYED: Final = (
-    "/api/key", "/api/explain", "/api/keys", "/api/records", "/api/delete", "/api/elements",
-)  # fmt: skip
+    "/api/key",
+    "/api/explain",
+    "/api/keys",
+    "/api/records",
+    "/api/delete",
+    "/api/elements",
+)
 
 
 def refuse_other_sites(method: str, path: str, headers: Headers) -> None:
@@ -48,11 +53,15 @@ def refuse_other_sites(method: str, path: str, headers: Headers) -> None:
     origin = headers.get(b"origin", b"")
     if origin and origin.lower() not in (b"http://" + host, b"https://" + host):
         shown = origin[:100].decode("ascii", "backslashreplace")
-        raise HttpProblem("forbidden", f"pages of {shown} may not use this port")
+        raise HttpProblem(
+            "forbidden", f"web pages from {shown} are not allowed to use the admin port"
+        )
     if headers.get(b"sec-fetch-site") in FOREIGN_SITES and not (
         method == "GET" and path == "/" and headers.get(b"sec-fetch-mode") == b"navigate"
     ):
-        raise HttpProblem("forbidden", "pages of other sites may not use this port")
+        raise HttpProblem(
+            "forbidden", "web pages from other sites are not allowed to use the admin port"
+        )
 
 
 def known_names(names: Iterable[str]) -> frozenset[str]:

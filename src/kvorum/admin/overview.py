@@ -221,7 +221,11 @@ def _node(
 
 def _shortened(problems: list[str]) -> list[str]:
     rest = len(problems) - PROBLEMS_SHOWN
-    return problems if rest <= 0 else [*problems[:PROBLEMS_SHOWN], f"and {rest} more like these"]
+    return (
+        problems
+        if rest <= 0
+        else [*problems[:PROBLEMS_SHOWN], f"and {rest} more; run `kvorum status` to see all"]
+    )
 
 
 class ShownEvent(msgspec.Struct, forbid_unknown_fields=True):

@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from kvorum.admin.json_views import counted
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
@@ -164,22 +165,26 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
 
 def moves_text(moves: Moves) -> str:
     """Return a line that tells of the moves; empty if nothing moves and nothing is missing."""
-    who = [f"{name} joins" for name in moves.joining] + [f"{name} leaves" for name in moves.leaving]
-    parts = [", ".join(who)] if who else []
+    changes = [f"{name} is joining" for name in moves.joining]
+    changes += [f"{name} is leaving" for name in moves.leaving]
+    parts = [", ".join(changes)] if changes else []
     if moves.awaited:
         parts.append(
-            f"nobody can leave without an answer of {', '.join(moves.awaited)}, or too few nodes "
-            "would have copies: start them, or give them up with kvorum remove NAME --lost"
+            f"no node can leave while these nodes are unreachable: {', '.join(moves.awaited)}. "
+            "Start them, or if they are permanently lost, run `kvorum remove NAME --lost`"
         )
     if moves.coming:
         parts.append(
-            f"{moves.filled:,} of {moves.coming:,} copies have moved, {about_text(moves.seconds)} "
-            "left"
+            f"{moves.filled:,} of {counted(moves.coming, 'partition replica')} transferred, "
+            f"{about_text(moves.seconds)} left"
         )
     if moves.kept:
-        parts.append(f"former owners keep {moves.kept:,} copies until the present ones have all")
+        parts.append(
+            "verifying that the new owners have all data "
+            f"({counted(moves.kept, 'partition replica')} left)"
+        )
     if moves.missing:
-        parts.append(f"{moves.missing:,} copies are missing")
+        parts.append(f"{counted(moves.missing, 'partition replica')} unreachable or catching up")
     return "; ".join(parts)
 
 

@@ -4,7 +4,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.admin.json_views import duration_text
+from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import about_text, lacking, seconds_to_move
 from kvorum.admin.replication_lag import lag_into, last_lag_into
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -45,7 +45,9 @@ def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
     if not any(given_up.values()):
         return found
     return [
-        msgspec.structs.replace(one, unheard=(), text=given_up[one.name] or "goes on without it")
+        msgspec.structs.replace(
+            one, unheard=(), text=given_up[one.name] or "continues without the lost region"
+        )
         for one in found
     ]
 
@@ -104,11 +106,12 @@ def _text(
     topology: Topology, statuses: Statuses, there: dict[int, StatusAnswer], whole: int
 ) -> str:
     if not there:
-        return "does not answer"
+        return "unreachable"
     if whole == topology.ring_size:
         return ""
     to_come = {member: lacking(answer) for member, answer in there.items()}
-    return f"{about_text(seconds_to_move(to_come, statuses))} to go; others help with reads"
+    remaining = about_text(seconds_to_move(to_come, statuses))
+    return f"catching up, {remaining} left; other regions serve some reads"
 
 
 def _behind_text(behind: int) -> str:
@@ -140,10 +143,14 @@ def cut_text(regions: list[Region]) -> str:
         for other in region.unheard
         if other not in silent
     )
-    told = [f"{one} and {other} do not hear each other" for one, other in pairs]
-    if len(silent) < len(regions):  # Else nothing is known of any.
-        told += [f"{region} does not answer" for region in silent]
-    return f"{', '.join(told)}; {'all' if pairs else 'others'} go on by themselves" if told else ""
+    messages = [
+        f"regions {first} and {second} cannot reach each other, so replication between them is "
+        "paused"
+        for first, second in pairs
+    ]
+    if len(silent) < len(regions):  # If no node responds at all, the fault may be the client's.
+        messages += [f"region {region} is unreachable" for region in silent]
+    return "; ".join(messages)
 
 
 def kept_text(statuses: Statuses) -> str:
@@ -158,8 +165,9 @@ def kept_text(statuses: Statuses) -> str:
         return ""
     days, node, region = min(lasting, key=lambda each: each[0])
     return (
-        f"deletes kept for {region.name}: {region.kept_bytes / 1e9:.1f} GB; at this rate the disk "
-        f"of {node} is full in {days:,.0f} days"
+        f"node {node} keeps {region.kept_bytes / 1e9:.1f} GB of tombstones until region "
+        f"{region.name} has caught up; at this rate, its disk will be full in "
+        f"{counted(round(days), 'day')}"
     )
 
 

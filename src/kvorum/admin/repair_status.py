@@ -17,27 +17,50 @@ ROWS_MAX: Final = 100  # of hints, and of pairs that differ: a hundred nodes hav
 # Counters of the work, by its kind. A test sees to it that a new one stands here or below.
 WORK: Final[dict[str, tuple[str, ...]]] = {
     "hints": (
-        "hints_sent", "hint_refusals_met", "hints_taken", "hints_refused", "hints_shed",
-        "hints_damaged", "fallback_puts", "fallback_reads",
+        "hints_sent",
+        "hint_refusals_met",
+        "hints_taken",
+        "hints_refused",
+        "hints_shed",
+        "hints_damaged",
+        "fallback_puts",
+        "fallback_reads",
     ),
     "handoff": ("hints_offered", "hints_put_off", "hints_handed"),
     "repair": ("read_repairs", "own_repairs", "resent_puts", "quarantined"),
     "exchange": (
-        "exchange_rounds", "exchange_equal", "exchange_narrowed", "exchange_leaves",
-        "exchange_sent", "exchange_bytes", "exchange_received", "caught_up", "records_scanned",
+        "exchange_rounds",
+        "exchange_equal",
+        "exchange_narrowed",
+        "exchange_leaves",
+        "exchange_sent",
+        "exchange_bytes",
+        "exchange_received",
+        "caught_up",
+        "records_scanned",
         "leaves_mended",
     ),
     "reaping": (
-        "reap_rounds", "reap_rounds_void", "reaped_records", "retired_actors",
-        "stale_generations", "partitions_set_aside", "partitions_left", "records_set_aside",
+        "reap_rounds",
+        "reap_rounds_void",
+        "reaped_records",
+        "retired_actors",
+        "stale_generations",
+        "partitions_set_aside",
+        "partitions_left",
+        "records_set_aside",
         "dropped_records",
     ),
-}  # fmt: skip
+}
 # Fields of the status that say what a node itself has yet to do.
 TO_DO: Final = (
-    "partitions_behind", "partitions_not_ready", "leaves_stale", "records_aside", "deletes_noted",
+    "partitions_behind",
+    "partitions_not_ready",
+    "leaves_stale",
+    "records_aside",
+    "deletes_noted",
     "partitions_unlisted",
-)  # fmt: skip
+)
 
 
 class Owed(

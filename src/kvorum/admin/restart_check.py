@@ -16,7 +16,7 @@ from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import lacking, moves_of
 from kvorum.admin.region_status import CONNECTS_WITHIN
 from kvorum.admin.replication_lag import lag_into, nodes_without_lag_measurement
-from kvorum.admin.status import error_text
+from kvorum.admin.status import error_text, raft_problem_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
@@ -76,8 +76,7 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if incomplete := lacking(status):
         yield f"is catching up in {counted(incomplete, 'partition')}"
     if status.logs_behind:
-        groups = counted(status.logs_behind, "Raft group")
-        yield f"cannot vote or cannot reach a majority in {groups} of atomic and DynamoDB tables"
+        yield raft_problem_text(status)
     if status.leaves_stale:
         yield "is rebuilding its Merkle trees, which other nodes need in order to catch up"
 

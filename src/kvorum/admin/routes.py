@@ -111,77 +111,181 @@ def _after(meaning: str) -> Document:
     return query("after", {"type": "integer", "minimum": 0, "maximum": NUMBER_MAX}, meaning)
 
 
-_key = query("key", schema_of(Key), "the partition key") | {"required": True}
-_table = query("table", schema_of(TableName), "``default`` if none is named")
-_encoding = query("encoding", schema_of(Encoding), "how the keys are written")
-_ONE_KEY: Final = (_key, _table, query("sort_key", schema_of(str), "if the key has one"), _encoding)
+_key = query("key", schema_of(Key), "The partition key.") | {"required": True}
+_table = query(
+    "table", schema_of(TableName), "The table. If omitted, the table ``default`` is used."
+)
+_encoding = query("encoding", schema_of(Encoding), "The encoding of the keys in this request.")
+_ONE_KEY: Final = (
+    _key,
+    _table,
+    query("sort_key", schema_of(str), "The sort key, if the record has one."),
+    _encoding,
+)
 _KEYS: Final = (
     _table,
     _encoding,
-    query("prefix", schema_of(str), "only keys that begin so"),
-    query("after", schema_of(str), "where an earlier answer says that the next one begins"),
+    query("prefix", schema_of(str), "Return only keys with this prefix."),
+    query("after", schema_of(str), "The cursor from the previous page."),
 )
 _RECORDS: Final = (
-    _key, _table, _encoding, query("start", schema_of(str), "the first sort key"),
-    query("end", schema_of(str), "the end of the sort keys, excluded"),
-    query("reverse", {"type": "integer", "minimum": 0, "maximum": 1}, "begin at the end"),
-    query("limit", {"type": "integer", "minimum": 1, "maximum": RECORDS_MAX}, "at most"),
-)  # fmt: skip
+    _key,
+    _table,
+    _encoding,
+    query("start", schema_of(str), "The first sort key of the range."),
+    query("end", schema_of(str), "The end of the range, which is excluded."),
+    query(
+        "reverse",
+        {"type": "integer", "minimum": 0, "maximum": 1},
+        "1 returns the records in descending order.",
+    ),
+    query(
+        "limit",
+        {"type": "integer", "minimum": 1, "maximum": RECORDS_MAX},
+        "The maximum number of records.",
+    ),
+)
 
 ROUTES: Final[dict[str, dict[str, Operation]]] = {
     **{path: {"GET": _page(*page)} for path, page in PAGES.items()},
-    "/health": {"GET": Operation("health", "Live and ready", Health, Api.health)},
-    "/health/live": {"GET": Operation("live", "The loop turns", Live, Api.live)},
-    "/health/ready": {"GET": Operation("ready", "It takes requests", Ready, Api.ready)},
-    "/metrics": {"GET": Operation(
-        "metrics", "For Prometheus", str, Api.metrics,
-        media_types=("text/plain", "application/openmetrics-text"),
-    )},
-    "/openapi.json": {"GET": Operation("openapi", "This document", dict, _openapi)},
-    "/api/about": {"GET": Operation("about", "What the node is", About, Api.about)},
-    "/api/topology": {"GET": Operation("topology", "Members and owners", Ring, Api.topology)},
-    "/api/events": {"GET": Operation(
-        "events", "What the node has told its log lately", list[ShownEvent], Api.events,
-        [_after("only events of higher numbers")],
-    )},
-    "/api/status": {"GET": Operation(
-        "status", "All that the nodes say of themselves", Status, Api.status, (), _CLUSTER,
-    )},
-    "/api/overview": {"GET": Operation(
-        "overview", "How each node is, in short", Overview, Api.overview, (), _CLUSTER,
-    )},
-    "/api/history": {"GET": Operation(
-        "history", "What the nodes have done in each interval of the last hour", History,
-        Api.history, [_after("only intervals that begin later, in us")], _CLUSTER,
-    )},
-    "/api/repairs": {"GET": Operation(
-        "repairs", "What waits to be repaired, and what is done about it", Repairs, Api.repairs,
-        (), _CLUSTER,
-    )},
-    "/api/tables": {"GET": Operation(
-        "tables", "All tables", list[Table], Api.tables, (), _CLUSTER,
-    )},
-    "/api/keys": {"GET": Operation("keys", "Keys", Keys, show_keys, _KEYS, _KEY)},
-    "/api/records": {"GET": Operation(
-        "records", "Records", Records, show_records, _RECORDS, _KEY,
-    )},
-    "/api/delete": {"POST": Operation(
-        "delete", "Delete what was read", Stored, delete, (), _WRITE, DeleteWish,
-    )},
-    "/api/elements": {"POST": Operation(
-        "change", "Change the elements of a map, set or counter", Stored, change, (), _WRITE,
-        ChangeWish,
-    )},
-    "/api/key": {
-        "GET": Operation("key", "Values", Found, Api.key, _ONE_KEY, _KEY),
+    "/health": {"GET": Operation("health", "Check liveness and readiness", Health, Api.health)},
+    "/health/live": {"GET": Operation("live", "Check that the node is alive", Live, Api.live)},
+    "/health/ready": {
+        "GET": Operation("ready", "Check that the node can serve requests", Ready, Api.ready)
+    },
+    "/metrics": {
+        "GET": Operation(
+            "metrics",
+            "Get the node's metrics for Prometheus",
+            str,
+            Api.metrics,
+            media_types=("text/plain", "application/openmetrics-text"),
+        )
+    },
+    "/openapi.json": {"GET": Operation("openapi", "Get this OpenAPI document", dict, _openapi)},
+    "/api/about": {"GET": Operation("about", "Get the node's name and version", About, Api.about)},
+    "/api/topology": {
+        "GET": Operation(
+            "topology", "Get the members and the owners of each partition", Ring, Api.topology
+        )
+    },
+    "/api/events": {
+        "GET": Operation(
+            "events",
+            "List the node's recent log events",
+            list[ShownEvent],
+            Api.events,
+            [_after("Return only events with a higher number than this.")],
+        )
+    },
+    "/api/status": {
+        "GET": Operation(
+            "status",
+            "Get the full status of all nodes",
+            Status,
+            Api.status,
+            (),
+            _CLUSTER,
+        )
+    },
+    "/api/overview": {
+        "GET": Operation(
+            "overview",
+            "Get a summary of the state of all nodes",
+            Overview,
+            Api.overview,
+            (),
+            _CLUSTER,
+        )
+    },
+    "/api/history": {
+        "GET": Operation(
+            "history",
+            "Get request counts and latencies for the last hour",
+            History,
+            Api.history,
+            [_after("Return only intervals that begin after this Unix time in microseconds.")],
+            _CLUSTER,
+        )
+    },
+    "/api/repairs": {
+        "GET": Operation(
+            "repairs",
+            "Get pending repairs and repair counters",
+            Repairs,
+            Api.repairs,
+            (),
+            _CLUSTER,
+        )
+    },
+    "/api/tables": {
+        "GET": Operation(
+            "tables",
+            "List the tables",
+            list[Table],
+            Api.tables,
+            (),
+            _CLUSTER,
+        )
+    },
+    "/api/keys": {
+        "GET": Operation("keys", "List the keys of a table", Keys, show_keys, _KEYS, _KEY)
+    },
+    "/api/records": {
+        "GET": Operation(
+            "records",
+            "List the records of a partition key",
+            Records,
+            show_records,
+            _RECORDS,
+            _KEY,
+        )
+    },
+    "/api/delete": {
         "POST": Operation(
-            "put_key", "Write over what was read", Stored, Api.put_key, (), _WRITE, PutWish,
+            "delete",
+            "Delete the versions that a context covers",
+            Stored,
+            delete,
+            (),
+            _WRITE,
+            DeleteWish,
+        )
+    },
+    "/api/elements": {
+        "POST": Operation(
+            "change",
+            "Change the elements of a map, set or counter",
+            Stored,
+            change,
+            (),
+            _WRITE,
+            ChangeWish,
+        )
+    },
+    "/api/key": {
+        "GET": Operation("key", "Read a key", Found, Api.key, _ONE_KEY, _KEY),
+        "POST": Operation(
+            "put_key",
+            "Write a value, replacing the versions that a context covers",
+            Stored,
+            Api.put_key,
+            (),
+            _WRITE,
+            PutWish,
         ),
     },
-    "/api/explain": {"GET": Operation(
-        "explain", "What each owner holds of a key", Explained, Api.explain, _ONE_KEY, _KEY,
-    )},
-}  # fmt: skip
+    "/api/explain": {
+        "GET": Operation(
+            "explain",
+            "Compare the replicas of a key",
+            Explained,
+            Api.explain,
+            _ONE_KEY,
+            _KEY,
+        )
+    },
+}
 
 
 def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
@@ -190,12 +294,12 @@ def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
         return {}  # Whoever asks for health, metrics or a page may add some.
     found = parse_query(query, tuple(each["name"] for each in operation.parameters))
     if _key in operation.parameters and "key" not in found:
-        text = "the query must name a key: ?table=default&key=alice"
+        text = "the query must include a key, for example ?table=default&key=alice"
         raise HttpProblem("bad_query", text)
     try:
         return {name: text.decode() for name, text in found.items()}
     except UnicodeDecodeError:
-        text = "the query is not UTF-8; give a key of bytes with encoding=hex"
+        text = "the query is not valid UTF-8; use encoding=hex for binary keys"
         raise HttpProblem("bad_query", text) from None
 
 
@@ -210,14 +314,17 @@ def openapi(software: str) -> Document:
     }
     for path in ("/health", "/health/ready"):
         answers = paths[path]["get"]["responses"]
-        answers["503"] = answers["200"] | {"description": "not ready; ``reason`` says why"}
+        answers["503"] = answers["200"] | {
+            "description": "The node is not ready. ``reason`` says why."
+        }
     return {
         "openapi": "3.1.0",
         "info": {
             "title": "kvorum administration",
             "version": software.removeprefix("kvorum ").partition(" (")[0],
-            "description": "What a node and its cluster are doing, for people's tools. The data is "
-            "served on another port.",
+            "description": "Health checks, metrics and cluster status for operators and "
+            "their tools. "
+            "Applications use the HTTP API, which has its own port.",
         },
         "paths": paths,
         "components": {"schemas": _schemas()},
@@ -225,7 +332,7 @@ def openapi(software: str) -> Document:
 
 
 def _described(one: Operation) -> Document:
-    told = problem(Problem, "a problem, with a code that stays as it is")
+    told = problem(Problem, "An error. Its code is stable across releases.")
     answers = {"200": answer(one.shows, *one.media_types)}
     answers |= {str(status): told for status in sorted((*_ANYWHERE, *one.errors))}
     wanted = None if one.takes is None else body_of(one.takes)

@@ -101,17 +101,17 @@ def json_response(document: Any, status: int = 200) -> Answer:
 def body_of(headers: Headers, body: bytes, kind: type[T]) -> T:
     """Return what a request's body says. Raises ``BadRequest``."""
     if not may_be_json(headers):
-        raise BadRequest(f"the body must be {JSON}")
+        raise BadRequest(f"the request body must have the content type {JSON}")
     try:
         return msgspec.json.decode(as_utf8(body), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise BadRequest(f"the body is not what was expected: {error}") from None
+        raise BadRequest(f"invalid request body: {error}") from None
 
 
 def decoded(text: str, encoding: str, name: str) -> bytes:
     """Return the bytes that a text stands for, in JSON or in a query."""
     if encoding not in ENCODINGS:
-        raise BadRequest(f"an encoding is one of {', '.join(ENCODINGS)}, not {encoding!r}")
+        raise BadRequest(f"the encoding must be one of {', '.join(ENCODINGS)}, not {encoding!r}")
     try:
         if encoding == "hex":
             return bytes.fromhex(text)
@@ -119,7 +119,7 @@ def decoded(text: str, encoding: str, name: str) -> bytes:
             return base64.b64decode(text.encode(), validate=True)
         return text.encode()
     except (ValueError, binascii.Error):
-        raise BadRequest(f"{name} is not {encoding}") from None
+        raise BadRequest(f"{name} is not valid {encoding}") from None
 
 
 def problem_of(error: KvorumError) -> HttpProblem:

@@ -129,12 +129,12 @@ class AdminPort(HttpServer):
     def _answer_other(self, connection: HttpConnection, method: str, path: str) -> Exchange:
         """Answer OPTIONS, and refuse what no route is for."""
         if path != "*" and path not in ROUTES:
-            raise HttpProblem("not_found", "there is nothing under this path")
+            raise HttpProblem("not_found", "the admin port has no such path")
         known = ["GET", "POST"] if path == "*" else [*ROUTES[path]]
         if "GET" in known:
             known.append("HEAD")
         if method != "OPTIONS":
-            text = "this path does not take that method"
+            text = "this path does not support that HTTP method"
             raise HttpProblem("method_not_allowed", text, ", ".join(known))
         allowed = ", ".join(sorted([*known, "OPTIONS"]))
         return Fixed(connection, self._sealed(Answer(204, b"Allow: %b\r\n" % allowed.encode())))
@@ -152,7 +152,7 @@ class AdminPort(HttpServer):
             structlog.get_logger("kvorum").error(
                 "admin_failed", operation=operation.name, error=repr(error), exc_info=error
             )
-            text = "this is a fault in kvorum; the node's log says more"
+            text = "internal error in kvorum; see the event admin_failed in the node's log"
             return self.answer_problem(HttpProblem("failed", text))
 
     def _sealed(self, answer: Answer) -> Answer:

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from kvorum.admin.json_views import duration_text
+from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import Moves, lacking, moves_of, unheard_regions
 from kvorum.admin.region_status import CONNECTS_WITHIN, Region, beyond_cuts, regions_of
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -69,73 +69,97 @@ def error_text(error: KvorumError) -> str:
 
 
 def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -> list[str]:
-    """Return what is wrong with a node, a sentence each.
+    """Return a message for each fault of a node, to be shown after the node's name.
 
-    What it cannot do because members in ``absent`` do not answer is not its fault.
+    Faults that only concern the members in ``absent`` are left out, because they are reported for
+    those members.
     """
     if isinstance(answer, KvorumError):
-        return [str(answer)]
+        return [error_text(answer)]
     peers = [peer for peer in answer.peers if peer.name not in absent]
-    found = []
+    faults = []
     if not answer.writable:
-        found.append(f"takes no writes: {answer.unwritable_reason}")
+        faults.append(f"refuses writes: {answer.unwritable_reason}")
     if answer.uptime >= CONNECTS_WITHIN:
-        found += [f"is not connected to {peer.name}" for peer in peers if not peer.connected]
-    found += [
-        f"gets no answers from {peer.name}" for peer in peers if peer.connected and peer.silent
+        faults += [f"is not connected to node {peer.name}" for peer in peers if not peer.connected]
+    faults += [
+        f"is connected to node {peer.name}, but responses from that node are overdue"
+        for peer in peers
+        if peer.connected and peer.silent
     ]
-    found += [
-        f"keeps the deletes of {partitions} partitions until {name} has answered"
+    faults += [
+        f"has postponed removing tombstones in {counted(partitions, 'partition')}, because node "
+        f"{name} missed the last attempt; requests are not affected"
         for name, partitions in answer.reaping_blocked.items()
         if name not in absent
     ]
     if answer.records_aside:
-        found.append(f"has set {answer.records_aside} records aside: see kvorum aside list")
-    found += [
-        f"believes {peer.name} {peer.belief}, for {duration_text(peer.believed_for)}"
-        for peer in peers
-        if peer.belief not in ("", "alive")
-    ]
-    found += [
-        f"keeps {peer.hints} hints for {peer.name}, the oldest for "
-        + duration_text(peer.hints_waiting)
+        faults.append(
+            f"has set aside {counted(answer.records_aside, 'stale record')} that it will not "
+            "serve; see `kvorum aside list`"
+        )
+    faults += [_belief_text(peer) for peer in peers if peer.belief not in ("", "alive")]
+    faults += [
+        f"has been unable to deliver hinted writes to node {peer.name} for "
+        f"{duration_text(peer.hints_waiting)} ({peer.hints:,} waiting)"
         for peer in peers
         if peer.hints_waiting >= HINTS_OVERDUE
     ]
-    if answer.counters.get("quarantined"):
-        found.append(f"has found {answer.counters['quarantined']} damaged records")
-    return found
+    if corrupt := answer.counters.get("quarantined"):
+        faults.append(
+            f"has found {counted(corrupt, 'corrupt record')} since it started; check its disk"
+        )
+    return faults
+
+
+def _belief_text(peer: PeerStatus) -> str:
+    """Describe a peer that the failure detector does not consider alive."""
+    duration = duration_text(peer.believed_for)
+    if peer.belief == "left":
+        return f"reports that node {peer.name} was shut down {duration} ago"
+    if peer.belief == "suspect":
+        return f"has suspected for {duration} that node {peer.name} is down"
+    return f"has considered node {peer.name} down for {duration}"
 
 
 def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -> list[str]:
-    """Return what a person should know of a node: its faults, and what it is busy with."""
-    found = faults_of(answer, absent)
+    """Return a node's faults, followed by the recovery and rebalancing work that it has left."""
+    problems = faults_of(answer, absent)
     if isinstance(answer, KvorumError):
-        return found
+        return problems
     if answer.partitions_not_ready:
-        found.append(f"serves nothing yet of {answer.partitions_not_ready} partitions it holds")
-    if behind := lacking(answer):
-        found.append(f"has yet to catch up in {behind} partitions: it does not count for r")
+        problems.append(
+            f"does not serve {answer.partitions_not_ready:,} of its partitions yet, because it "
+            "is still checking them against the other replicas"
+        )
+    if incomplete := lacking(answer):
+        problems.append(
+            f"is catching up in {counted(incomplete, 'partition')}, and does not count toward "
+            "their read quorums until it is done"
+        )
     if answer.partitions_coming:
-        found.append(
-            f"gets {answer.partitions_coming} more partitions, and has "
-            f"{answer.partitions_filled} of them"
+        problems.append(
+            f"is receiving partitions: {answer.partitions_filled:,} of "
+            f"{answer.partitions_coming:,} are complete"
         )
     if answer.partitions_kept:
-        found.append(f"gives {answer.partitions_kept} partitions to their new owners")
-    if answer.logs_behind:
-        found.append(
-            f"has no vote or no majority for the atomic tables of {answer.logs_behind} partitions"
+        problems.append(
+            f"is handing over {counted(answer.partitions_kept, 'partition')} to new owners"
         )
+    if answer.logs_behind:
+        problems.append(raft_problem_text(answer))
     if answer.leaves_stale:
-        counted = 100 - 100 * answer.leaves_stale // LEAVES
-        found.append(f"counts its records anew: {counted} % done")
-    return found
+        percent = 100 - 100 * answer.leaves_stale // LEAVES
+        problems.append(f"is rebuilding its Merkle trees for anti-entropy: {percent}% done")
+    return problems
 
 
-NodeState = Literal[
-    "no answer", "takes no writes", "has trouble", "joins", "catches up", "up"
-]  # fmt: skip
+def raft_problem_text(answer: StatusAnswer) -> str:
+    groups = counted(answer.logs_behind, "Raft group")
+    return f"cannot vote or cannot reach a majority in {groups} of atomic and DynamoDB tables"
+
+
+NodeState = Literal["no answer", "takes no writes", "has trouble", "joins", "catches up", "up"]
 
 
 def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
@@ -228,9 +252,12 @@ Peer: Any = _object_of(PeerStatus, "Peer")
 Operation: Any = _object_of(OperationStatus, "Operation")
 FarRegion: Any = _object_of(RegionStatus, "FarRegion")
 _SHOWN: Final = {
-    "cluster_id": str, "store_id": str, "peers": list[Peer], "operations": list[Operation],
+    "cluster_id": str,
+    "store_id": str,
+    "peers": list[Peer],
+    "operations": list[Operation],
     "regions": list[FarRegion],
-}  # fmt: skip
+}
 # Any: what a node says of itself is in the message.
 SpeakingNode: Any = msgspec.defstruct(
     "SpeakingNode",

@@ -83,7 +83,7 @@ def test_members_have_their_figures_and_only_a_killed_node_looks_ill() -> None:
         assert took < SHOWN_WITHIN_SECONDS
         verdict = (
             "1 node does not answer: c. Every partition has at least 2 of 3 owners up. "
-            "Reads and writes go on. If one more node fails, nothing can be read or written."
+            "All tables remain available. If one more node fails, nothing can be read or written."
         )
         browser.wait_until(lambda: browser.text("#verdict") == verdict, "the verdict is another")
         others = {"a": "up", "b": "up"}
@@ -123,7 +123,7 @@ def test_a_dead_node_comes_back_by_the_command_shown_and_too_few_nodes_are_not_w
         with cluster.connect("a") as client:
             client.change_member("c", "lose")
         browser.get(f"http://shop.1:key@{admin}/")  # A login in the address does no harm.
-        few = "Each record has 2 copies, not 3: if one more node fails, nothing can be read"
+        few = "Each record has only 2 replicas instead of 3. If one more node fails, nothing can be read"
         browser.wait_until(lambda: browser.text("#verdict").startswith(few), "all is well")
         assert "Add a node" in browser.text("#to-do")
         assert browser.text("#to-do code") == "kvorum up --scale 3"

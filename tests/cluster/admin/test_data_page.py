@@ -109,7 +109,7 @@ def test_siblings_of_two_clients_are_merged_and_nothing_is_written_unasked(
         assert {each.text for each in browser.find_all(".siblings pre")} == {"book", "pen"}
         press(browser, "Each node")
         browser.wait_until(lambda: browser.find_all("#records table"), "no copies are shown")
-        assert "every owner is current" in browser.text("#records")
+        assert "all owners are up to date" in browser.text("#records")
         assert browser.text("#records table").count("in memory only") == 3
 
         open_editor(browser, "Merge")

@@ -45,7 +45,7 @@ def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_pa
             before = [{"old"}] * len(KEYS)
             wait_until(lambda: tags(us) == before, "the writes have not crossed")
             code, said = types("up", "--cut", "us")
-            assert (code, said.startswith("eu and us do not hear each other")) == (0, True)
+            assert (code, said.startswith("regions eu and us cannot reach each other")) == (0, True)
             for number, key in enumerate(KEYS):
                 eu.sets("tags")[key].add("eu")
                 us.sets("tags")[key].add("us")

@@ -43,4 +43,4 @@ def test_values_are_called_by_what_their_table_does(
     record: str, resolution: Resolution, what: str
 ) -> None:
     told = verdict([], RECORDS[record], resolution)
-    assert told == f"all copies together: {what}; every owner is current"
+    assert told == f"merged from all replicas: {what}; all owners are up to date"

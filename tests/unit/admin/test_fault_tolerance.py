@@ -33,21 +33,24 @@ NOTHING = "nothing can be read or written"
     ("nodes", "n", "down", "tables", "text"),
     [
         (3, 3, 0, [PLAIN, ATOMIC], ""),
-        (3, 3, 1, [PLAIN], f"Reads and writes go on. If one more node fails, {NOTHING}."),
+        (3, 3, 1, [PLAIN], f"All tables remain available. If one more node fails, {NOTHING}."),
         (3, 3, 2, [PLAIN], "Nothing can be read or written."),
-        (3, 3, 2, [PLAIN, LOOSE], "Requests for default are refused."),
+        (3, 3, 2, [PLAIN, LOOSE], "Requests for table default are refused."),
         (2, 3, 0, [PLAIN],
-         f"Each record has 2 copies, not 3: if one more node fails, {NOTHING}. Add a node."),
-        (2, 3, 0, [LOOSE], "Each record has 2 copies, not 3. Add a node."),
+         f"Each record has only 2 replicas instead of 3. If one more node fails, {NOTHING}. "
+         "Add a node."),
+        (2, 3, 0, [LOOSE], "Each record has only 2 replicas instead of 3. Add a node."),
         (1, 3, 0, [LOOSE],
-         f"Each record has 1 copy, not 3: if the node fails, {NOTHING}. Add 2 nodes."),
+         f"Each record has only 1 replica instead of 3. If the node fails, {NOTHING}. Add 2 "
+         "nodes."),
         (1, 1, 0, [PLAIN], f"If the node fails, {NOTHING}."),
         (2, 2, 0, [PLAIN], f"If one node fails, {NOTHING}."),
-        (3, 2, 0, [PLAIN, ATOMIC], "If one node fails, some requests for seats are refused."),
+        (3, 2, 0, [PLAIN, ATOMIC], "If one node fails, some requests for table seats are refused."),
         (4, 4, 1, [PLAIN, ATOMIC],
-         "Reads and writes go on. If one more node fails, requests for seats are refused."),
-        (4, 3, 1, [PLAIN], "Reads and writes go on."),
-        (3, 3, 0, [PLAIN, STRICT], "If one node fails, requests for orders are refused."),
+         "All tables remain available. If one more node fails, requests for table seats are "
+         "refused."),
+        (4, 3, 1, [PLAIN], "All tables remain available."),
+        (3, 3, 0, [PLAIN, STRICT], "If one node fails, requests for table orders are refused."),
     ],
 )  # fmt: skip
 def test_what_one_more_failure_stops_is_told(
@@ -64,7 +67,7 @@ def test_the_copies_of_a_node_that_is_given_up_do_not_count() -> None:
     members = (*others, msgspec.structs.replace(lost, state="lost"))
     topology = msgspec.structs.replace(topology, members=members)
     text = margin_of(topology, [PLAIN], [member.id for member in others]).text
-    assert "Each record has 2 copies, not 3" in text
+    assert "Each record has only 2 replicas instead of 3" in text
 
 
 def test_fewer_zones_than_copies_are_told_where_it_matters() -> None:
@@ -72,12 +75,15 @@ def test_fewer_zones_than_copies_are_told_where_it_matters() -> None:
     up = range(7)
     assert margin_of(topology, [PLAIN], up).text == ""
     assert margin_of(topology, [PLAIN, ATOMIC], up).text == (
-        "There are 2 zones for 3 copies: if north fails, some requests for seats are refused."
+        "The 3 replicas are spread over only 2 zones. If zone north fails, some requests "
+        "for table seats are refused."
     )
     assert margin_of(some_topology(6, zones=("a", "b", "c")), [PLAIN, ATOMIC], up).text == ""
 
 
 def test_who_gives_a_node_up_hears_before_what_stays() -> None:
     told = margin_without(some_topology(3), [PLAIN], "c").text
-    assert told.startswith("Each record has 2 copies, not 3: if one more node fails, nothing")
+    assert told.startswith(
+        "Each record has only 2 replicas instead of 3. If one more node fails, nothing"
+    )
     assert margin_without(some_topology(4), [PLAIN], "c") == Margin("", 0)

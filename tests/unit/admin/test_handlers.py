@@ -92,8 +92,8 @@ def test_a_node_that_answers_lives_and_is_ready_while_it_can_serve() -> None:
 def test_a_node_that_stops_or_is_alone_or_cannot_write_lives_but_is_not_ready() -> None:
     for answer, reason in (
         (asked("/health/ready", stopping=True), "the node is stopping"),
-        (asked("/health", OneNode()), "the node is connected to no other node"),
-        (asked("/health/ready", _unwritable()), "the node takes no writes: it burns"),
+        (asked("/health", OneNode()), "the node is not connected to any other node"),
+        (asked("/health/ready", _unwritable()), "the node refuses writes: it burns"),
     ):
         assert answer.status == 503
         assert answer.json()["reason"] == reason
@@ -125,7 +125,7 @@ def test_the_overview_has_every_node_and_what_this_one_believes_of_the_others() 
     assert nodes["b"] == {
         "answers": False,
         "state": "no answer",
-        "problems": ["Connection refused"],
+        "problems": ["unreachable (Connection refused)"],
         "command": "kvorum serve --name b",
     }
     assert believes["b"] == {"belief": "alive", "for_us": 0, "incarnation": 0}
@@ -183,14 +183,18 @@ def test_a_put_goes_over_what_its_writer_has_seen() -> None:
 @pytest.mark.parametrize(
     ("headers", "body", "text"),
     [
-        ({"content-type": "text/csv"}, json.dumps(PUT), "must be application/json"),
-        ({"sec-fetch-site": "same-origin"}, json.dumps(PUT), "must be application/json"),
-        (JSON, "{", "not what was expected"),
+        ({"content-type": "text/csv"}, json.dumps(PUT), "the content type application/json"),
+        ({"sec-fetch-site": "same-origin"}, json.dumps(PUT), "the content type application/json"),
+        (JSON, "{", "invalid request body"),
         (JSON, '{"table": "\xa6"}', "utf-8"),
         (JSON, json.dumps({**PUT, "more": 1}), "unknown field `more`"),
-        (JSON, json.dumps({**PUT, "value_encoding": "rot13"}), "an encoding is one of"),
-        (JSON, json.dumps({**PUT, "value": "?", "value_encoding": "base64"}), "is not base64"),
-        (JSON, json.dumps({**PUT, "context": "?"}), "--context: not a context"),
+        (JSON, json.dumps({**PUT, "value_encoding": "rot13"}), "the encoding must be one of"),
+        (
+            JSON,
+            json.dumps({**PUT, "value": "?", "value_encoding": "base64"}),
+            "is not valid base64",
+        ),
+        (JSON, json.dumps({**PUT, "context": "?"}), "--context is not valid"),
     ],
 )
 def test_a_body_that_cannot_be_is_refused(headers: dict[str, str], body: str, text: str) -> None:
@@ -236,7 +240,7 @@ def test_a_failure_of_the_cluster_is_told_with_its_code() -> None:
 
 def test_what_is_not_there_is_a_problem_too() -> None:
     assert asked("/nothing").json()["code"] == "not_found"
-    assert asked("/api/key").json()["detail"].startswith("the query must name a key")
+    assert asked("/api/key").json()["detail"].startswith("the query must include a key")
     answer = asked("/health", method="DELETE")
     assert (answer.status, answer.json()["code"]) == (405, "method_not_allowed")
     assert "GET" in answer.headers["allow"]
@@ -248,7 +252,7 @@ def test_what_is_not_there_is_a_problem_too() -> None:
 @pytest.mark.parametrize(
     ("target", "text"),
     [
-        ("/api/key?key=%ff", "the query is not UTF-8"),
+        ("/api/key?key=%ff", "the query is not valid UTF-8"),
         ("/api/key?key=%zz", "%zz is not a percent-encoded byte"),
         ("/api/explain?key=a&key=b", "parameter 'key' is given twice"),
         ("/api/key?key=a&tabel=b", "parameter 'tabel' is unknown here: key, table, "),
@@ -276,7 +280,7 @@ def test_bytes_are_given_as_text_hex_or_base64() -> None:
     assert decoded("ü", "text", "key") == "ü".encode()
     assert decoded("00ff", "hex", "key") == b"\0\xff"
     assert decoded("AP8=", "base64", "key") == b"\0\xff"
-    with pytest.raises(BadRequest, match="key is not hex"):
+    with pytest.raises(BadRequest, match="key is not valid hex"):
         decoded("x", "hex", "key")
 
 

@@ -44,11 +44,12 @@ def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies()
     moves = moves_of(joined, statuses)
     assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0)
     assert moves_text(moves) == (
-        f"e joins; 1 of 4 copies have moved, a few seconds left; {1 + owned} copies are missing"
+        "e is joining; 1 of 4 partition replicas transferred, a few seconds left; "
+        f"{1 + owned} partition replicas unreachable or catching up"
     )
     assert planned_copies(joined) == {5: 4}
     assert moves_text(moves_of(first, {**statuses, "b": statuses["c"], "a": statuses["c"]})) == (
-        "1 of 4 copies have moved, a few seconds left"
+        "1 of 4 partition replicas transferred, a few seconds left"
     )
 
 
@@ -61,4 +62,6 @@ def test_people_are_told_for_whom_a_node_that_leaves_has_to_wait() -> None:
     assert moves_of(leaving, statuses).awaited == ()
     moves = moves_of(leaving, {**statuses, "b": NoNodeReachable("no answer")})
     assert moves.awaited == ("b",)
-    assert "d leaves; nobody can leave without an answer of b, or too few" in moves_text(moves)
+    assert "d is leaving; no node can leave while these nodes are unreachable: b." in moves_text(
+        moves
+    )

@@ -70,7 +70,9 @@ def test_regions_that_do_not_hear_each_other_are_told_and_their_nodes_are_well(
     assert cut_text(regions) == ""
     cut = statuses_of(TWO, answer, cut=True)
     text = cut_text(regions_of(TWO, cut))
-    assert text == "eu and us do not hear each other; all go on by themselves"
+    assert (
+        text == "regions eu and us cannot reach each other, so replication between them is paused"
+    )
     assert set(states_of(TWO, cut).values()) == {"up"}
 
 
@@ -82,7 +84,10 @@ def test_a_region_that_was_given_up_and_lives_is_not_said_to_go_on(answer: Statu
         assert isinstance(one, StatusAnswer)
         seen[name] = change(one, writable=False, unwritable_reason=reason)
     regions = regions_of(TWO, seen)
-    assert [one.text for one in regions] == [reason.partition(". ")[0], "goes on without it"]
+    assert [one.text for one in regions] == [
+        reason.partition(". ")[0],
+        "continues without the lost region",
+    ]
     assert cut_text(regions) == ""
 
 
@@ -92,12 +97,12 @@ def test_a_region_of_which_nobody_answers_is_no_reason_to_do_anything(
     seen = statuses_of(TWO, answer, cut=True)
     seen |= dict.fromkeys("bdf", NoNodeReachable("no answer"))
     [eu, us] = regions_of(TWO, seen)
-    assert (eu.text, us.text) == ("unknown", "does not answer")
-    assert cut_text([eu, us]) == "us does not answer; others go on by themselves"
+    assert (eu.text, us.text) == ("unknown", "unreachable")
+    assert cut_text([eu, us]) == "region us is unreachable"
     assert coverage_of(TWO, seen) == [0, 0, 0, 8]
     assert moves_of(TWO, seen).missing == 0
     assert margin_of(TWO, [PLAIN], [1, 3, 5]).text == ""
-    assert margin_of(TWO, [PLAIN], [1, 3, 4, 6]).text.startswith("eu: Reads and writes")
+    assert margin_of(TWO, [PLAIN], [1, 3, 4, 6]).text.startswith("Region eu: All tables")
 
 
 def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer) -> None:
@@ -113,7 +118,8 @@ def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer
     assert regions_of(TWO, of_us(90_000_000))[1].text == "1 min 30 s"
     assert kept_text(of_us(90_000_000, 10**9)) == ""
     assert kept_text(of_us(24 * 3_600_000_000, 10**9)) == (
-        "deletes kept for us: 1.0 GB; at this rate the disk of a is full in 1,000 days"
+        "node a keeps 1.0 GB of tombstones until region us has caught up; at this rate, its disk "
+        "will be full in 1,000 days"
     )
 
 
@@ -125,5 +131,5 @@ def test_a_new_region_tells_how_long_it_takes(answer: StatusAnswer) -> None:
         seen[name] = change(one, whole=b"\x07", partitions_behind=5, records=8_000_000)
     us = regions_of(TWO, seen)[1]
     assert us.partitions_whole == 3
-    assert us.text.endswith("minutes to go; others help with reads")
+    assert us.text.endswith("minutes left; other regions serve some reads")
     assert planned_copies(TWO) == {}

@@ -19,16 +19,19 @@ def test_days_are_not_told_in_seconds() -> None:
         found.peers[0], belief="dead", believed_for=days, hints=2, hints_waiting=days
     )
     told = problems_of(msgspec.structs.replace(found, peers=[peer]))
-    assert f"believes {peer.name} dead, for 3 d 0 h" in told
-    assert f"keeps 2 hints for {peer.name}, the oldest for 3 d 0 h" in told
+    assert f"has considered node {peer.name} down for 3 d 0 h" in told
+    assert (
+        f"has been unable to deliver hinted writes to node {peer.name} for 3 d 0 h (2 waiting)"
+        in told
+    )
 
 
 def test_a_node_is_not_at_fault_for_members_that_do_not_answer() -> None:
     one = OneNode()  # connected to nobody
     status = msgspec.structs.replace(one.node.status(0), uptime=CONNECTS_WITHIN)
-    assert faults_of(status, ["b"]) == ["is not connected to c"]
+    assert faults_of(status, ["b"]) == ["is not connected to node c"]
     assert faults_of(status, ["b", "c"]) == []
-    assert "is not connected to b" in problems_of(status)
+    assert "is not connected to node b" in problems_of(status)
 
 
 def test_nodes_that_have_just_started_are_in_no_trouble_until_they_are_connected() -> None:
@@ -59,7 +62,7 @@ def test_a_node_that_joins_or_catches_up_is_in_no_trouble() -> None:
     up = {"a": "up", "b": "catches up", "c": "up"}
     assert states_of(joined, {**statuses, "d": silent}) == {**up, "d": "joins"}
     assert states_of(joined, {**statuses, "d": coming}) == {**up, "d": "joins"}
-    assert problems_of(coming) == ["gets 6 more partitions, and has 0 of them"]
+    assert problems_of(coming) == ["is receiving partitions: 0 of 6 are complete"]
     dead = change(well.peers[0], name="d", belief="dead")
     believed = {**statuses, "a": change(well, peers=[dead]), "d": silent}
     assert states_of(joined, believed)["d"] == "no answer"

@@ -186,12 +186,12 @@ def test_explain_shows_what_each_owner_holds(terminal: Terminal) -> None:
     assert terminal.types("explain", "where") == 0
     text = terminal.said.decode()
     assert text.count("\tcurrent\t") == 3 or text.count("\tcurrent") == 3
-    assert "every owner is current" in text
+    assert "all owners are up to date" in text
     assert terminal.types("explain", "where", "--json") == 0
     document = terminal.document()
     assert sorted(str(owner) for owner in document["owners"]) == ["a", "b", "c"]
     assert terminal.types("explain", "nothing here") == 0
-    assert b"nobody who answered holds anything" in terminal.said
+    assert b"none of the replicas that responded has this key" in terminal.said
 
 
 def test_status_names_nodes_and_partitions(terminal: Terminal) -> None:
@@ -252,7 +252,7 @@ def test_explain_names_who_does_not_answer(terminal: Terminal, cluster: Cluster)
     assert terminal.types("status") == 0
     assert f"b\t{cluster.address('b')}\tno answer" in terminal.said.decode()
     assert terminal.types("explain", "k") == 0
-    assert b"without an answer: b" in terminal.said
+    assert b"no response: b" in terminal.said
 
 
 def test_fallbacks_count_if_asked_to_and_else_not(

@@ -38,18 +38,20 @@ from kvorum.wire.messages import UNEQUAL, StatusAnswer
 TABLES_SHOWN: Final = 5
 CHECK_INTERVAL_SECONDS: Final = 1.0
 STYLES: Final[dict[NodeState, str]] = {
-    "no answer": RED, "takes no writes": RED, "has trouble": YELLOW, "catches up": YELLOW,
-    "joins": GREEN, "up": GREEN,
-}  # fmt: skip
+    "no answer": RED,
+    "takes no writes": RED,
+    "has trouble": YELLOW,
+    "catches up": YELLOW,
+    "joins": GREEN,
+    "up": GREEN,
+}
 
 
 def status(
     counters: Annotated[
-        bool, "--counters", "Show what each node has counted since its start."
+        bool, "--counters", "Also show each node's counters since it started."
     ] = False,
-    members: Annotated[
-        bool, "--members", "Show what each node believes of each other one."
-    ] = False,
+    members: Annotated[bool, "--members", "Also show each node's view of the other nodes."] = False,
     nodes: Nodes = DEFAULT_NODES,
     check: Annotated[
         bool, "--check", "Exit with 0 if it is safe to restart one node, and otherwise with 1."
@@ -137,8 +139,10 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     for outage in outages:
         out.line(Styled(outage, RED))
     answers = answers_in(statuses).values()
-    if leads := [f"{each.name} {each.partitions_led}" for each in answers if each.partitions_led]:
-        out.line(f"partitions whose atomic tables a node leads: {', '.join(leads)}")
+    if leads := [
+        f"{node.name} leads {node.partitions_led}" for node in answers if node.partitions_led
+    ]:
+        out.line(f"Raft leaders (elected when a partition is first used): {', '.join(leads)}")
     if kept := kept_text(statuses):
         out.line(Styled(kept, YELLOW))
     if moves := moves_text(moves_of(topology, statuses)):
@@ -153,7 +157,8 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         for problem in problems[name]:
             out.line(f"{name}: {problem}")
         if isinstance(answer, KvorumError) and name in commands:
-            out.line(f"{name}: to start it again where it ran: {commands[name]}")
+            advice = "if it has stopped, restart its service, or run this on its machine"
+            out.line(f"{name}: {advice}: {commands[name]}")
     if members:
         _show_members(statuses)
     if counters:
@@ -183,10 +188,10 @@ def _tables_text(tables: list[TableDescription]) -> str:
     known.sort(key=lambda table: table.record_bytes or 0, reverse=True)
     parts = [f"{one.name} ({', '.join(size_cells(one))})" for one in known[:TABLES_SHOWN]]
     if len(known) > len(parts):
-        parts.append(f"{len(known) - len(parts)} more in kvorum table list")
+        parts.append(f"{len(known) - len(parts)} more (see `kvorum table list`)")
     if not parts and all(table.records is None for table in tables):
-        return "records and their size: the node that was asked does not know"
-    return f"records and their size: {', '.join(parts)}" if parts else "no table has a record"
+        return "table sizes: unknown"
+    return f"table sizes (records, bytes): {', '.join(parts)}" if parts else "all tables are empty"
 
 
 def _show_software(statuses: Statuses) -> None:
@@ -219,7 +224,9 @@ def _backup_text(statuses: Statuses, now: float) -> str:
     def ago(seconds: int) -> str:
         return f"{duration_text(max(int(now) - seconds, 0) * 1_000_000)} ago"
 
-    complete = ago(ended) + (", which is too long" if now > due else "") if ended else "never"
+    complete = (
+        ago(ended) + (", and the next one is overdue" if now > due else "") if ended else "never"
+    )
     if incomplete_ended > ended:
         lacks = f" (may lack writes from {', '.join(regions)})" if regions else ""
         text = f"last backup: {ago(incomplete_ended)}, incomplete{lacks}"

@@ -39,7 +39,7 @@ def test_which_node_runs_what_is_told_where_they_differ() -> None:
 
 @pytest.mark.parametrize(
     ("records", "text"),
-    [(None, "does not know"), (0, "no table has a record"), (3, "default (about 3, 30 B)")],
+    [(None, "unknown"), (0, "all tables are empty"), (3, "default (about 3, 30 B)")],
     ids=["an older node", "empty", "some"],
 )
 def test_a_node_that_does_not_count_records_is_not_taken_for_an_empty_one(

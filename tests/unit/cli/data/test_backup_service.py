@@ -143,7 +143,7 @@ def test_the_nodes_know_how_old_the_last_backup_is(
     assert terminal.types("backup", str(tmp_path), "--every", "1h") == 0
     cluster.start("a")
     assert "last backup: 1 h 30 min ago\n" in status_after(1.5)
-    assert "last backup: 3 h 0 min ago, which is too long" in status_after(3)
+    assert "last backup: 3 h 0 min ago, and the next one is overdue" in status_after(3)
 
 
 @pytest.mark.parametrize(
