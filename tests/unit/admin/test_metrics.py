@@ -96,7 +96,7 @@ def test_names_follow_the_rules(one: Described) -> None:
     assert name.endswith("_total") == (kind == "counter")
     assert not re.search(r"_(ms|us|micros|millis|kb|mib)(_|$)", name), "base units only"
     assert all(re.fullmatch(r"[a-z]+", label) for label in labels)
-    assert meaning[0].isalnum()
+    assert re.match(r"[a-z0-9]|(Unix|Raft|Merkle) ", meaning)
     assert not meaning.endswith(".")
 
 
