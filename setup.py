@@ -23,14 +23,14 @@ from backend import is_compilation_wanted  # noqa: E402
 
 
 class CompiledDistribution(Distribution):
-    """Gives the wheel the tags of this Python version and platform."""
+    """Tags the wheel with this Python version and platform, because it contains compiled code."""
 
     def has_ext_modules(self) -> bool:
         return True
 
 
 class BuildAndCompile(build_py):
-    """Adds the libraries to the package, with the same code as ``kvorum compile``."""
+    """Adds the compiled libraries to the package, using the same code as ``kvorum compile``."""
 
     def run(self) -> None:
         super().run()
@@ -50,9 +50,9 @@ class BuildAndCompile(build_py):
 def version() -> str:
     """Return the version. A development version ends with a hash of the source.
 
-    Without the hash, pip would not replace the installation of one commit with that of another.
-    The hash must depend on nothing else: pip would choose between the pure and the compiled wheel
-    by it, and a ``uv.lock`` would not fit other machines.
+    Without the hash, pip would not replace the installation of one commit with that of another. The
+    hash must depend only on the source. Otherwise pip would use it to choose between the pure and
+    the compiled wheel, and a ``uv.lock`` file would not work on other machines.
     """
     text = (PACKAGE / "__init__.py").read_text(encoding="utf-8")
     [stated] = re.findall(r'^__version__ = "(.*)"$', text, re.MULTILINE)
@@ -69,8 +69,8 @@ def version() -> str:
 with TemporaryDirectory() as temporary:
     arguments: dict[str, Any] = {}
     if "bdist_wheel" in sys.argv:
-        # Leave nothing in the clone: it may belong to another user, and the next build would pick
-        # up old files.
+        # Build outside the clone, because the clone may belong to another user and because the next
+        # build would pick up stale files.
         arguments["options"] = {
             "build": {"build_base": temporary},
             "egg_info": {"egg_base": temporary},

@@ -1,1 +1,1 @@
-"""What kvorum's speed is measured with, and against: see README.md."""
+"""Benchmarks of kvorum. README.md describes the method and the results."""

@@ -1,7 +1,7 @@
-"""The compiled build beside the pure one, from the same source: CPU time and memory.
+"""Compare the CPU time and memory of the compiled build and the pure Python build.
 
-Both run at the same time and are measured in turn, so whatever else the machine does meets both.
-The simulator runs the same seeds both ways, and they must have one trace.
+Both builds run at the same time and are measured alternately, so other load on the machine affects
+both. Both also simulate the same seeds, which must produce identical traces.
 """
 
 import json
@@ -39,7 +39,7 @@ print(json.dumps([time.process_time() - began, digests]))
 
 
 class Plan(NamedTuple):
-    """What to measure, and how long."""
+    """The parameters of the benchmark."""
 
     rounds: int = 5
     seconds: float = 2.0
@@ -51,11 +51,11 @@ class Plan(NamedTuple):
 
 
 class TracesDiffer(RuntimeError):
-    """The two builds do not do the same."""
+    """The two builds produced different traces for the same seed."""
 
 
 def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
-    """Return a row for each load, and one for the simulator."""
+    """Return a result row for each load, one for memory use, and one for the simulator."""
     builds = {"pure": compiled.SOURCE, "compiled": compiled.folder()}
     return [*_loaded(plan, builds, console), _simulated(plan, builds, console)]
 
@@ -118,7 +118,7 @@ def _simulated(plan: Plan, builds: dict[str, Path], console: Console) -> dict[st
 def _in_turn(
     plan: Plan, console: Console, what: str, cost: Callable[[str], float]
 ) -> dict[str, Any]:
-    """Measure both builds in each round; return medians, and the median of the rounds' ratios."""
+    """Measure both builds in each round. Return the medians and the median per-round ratio."""
     pure: list[float] = []
     compiled: list[float] = []
     for number in range(1, plan.rounds + 1):
@@ -140,7 +140,7 @@ def _in_turn(
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     rows = measure(plan, console)
     show(FIGURE, rows, console)
     append("builds", rows, results)

@@ -1,9 +1,9 @@
-"""Two commits side by side: nodes of both under the same load in short turns, and the ratio.
+"""Compare the CPU time per operation of two commits.
 
-Three nodes of each commit run at the same time, with the packages that are installed here, and are
-loaded in turn for half a second each. A shared machine changes its speed within seconds: that meets
-both, and the median of many ratios is left. What is compared is CPU time per operation. The gate:
-no load may have become dearer than by a tenth.
+Three nodes of each commit run at the same time, with the dependencies of the current environment.
+The load alternates between them every half second. The speed of a shared machine changes within
+seconds, but such changes affect both commits, so the median of many ratios is stable. By default,
+the check fails if any load has become more than 10% more expensive.
 """
 
 import os
@@ -31,16 +31,16 @@ GATE_RATIO_MAX: Final = 1.10
 WARM_SECONDS: Final = 0.1
 
 Name = tuple[str, str, str]  # nodes, shape, load
-Cost = Callable[[Name], float]  # loads nodes for a moment; returns their CPU time per operation
-Found = dict[Name, tuple[list[float], list[float]]]  # in each round: of the old commit, of the new
+Cost = Callable[[Name], float]  # runs a short load and returns the CPU time per operation
+Found = dict[Name, tuple[list[float], list[float]]]  # per-round costs of the old and the new commit
 
 
 class ComparisonFailed(Exception):
-    """A commit cannot be checked out or started; the text says which, and why."""
+    """A commit could not be checked out or started. The message names the commit and the cause."""
 
 
 class Comparison(NamedTuple):
-    """What to measure of both commits."""
+    """The two commits and the parameters of the comparison."""
 
     old: str
     new: str
@@ -52,10 +52,10 @@ class Comparison(NamedTuple):
 
 
 def run(comparison: Comparison, console: Console, results: Path) -> bool:
-    """Measure in turn, print, keep; False if the gate is broken.
+    """Run the comparison, print and save the results, and return whether the check passed.
 
-    Whoever interrupts it is shown what the rounds so far have brought; but they are no whole
-    result, so they are not kept and no gate is judged by them.
+    After Ctrl-C, the results so far are printed. They are incomplete, so they are neither saved nor
+    checked.
     """
     found: Found = {}
     try:
@@ -77,7 +77,7 @@ def _measure(comparison: Comparison, found: Found, console: Console) -> None:
             for number in range(1, comparison.rounds + 1):
                 console.log(f"round {number} of {comparison.rounds}")
                 for name in names:
-                    # Whoever goes first meets a warmer or cooler machine: take turns at that too.
+                    # Alternate the order too, because it can bias the measurement.
                     turn = 1 if number % 2 else -1
                     costs = [cost(name) for cost in (old, new)[::turn]][::turn]
                     for samples, cost in zip(found.setdefault(name, ([], [])), costs, strict=True):
@@ -89,7 +89,7 @@ def _measure(comparison: Comparison, found: Found, console: Console) -> None:
 
 @contextmanager
 def _nodes(commit: str, comparison: Comparison) -> Iterator[Cost]:
-    """Nodes of a commit, of each kind that is asked for, and full of keys."""
+    """Run a filled cluster of ``commit`` for each selected engine, and yield a cost function."""
     cores = sorted(os.sched_getaffinity(0))
     plan = Macro(only=comparison.only)
     with ExitStack() as stack:
@@ -125,7 +125,7 @@ def _nodes(commit: str, comparison: Comparison) -> Iterator[Cost]:
 
 @contextmanager
 def _checked_out(commit: str, checkout: Path) -> Iterator[Path]:
-    """A checkout of ``commit``, removed afterwards."""
+    """Check out ``commit`` into a temporary git worktree."""
     _git(["worktree", "add", "--detach", "--force", str(checkout), commit], commit)
     try:
         yield checkout
@@ -144,7 +144,7 @@ def _git(arguments: list[str], commit: str) -> str:
 
 
 def _rows(comparison: Comparison, found: Found) -> list[dict[str, Any]]:
-    """One row of medians for each load."""
+    """Return one row of medians for each load."""
     names = [
         _git(["rev-parse", "--short=12", commit], commit)
         for commit in (comparison.old, comparison.new)
@@ -190,7 +190,7 @@ def _show(rows: list[dict[str, Any]], comparison: Comparison, console: Console) 
 
 
 def gate(rows: list[dict[str, Any]], ratio_max: float, console: Console) -> bool:
-    """Print of each load whether it has kept its cost; True if all have."""
+    """Print whether each load is within ``ratio_max``, and return whether all of them are."""
     for row in rows:
         verdict = "holds" if row["new_to_old"] <= ratio_max else "BROKEN"
         console.print(
@@ -203,7 +203,7 @@ def gate(rows: list[dict[str, Any]], ratio_max: float, console: Console) -> bool
 
 
 def main(comparison: Comparison, check: bool, results: Path) -> int:
-    """Run it for a person; the exit code, to which a broken gate counts if ``check`` is set."""
+    """Run the comparison and return an exit code. A failed check counts only with ``check``."""
     console = Console()
     try:
         holds = run(comparison, console, results)

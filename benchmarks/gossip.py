@@ -1,8 +1,8 @@
-"""What failure detection costs, how fast it is, and how often it is wrong: from simulation alone.
+"""Measure the traffic, detection time and false positives of failure detection in simulation.
 
-Membership without stores and clients (``benchmarks/harness/gossip_world.py``), on virtual time, so the figures do not
-depend on the machine but for the CPU time. A crash is either silent, as of a machine that loses
-power, or of a process only, whose connections end.
+Only the membership protocol runs (see ``gossip_world.py``), on virtual time, so all results except
+CPU time are the same on every machine. There are two kinds of crash. A silent crash is like a power
+loss. In a process crash, the other nodes see their connections close.
 """
 
 import time
@@ -15,32 +15,32 @@ from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
 from benchmarks.harness.results import append, show
 from kvorum.model.cluster.member_status import State
 
-WARM: Final = 20 * SECOND  # in which the first words of all members get around
+WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
 CRASH_PATIENCE: Final = 60 * SECOND
 BETWEEN_CRASHES: Final = 10 * SECOND
 RUMOUR_PATIENCE: Final = 60 * SECOND
-STEP: Final = SECOND // 50  # between two looks at who knows
+STEP: Final = SECOND // 50  # polling interval
 
 
 class Plan(NamedTuple):
-    """What is run, for each number of nodes."""
+    """The cluster sizes, and the experiments to run for each size."""
 
     counts: tuple[int, ...] = (10, 100, 1000)
     losses_percent: tuple[int, ...] = (0, 1, 5, 20)
-    node_hours: float = 10.0  # for each number and loss
-    crashes: int = 10  # of each kind, for each number
+    node_hours: float = 10.0  # per cluster size and loss rate
+    crashes: int = 10  # of each kind, per cluster size
     rumours: int = 10
     seed: int = 1
 
 
 def percentile(values: list[int], percent: int) -> float:
-    """In seconds."""
+    """Return a percentile of durations in microseconds, converted to seconds."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, len(ordered) * percent // 100)] / SECOND
 
 
 def measure_quiet(count: int, loss_percent: int, node_hours: float, seed: int) -> dict[str, Any]:
-    """Nobody crashes: whatever is suspected is suspected falsely."""
+    """Run a cluster without crashes, in which every suspicion is a false positive."""
     world = GossipWorld(count, seed, loss_percent * 10)
     world.run(WARM)
     names = ("suspicions", "deaths_declared", "refutations", "probes", "probes_failed")
@@ -66,7 +66,7 @@ def measure_quiet(count: int, loss_percent: int, node_hours: float, seed: int) -
 
 
 def measure_crashes(count: int, crashes: int, silently: bool, seed: int) -> dict[str, Any]:
-    """From the crash of a node until each other one believes it dead."""
+    """Measure the time from a node's crash until the other nodes consider it dead."""
     world = GossipWorld(count, seed)
     world.run(WARM)
     random = world.schedule.random_for("crashes")
@@ -95,7 +95,7 @@ def measure_crashes(count: int, crashes: int, silently: bool, seed: int) -> dict
 
 
 def _crash(world: GossipWorld, member: int, silently: bool) -> dict[str, dict[int, int]]:
-    """Who comes to believe what of the member, and how long after its crash."""
+    """Crash a member. Return the delay until each node suspects it, and until it declares it dead."""
     began = world.schedule.now
     times: dict[str, dict[int, int]] = {"member_suspect": {}, "member_dead": {}}
 
@@ -114,7 +114,7 @@ def _crash(world: GossipWorld, member: int, silently: bool) -> dict[str, dict[in
 
 
 def measure_rumours(count: int, rumours: int, seed: int) -> dict[str, Any]:
-    """From a node's having something to say until all others have heard it."""
+    """Measure how long a node's new incarnation number takes to reach all other nodes."""
     world = GossipWorld(count, seed)
     world.run(WARM)
     random = world.schedule.random_for("rumours")
@@ -138,7 +138,7 @@ def measure_rumours(count: int, rumours: int, seed: int) -> dict[str, Any]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     rows: list[dict[str, Any]] = []
     for count in plan.counts:
         for loss in plan.losses_percent:

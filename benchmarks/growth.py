@@ -1,7 +1,7 @@
-"""What a request costs where there is more of something: keys, bytes, connections, tables, rows.
+"""Measure how the cost of a request changes with more keys, bytes, connections, tables or rows.
 
-Each point has a cluster of its own, which is loaded in turn with one that never changes. So a
-ratio is that of two measurements a few seconds apart, whatever else the machine does.
+Each point of a curve has its own cluster. The load alternates between that cluster and a fixed
+reference cluster, so each ratio compares two measurements that are only seconds apart.
 """
 
 import asyncio
@@ -27,11 +27,11 @@ from scripts import compiled
 
 FIGURE: Final = "CPU time per request, as a multiple of that with the usual amount"
 ROWS_AT_ONCE: Final = 500
-_DURABLE: Final[tuple[DurabilityName, ...]] = ("none", "one")  # by its number
+_DURABLE: Final[tuple[DurabilityName, ...]] = ("none", "one")  # indexed by durability level
 
 
 class Shape(NamedTuple):
-    """One load, and what is there besides."""
+    """The data in a cluster and the load on it."""
 
     keys: int = 10_000
     value_bytes: int = 100
@@ -46,12 +46,14 @@ CURVES: Final[dict[str, Callable[[int], Shape]]] = {
     "connections": lambda count: Shape(connections=count),
     "tables": lambda count: Shape(tables=count),
 }
-USUAL: Final = {"keys": Shape(keys=100_000, is_quick=True)}  # that the others are compared with
-SORT_KEYS: Final = "records under one key"  # which the load generator cannot write
+# The reference cluster of each curve, where it differs from ``Shape()``.
+USUAL: Final = {"keys": Shape(keys=100_000, is_quick=True)}
+# The load generator does not support sort keys, so this curve uses the Python client.
+SORT_KEYS: Final = "records under one key"
 
 
 class Plan(NamedTuple):
-    """Which amounts to measure, and how long."""
+    """The points of each curve, and the duration of each measurement."""
 
     amounts: dict[str, tuple[int, ...]] = {
         "keys": (1_000, 10_000, 100_000, 1_000_000, 10_000_000),
@@ -67,7 +69,7 @@ class Plan(NamedTuple):
 
 
 class Loaded(NamedTuple):
-    """A running cluster, and what returns the CPU time of one put and of one get."""
+    """A running cluster, and a function that measures the CPU time per put and per get."""
 
     pids: list[int]
     costs: Callable[[], tuple[float, float]]
@@ -75,7 +77,7 @@ class Loaded(NamedTuple):
 
 @contextmanager
 def _cluster(plan: Plan, asked: int = NODES) -> Iterator[Cluster]:
-    """Run a cluster, and return it with the ports of so many nodes."""
+    """Run a cluster, and yield it with the ports of only its first ``port_count`` nodes."""
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     core = min(os.sched_getaffinity(0))
     with (
@@ -87,7 +89,7 @@ def _cluster(plan: Plan, asked: int = NODES) -> Iterator[Cluster]:
 
 @contextmanager
 def _shaped(shape: Shape, plan: Plan) -> Iterator[Loaded]:
-    """A cluster under the load of the load generator."""
+    """Run a cluster of the given shape, to be measured with the load generator."""
     core, durability = max(os.sched_getaffinity(0)), DURABILITIES[plan.engine]
     if shape.is_quick:
         durability = DURABILITIES["memory"]
@@ -110,7 +112,7 @@ def _shaped(shape: Shape, plan: Plan) -> Iterator[Loaded]:
 
 
 async def _write(addresses: list[str], names: list[str], durability: DurabilityName) -> None:
-    """Write a record under each of these sort keys of one key."""
+    """Write one record for each of the given sort keys, all under the same partition key."""
     async with kvorum.aconnect(addresses) as client:
         table = client.table("default")
         for first in range(0, len(names), ROWS_AT_ONCE):
@@ -125,7 +127,7 @@ async def _write(addresses: list[str], names: list[str], durability: DurabilityN
 
 @contextmanager
 def _sorted(count: int, plan: Plan) -> Iterator[Loaded]:
-    """A cluster with so many records under one key, of which some are written and read again."""
+    """Run a cluster with ``count`` records under one key, to be measured with the Python client."""
     requests = round(1000 * plan.seconds)
     durability = _DURABLE[DURABILITIES[plan.engine]]
     with (
@@ -153,7 +155,7 @@ def _sorted(count: int, plan: Plan) -> Iterator[Loaded]:
 
 
 def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
-    """Return a row for each amount."""
+    """Return a result row for each point of each curve."""
     rows = []
     for curve, amounts in plan.amounts.items():
         with ExitStack() as stack:
@@ -195,7 +197,7 @@ def _row(curve: str, amount: int, there: Loaded, usual: Loaded, rounds: int) -> 
 
 
 def picture(rows: list[dict[str, Any]]) -> str:
-    """Return the curves as SVG, a panel for each kind of growth."""
+    """Return the curves as SVG, with one panel per curve."""
     curves = dict.fromkeys(row["of"] for row in rows)
     panels = [
         Panel(
@@ -218,7 +220,7 @@ def picture(rows: list[dict[str, Any]]) -> str:
 def run(
     plan: Plan, console: Console, results: Path, picture_file: Path | None = None
 ) -> list[dict[str, Any]]:
-    """Measure, print and keep it; return the rows."""
+    """Run the benchmark, print and save the results, and return them."""
     rows = measure(plan, console)
     show(FIGURE, rows, console)
     append("growth", rows, results)

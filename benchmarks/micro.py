@@ -1,7 +1,7 @@
-"""One component at a time: nanoseconds per call, the median of several runs.
+"""Measure single components in nanoseconds per call, as the median of several runs.
 
-For finding out what a change to one component costs before the macro benchmark can tell. The
-loop that calls is part of each figure, some 20 to 40 ns.
+Use this to see the effect of a change that is too small for the macro benchmark to detect. Each
+result includes the overhead of the calling loop, about 20 to 40 ns.
 """
 
 import statistics
@@ -54,12 +54,12 @@ def _timed(repeat: Repeat, calls: int) -> float:
 
 
 def chosen(only: tuple[str, ...]) -> list[Case]:
-    """The cases whose names have every word of ``only``."""
+    """Return the cases whose names contain every word in ``only``."""
     return [case for case in CASES if all(word in f"{case.component} {case.name}" for word in only)]
 
 
 def run(seconds: float, only: tuple[str, ...], console: Console, results: Path | None) -> None:
-    """Measure the cases that ``only`` chooses, print them, keep them."""
+    """Measure the cases that ``only`` selects, and print and save the results."""
     rows = [measure(case, seconds) for case in chosen(only)]
     console.print(f"kvorum {commit()} on {machine()['processor']}, {machine()['python']}")
     table = Table("component", "case", title="Nanoseconds per call")

@@ -1,8 +1,8 @@
-"""How much a cluster moves while it grows, and how well it is balanced then.
+"""Measure how much data moves while a cluster grows, and how well balanced the result is.
 
-Members join one after the other, and each plan begins where the last one ended. Nothing here
-depends on the machine but the CPU time of the largest plan. ``evaluate/partitioning_strategies.py`` compares the balance
-with that of other ways to partition the ring.
+Members join one at a time, and each rebalancing starts from the previous placement. Only the CPU
+time of the largest plan depends on the machine. The benchmark also compares the balance with that
+of the Dynamo paper's partitioning strategies.
 """
 
 import time
@@ -20,7 +20,8 @@ from kvorum.model.placement.report import judge_placement
 from kvorum.model.placement.validate import check_plan
 
 N: Final = 3
-SHAPES: Final[dict[str, tuple[Sequence[str], Sequence[int]]]] = {  # zones and weights in turn
+# zones and weights, assigned round-robin
+SHAPES: Final[dict[str, tuple[Sequence[str], Sequence[int]]]] = {
     "equal": (("",), (1,)),
     "weights 1 2 4": (("",), (1, 2, 4)),
     "3 zones": (("x", "y", "z"), (1,)),
@@ -29,9 +30,10 @@ SHAPES: Final[dict[str, tuple[Sequence[str], Sequence[int]]]] = {  # zones and w
 
 
 class Plan(NamedTuple):
-    """What is measured."""
+    """The parameters of the benchmark."""
 
-    counts: tuple[int, ...] = (4, 5, 10, 30, 100)  # the cluster grows from 3 to the last of them
+    # The cluster sizes to report. The cluster grows from 3 members to the last size.
+    counts: tuple[int, ...] = (4, 5, 10, 30, 100)
     partitions: int = 1024
     large: tuple[int, int] = (1000, 16_384)  # members and partitions of the largest plan
     ways: partitioning_strategies.Plan = partitioning_strategies.Plan()
@@ -45,7 +47,7 @@ def some_members(count: int, zones: Sequence[str], weights: Sequence[int]) -> li
 
 
 def moved(before: Sequence[Placed], after: Sequence[Placed]) -> int:
-    """Return how many copies get a new place."""
+    """Return the number of partition replicas that move to a new owner."""
     return sum(
         len([owner for owner in new.owners if owner not in old.owners])
         for old, new in zip(before, after, strict=True)
@@ -53,7 +55,7 @@ def moved(before: Sequence[Placed], after: Sequence[Placed]) -> int:
 
 
 def grow(name: str, plan: Plan) -> list[dict[str, Any]]:
-    """Return a row for each count, with the moves since the row before."""
+    """Return a row for each cluster size, with the number of moves since the previous row."""
     zones, weights = SHAPES[name]
     present = rebalance(some_members(N, zones, weights), N, [Placed(())] * plan.partitions)
     rows = []
@@ -100,9 +102,9 @@ def join_large(members: int, partitions: int) -> dict[str, Any]:
 def run(
     plan: Plan, console: Console, results: Path, picture: Path | None = None
 ) -> list[dict[str, Any]]:
-    """Measure, print and keep everything; return the rows.
+    """Run the benchmark, print and save the results, and return them.
 
-    ``picture`` is where the comparison of strategies is drawn; by default beside the results.
+    The chart of the partitioning strategies goes to ``picture``, or by default into ``results``.
     """
     growth = [row for name in SHAPES for row in grow(name, plan)]
     large = [join_large(*plan.large)]

@@ -1,11 +1,13 @@
-"""Two regions beside one: what the sea between them costs, and whether a long cut costs anything.
+"""Compare two regions with one, and measure recovery from a long network partition.
 
-Latencies are those of real nodes on hosts of their own, with a client's host in each region, which
-needs root, network namespaces and a packet filter, as the drills do. In both clusters as many
-writes are made in all, each after a get of the same key, in turns. They are fewer than in the cut:
-two regions write twice the copies, and all nodes would wait for the cores of one machine. The CPU
-time of a put is that of the one node to which all puts go, with nothing between the nodes but the
-machine. Bytes are counted on virtual time, without the headers of packets.
+Latency is measured on real nodes in separate network namespaces, with one client host per region.
+Like the drills, this needs root and a packet filter. Both clusters receive the same total number of
+writes, each after a get of the same key, and they are loaded alternately. The write rate is lower
+than during the network partition, because two regions write twice as many replicas and the nodes
+would otherwise compete for the machine's cores.
+
+The CPU time of a put is measured on the one node that coordinates all puts, without added network
+delay. Traffic between regions is counted in simulation and excludes packet headers.
 """
 
 import os
@@ -45,12 +47,12 @@ EU: Final = ["a", "c", "e", CLIENT]
 US: Final = ["b", "d", "f", OTHER_CLIENT]
 REGIONS: Final = ("eu", "us")
 TABLE: Final = "default"
-MEETING: Final = 2 * SECOND  # in which simulated nodes find each other
-SETTLING: Final = SECOND // 2  # in which the last write has crossed
+MEETING: Final = 2 * SECOND  # time for simulated nodes to connect
+SETTLING: Final = SECOND // 2  # time for the last write to reach the other region
 PATIENCE: Final = 10 * SECOND
-KILLED: Final = ("c", "d")  # one on each side
+KILLED: Final = ("c", "d")  # one node in each region
 PATIENCE_SECONDS: Final = 600.0
-FIRST: Final = 2 * THREADS  # requests, after which clients have connected
+FIRST: Final = 2 * THREADS  # requests to skip while the clients connect
 KINDS: Final = {"get": ("get",), "put": ("put", "delete")}
 NOTICED: Final = "gets and puts"
 COORDINATOR: Final = "CPU time of a put at its coordinator"
@@ -59,22 +61,22 @@ SEA: Final = "bytes over the sea"
 
 
 class Plan(NamedTuple):
-    """What is there, and what is done to it."""
+    """The parameters of the benchmark."""
 
     keys: int = 100_000
     value_bytes: int = 1024
-    writes: float = 200.0  # a second, in each region
-    timed_writes: float = 25.0  # the same while latencies are measured
-    seconds: float = 15.0  # of each round of that
+    writes: float = 200.0  # per second in each region
+    timed_writes: float = 25.0  # the write rate while latency is measured
+    seconds: float = 15.0  # duration of each latency round
     cut_seconds: float = 600.0
     round_trip_ms: int = 80
-    rounds: int = 15  # of latencies, and of the CPU time
+    rounds: int = 15  # for latency and for CPU time
     engine: str = "lmdb"
     is_compiled: bool = False
 
 
 def load(cluster: NetworkCluster, plan: Plan) -> list[Request]:
-    """Let the clients of both hosts work for a round; return their requests but the first ones."""
+    """Run the clients of both hosts for one round. Return their requests after the warm-up."""
     with (
         Updates(cluster, CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as near,
         Updates(cluster, OTHER_CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as far,
@@ -87,13 +89,16 @@ def load(cluster: NetworkCluster, plan: Plan) -> list[Request]:
 
 
 def latency(requests: list[Request], kinds: tuple[str, ...], percent: int) -> float:
-    """A percentile of the requests of some kinds, in milliseconds."""
+    """Return a latency percentile of the requests of the given kinds, in milliseconds."""
     taken = sorted(each.seconds for each in requests if each.kind in kinds)
     return round(taken[len(taken) * percent // 100] * 1000, 2)
 
 
 def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[str, Any]:
-    """Cut the regions apart, kill a node on each side, heal, and wait until all is equal."""
+    """Write in both regions during a network partition, and measure the time to converge.
+
+    One node in each region is down during the middle third of the network partition.
+    """
     cluster.hosts.cut_apart(EU, US)
     third = plan.cut_seconds / 3
     with (
@@ -113,7 +118,8 @@ def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[
     healed = time.time()
     cluster.ask("equal", str(PATIENCE_SECONDS))
     equal = time.time()
-    cluster.wait_until_alike(joined(wanted, near.left, far.left), 0.0)  # One look must do.
+    # No waiting: the nodes have reported that they are equal, so the data must be equal now.
+    cluster.wait_until_alike(joined(wanted, near.left, far.left), 0.0)
     requests = near.requests + far.requests
     return {
         "figure": CUT,
@@ -125,7 +131,7 @@ def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[
 
 
 class Sea:
-    """Two regions on virtual time, and how many bytes their nodes have sent to each other."""
+    """Two simulated regions, with a count of the bytes that their nodes send between them."""
 
     def __init__(self, plan: Plan) -> None:
         self.bytes = 0
@@ -159,7 +165,7 @@ class Sea:
         return client
 
     def spend(self, microseconds: int) -> int:
-        """Let time pass; return how many bytes cross meanwhile."""
+        """Advance virtual time, and return the number of bytes sent between the regions meanwhile."""
         before, honest = self.bytes, End.send
 
         def send(end: End, data: bytes) -> None:
@@ -177,7 +183,7 @@ class Sea:
 
 
 def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
-    """The bytes that cross for each put, beyond those of idle regions."""
+    """Measure the bytes sent between regions per put, excluding the traffic of an idle cluster."""
     sea, random = Sea(plan), Random(1)
     schedule = sea.world.schedule
     idle = sea.spend(seconds * SECOND)
@@ -203,7 +209,7 @@ def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
 
 @contextmanager
 def two_regions(plan: Plan) -> Iterator[tuple[NetworkCluster, Wanted]]:
-    """Two regions with the sea between them, and the keys that both hold."""
+    """Run two regions with a network delay between them. Yield the cluster and its expected data."""
     with network_cluster(2 * NODES, regions=REGIONS) as cluster:
         cluster.hosts.set_apart(plan.round_trip_ms / 2000, EU, US)
         wanted = cluster.fill(plan.keys)
@@ -212,16 +218,16 @@ def two_regions(plan: Plan) -> Iterator[tuple[NetworkCluster, Wanted]]:
 
 
 def measure_cut(plan: Plan) -> dict[str, Any]:
-    """How soon two regions are equal after a cut in which both have written."""
+    """Measure how long two regions take to converge after both wrote during a network partition."""
     with two_regions(plan) as (cluster, wanted):
         return write_in_a_cut(cluster, plan, wanted)
 
 
 def measure_latency(plan: Plan) -> list[dict[str, Any]]:
-    """One region with all clients, and two regions, in turns; the medians of the rounds."""
+    """Alternate the same load between one region and two regions, and return median latencies."""
     with network_cluster(NODES) as one, two_regions(plan) as (two, _):
         one.fill(plan.keys)
-        # The first round is left out: engines take in what was filled.
+        # Discard the first round, because the engines are still flushing the initial data.
         rounds = [(load(one, plan), load(two, plan)) for _ in range(plan.rounds + 1)][1:]
     rows = []
     for (what, kinds), percent in product(KINDS.items(), (50, 99)):
@@ -243,7 +249,7 @@ def measure_latency(plan: Plan) -> list[dict[str, Any]]:
 
 
 def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
-    """The CPU time of one node that gets all puts, alone and with another region."""
+    """Measure the CPU time per put of the coordinating node, with and without a second region."""
     cores = sorted(os.sched_getaffinity(0))
     found: dict[str, list[float]] = {"one region": [], "two regions": []}
     with ExitStack() as stack:
@@ -279,7 +285,7 @@ def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     build = {"PYTHONPATH": str(compiled.folder())} if plan.is_compiled else {}
     with patch.dict(os.environ, build):  # for all nodes and clients
         rows = [measure_sea(plan), *measure_coordinator(plan), *measure_latency(plan)]

@@ -1,10 +1,10 @@
-"""How a new topology gets to a thousand members: how long it takes, and what it costs.
+"""Measure the time and traffic that a new topology needs to reach a thousand members.
 
-Membership on virtual time, as in ``gossip.py``, with real topologies. One member has seen that a
-new epoch is decided: another member joins, and gets its partitions. Either it tells all others, or
-it tells only one, and gossip alone brings the others to it.
+The membership protocol runs on virtual time, as in ``gossip.py``, but with real topologies. One
+member learns that a new epoch has been chosen, in which as many partitions move as in a join. That
+member either notifies all others, or notifies only one and leaves the rest to gossip.
 
-The planner's work for such a join is measured by itself, from the wish to the proposed topology.
+The CPU time to plan such a join is measured separately, from the request to the proposed topology.
 """
 
 import time
@@ -39,10 +39,10 @@ from kvorum.protocol.topology.sync import Following
 from kvorum.wire.codec import encode
 
 N: Final = 3
-WARM: Final = 20 * SECOND  # in which the first words of all members get around
-QUIET: Final = 10 * SECOND  # that is taken for what gossip costs anyway
+WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
+QUIET: Final = 10 * SECOND  # period in which the idle gossip traffic is measured
 PATIENCE: Final = 120 * SECOND
-STEP: Final = SECOND // 50  # between two looks at who knows
+STEP: Final = SECOND // 50  # polling interval
 PLANNED: Final = "a join is planned"
 KNOWN: Final = "all members know an epoch"
 TOLD: Final = "told by the proposer"
@@ -50,16 +50,16 @@ GOSSIP: Final = "by gossip alone"
 
 
 class Plan(NamedTuple):
-    """What is run."""
+    """The parameters of the benchmark."""
 
     members: int = 1000
     partitions: int = 16_384
-    epochs: int = 3  # that get around, in each way
+    epochs: int = 3  # epochs to propagate with each method
     seed: int = 1
 
 
 def found(members: int, partitions: int) -> Topology:
-    """Return the topology of a cluster that has decided something, and so knows all disks."""
+    """Return the topology of an established cluster, in which every member's disk id is known."""
     made = [
         msgspec.structs.replace(
             each, host=f"10.0.{each.id >> 8}.{each.id & 255}", port=7401, disk=f"{each.id:016x}"
@@ -73,7 +73,7 @@ def found(members: int, partitions: int) -> Topology:
 
 
 def plan_join(topology: Topology) -> tuple[Topology, Topology]:
-    """Return the epoch that lets one more member in, and the one that begins to fill it."""
+    """Return the topology that adds a member, and the next one, which starts moving data to it."""
     number = topology.members[-1].id + 1
     newcomer = Member(number, f"m{number}", "10.1.0.1", number, "x")
     joined = succeed(topology, 1, [*topology.members, newcomer])
@@ -89,7 +89,7 @@ def plan_join(topology: Topology) -> tuple[Topology, Topology]:
 
 
 def measure_plan(plan: Plan) -> dict[str, Any]:
-    """Return CPU times of a join, and what its largest change weighs."""
+    """Return the CPU time to plan and validate a join, and the size of its largest change."""
     topology = found(plan.members - 1, plan.partitions)
     began = time.process_time()
     joined, filling = plan_join(topology)
@@ -109,14 +109,14 @@ def measure_plan(plan: Plan) -> dict[str, Any]:
 
 @contextmanager
 def worked_once() -> Iterator[None]:
-    """Let nodes that make or apply the same change share the result: a thousand of them fit."""
+    """Cache topology changes across nodes, so that a thousand nodes can share one result."""
     honest = {name: getattr(sync, name) for name in ("apply_change", "make_change")}
 
     def once(work: Callable[..., Any]) -> Callable[..., Any]:
         known: dict[tuple[int, int], Any] = {}
 
         def run(*given: Any) -> Any:
-            # There is one topology of each epoch, so the epochs say what is asked for.
+            # Each epoch has exactly one topology, so the two epochs identify the call.
             key = (getattr(given[0], "epoch", given[0]), given[-1].epoch)
             if key not in known:
                 known[key] = work(*given)
@@ -134,7 +134,7 @@ def worked_once() -> Iterator[None]:
 
 
 class SpreadingWorld(GossipWorld):
-    """Members with real topologies, and the same tables."""
+    """A gossip simulation whose members also track real topologies."""
 
     def __init__(self, topology: Topology, seed: int) -> None:
         self.topology = topology
@@ -152,7 +152,7 @@ class SpreadingWorld(GossipWorld):
         return made
 
     def spread(self, topology: Topology, sender: int, told: Sequence[int]) -> int:
-        """Let a member tell some others; return after how many microseconds all know it."""
+        """Send a topology to ``recipients``. Return the microseconds until every member has it."""
         began = self.schedule.now
         self.nodes[sender].now = began
         self.following[sender].spread(topology, told)
@@ -163,7 +163,7 @@ class SpreadingWorld(GossipWorld):
 
 
 def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
-    """Let epochs get around, told by who has seen them decided or by gossip alone."""
+    """Propagate several epochs, first directly from the proposer and then by gossip alone."""
     topology = found(plan.members, plan.partitions)
     world = SpreadingWorld(topology, plan.seed)
     random = world.schedule.random_for("senders")
@@ -180,7 +180,8 @@ def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
             others = [each for each in world.nodes if each != sender]
             before = world.bytes_sent
             took = world.spread(topology, sender, others if way == TOLD else [first])
-            world.run(SECOND)  # Some have asked twice.
+            # Let duplicate requests for the topology finish.
+            world.run(SECOND)
             sent += world.bytes_sent - before - idle * (took + SECOND)
             times.append(took)
         rows.append(
@@ -198,7 +199,7 @@ def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
 
 
 def moved_on(topology: Topology, random: Random) -> Topology:
-    """Return the next epoch, in which as many partitions move as a join takes."""
+    """Return the next topology, in which as many partitions move as in a join."""
     entries = list(topology.partitions)
     for number in random.sample(range(len(entries)), N * len(entries) // len(topology.members) + 1):
         entry = entries[number]
@@ -214,7 +215,7 @@ def moved_on(topology: Topology, random: Random) -> Topology:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure, print and keep everything; return the rows."""
+    """Run the benchmark, print and save the results, and return them."""
     planned = [measure_plan(plan)]
     show(PLANNED, planned, console)
     with worked_once():

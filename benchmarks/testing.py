@@ -1,4 +1,4 @@
-"""Tests that have a simulated cluster each, run by pytest as users run them."""
+"""Measure how long pytest takes for application tests that each use a simulated cluster."""
 
 import subprocess
 import sys
@@ -13,7 +13,8 @@ from rich.console import Console
 from benchmarks.harness.results import append, show
 
 FIGURE: Final = "tests with a cluster each"
-# The example of docs/testing.md: four nodes, a cut, a write on both sides, and its end.
+# The example from docs/testing.md: four nodes, a network partition, writes on both sides, and
+# healing.
 TEST: Final = """
 import kvorum
 import pytest
@@ -39,7 +40,7 @@ def test_nothing_is_lost(kvorum_cluster, number):
 
 
 def run(tests: int, processes: int, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Run the tests once, print what they took, keep it."""
+    """Run the tests once, print and save their run time, and return it as a result row."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
         Path(folder, "test_cart.py").write_text(TEST % tests)
         before, start = getrusage(RUSAGE_CHILDREN), time.monotonic()

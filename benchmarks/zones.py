@@ -1,7 +1,8 @@
-"""Gets between zones that are far apart: how many leave their zone, and what that costs.
+"""Measure the latency of gets across distant zones, and how many gets stay in the client's zone.
 
-Whole clusters on virtual time, with clients in each zone, so nothing here depends on the machine.
-A get has left the zone if its coordinator or anybody it has read is elsewhere.
+Complete clusters run on virtual time with a client in each zone, so the results are the same on
+every machine. A get leaves the zone if its coordinator, or any replica that it reads, is in another
+zone.
 """
 
 from pathlib import Path
@@ -21,16 +22,16 @@ from kvorum.simulator.trace import Trace
 
 N: Final = 3
 TABLE: Final = "default"
-MEETING: Final = 2 * SECOND  # in which the nodes find each other
+MEETING: Final = 2 * SECOND  # time for the nodes to connect
 PATIENCE: Final = 10 * SECOND
 
 
 class Shape(NamedTuple):
-    """What is measured."""
+    """One configuration to measure."""
 
     zones: int
     r: int
-    is_near: bool  # the clients name their zone
+    is_near: bool  # whether the clients know their own zone
 
 
 SHAPES: Final = tuple(
@@ -39,7 +40,7 @@ SHAPES: Final = tuple(
 
 
 class Far:
-    """Six nodes in zones that are equally far apart, and a client in each."""
+    """Six simulated nodes in zones that are equally far apart, with a client in each zone."""
 
     def __init__(self, shape: Shape, round_trip_ms: int) -> None:
         names = ("north", "south", "west")[: shape.zones]
@@ -80,7 +81,7 @@ class Far:
         self.world.schedule.run_until(self.world.schedule.now + microseconds)
 
     def ask(self, client: SimulatedShell, request: Get | Put) -> tuple[Any, int]:
-        """Return the answer, and how many microseconds it took."""
+        """Send a request, and return its result and its latency in microseconds."""
         schedule = self.world.schedule
         began = schedule.now
         client.call_session(lambda session: session.submit(request))
@@ -88,18 +89,19 @@ class Far:
         return request.outcome(), schedule.now - began
 
     def is_inside(self, client: SimulatedShell, found: Any) -> bool:
-        """Return whether only nodes of the client's zone had a part in the answer."""
+        """Return whether only nodes in the client's zone took part in the get."""
         members = {found.coordinator, *found.replicas}
         return {self.plan.zone_of(each) for each in members} == {self.plan.zone_of(client.host)}
 
 
 def measure(shape: Shape, round_trip_ms: int, keys: int) -> dict[str, Any]:
-    """Return the figures of one shape, with so many gets in each zone."""
+    """Return the result row of one configuration, with ``keys`` gets from each zone."""
     far = Far(shape, round_trip_ms)
     names = [f"key {number}" for number in range(keys)]
     for name in names:
         far.ask(far.clients[0], make_put(TABLE, name, b"value"))
-    far.world.schedule.run_until(far.world.schedule.now + SECOND)  # All owners have them.
+    # Let the puts reach all owners.
+    far.world.schedule.run_until(far.world.schedule.now + SECOND)
     taken, inside = [], 0
     for client in far.clients:
         for name in names:

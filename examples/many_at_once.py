@@ -20,7 +20,8 @@ async def main() -> None:
         found = await asyncio.gather(*[table.get(key) for key in readings])
         print("read:   ", sum(one.value == "21.5" for one in found))
 
-        # The contexts say what we have seen, so these deletes take away just that.
+        # Each delete carries the context of a get, so it removes only the versions that the get
+        # returned.
         await asyncio.gather(
             *[table.delete(key, one.context) for key, one in zip(readings, found, strict=True)]
         )

@@ -31,7 +31,7 @@ def main() -> None:
         steady = welcome[13]
 
         key, value = b"alice", b"book"
-        settings = (0, 255, 255)  # w, durability and sloppy as the table has them
+        settings = (0, 255, 255)  # use the table's w, durability and sloppy settings
         lengths = (0, 0, 0, 0)  # no content type, sort key or context
         put_id = (b"client-1", 1, steady, 1)
         head = (0x30, 4, len(key), 1, *settings, *lengths, DEFAULT_TABLE, *put_id, 0)

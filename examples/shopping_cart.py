@@ -13,7 +13,7 @@ import kvorum
 
 
 def merge(carts: tuple[list[str], ...]) -> list[str]:
-    """Everything that is in any of the carts, in one order whoever merges."""
+    """Return the union of the carts, sorted so that every client computes the same result."""
     return sorted({item for cart in carts for item in cart})
 
 

@@ -14,7 +14,8 @@ import kvorum
 from kvorum.sessions.flask import Sessions
 
 app = flask.Flask(__name__)
-app.session_interface = Sessions()  # Requests that overlap keep each other's changes.
+# Concurrent requests keep each other's changes.
+app.session_interface = Sessions()
 
 
 @app.post("/login")
@@ -32,7 +33,8 @@ def greet() -> str:
     return f"Hello {flask.session['name']}, visit {flask.session['visits']}.\n"
 
 
-@app.errorhandler(500)  # Sessions are read before a view begins, and written after its end.
+# Flask loads and saves the session outside the view, so storage errors arrive here as status 500.
+@app.errorhandler(500)
 def fail(error: InternalServerError) -> tuple[str, int]:
     if isinstance(error.original_exception, kvorum.KvorumError):
         return f"{error.original_exception}\n", 503

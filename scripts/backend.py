@@ -1,4 +1,4 @@
-"""The build backend: setuptools, plus the requirements of ``KVORUM_COMPILE=1``.
+"""The build backend: setuptools, with additional build requirements if ``KVORUM_COMPILE=1``.
 
 ``setup.py`` does the compilation. An editable installation is always pure Python.
 """
@@ -47,7 +47,8 @@ def _is_on(variable: str) -> bool:
 def compilation_requirements() -> list[str]:
     """Return mypy and kvorum's dependencies, at the versions that are tested.
 
-    mypyc reads the types of the dependencies, and the check of the result imports them.
+    The dependencies are needed at build time because mypyc reads their types, and because the check
+    of the compiled package imports them.
     """
     lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
     pins = {project_of(line): line for line in lines if "==" in line}

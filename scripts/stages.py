@@ -1,11 +1,11 @@
-"""Run the stages of ``make test`` in order, say how long each took, and add up the tests.
+"""Run the stages of ``make test`` in order, and report their durations and test counts.
 
-``python -m scripts.stages`` runs what a change is likely to break, ``--all`` the long stages too,
-and ``python -m scripts.stages drill`` only that one. Each test belongs to one stage: those marked
-``long`` to a long one. A failing stage does not stop the next ones.
+``python -m scripts.stages`` runs the quick stages, ``--all`` adds the long stages, and ``python -m
+scripts.stages drill`` runs only the named stage. Each test belongs to one stage. Tests marked
+``long`` belong to a long stage. A failing stage does not stop the following ones.
 
-All stages but ``compiled`` run pure Python: that one installs kvorum as users do, from its git URL,
-compiles it once, and compares the compiled build with pure Python.
+All stages except ``compiled`` run pure Python. The ``compiled`` stage installs kvorum from its git
+URL as users do, compiles it once, and compares the compiled build with pure Python.
 """
 
 import argparse
@@ -19,12 +19,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).resolve().parent.parent
-TOOLS = Path(sys.executable).parent  # Not resolved: the environment's folder, not the system's.
+# Do not resolve symlinks: the tools are in the virtual environment, not next to the system's
+# Python.
+TOOLS = Path(sys.executable).parent
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One part of the run: either commands of the tools, or folders of tests for pytest."""
+    """One stage of the run: either tool commands, or test folders for pytest."""
 
     name: str
     commands: tuple[tuple[str, ...], ...] = ()
@@ -33,7 +35,8 @@ class Stage:
     long: bool = False
 
 
-# The tests of one file share clusters, and mostly wait for processes to start or to notice.
+# Tests in one file share clusters, so they must run in the same worker. Two workers help because
+# these tests spend most of their time waiting for other processes.
 BY_FILE = ("-n", "2", "--dist", "loadfile")
 
 STAGES = (
@@ -57,7 +60,7 @@ STAGES = (
         folders=("conformance", "compatibility", "cluster", "docs"),
         pytest_options=(*BY_FILE, "-m", "not long"),
     ),
-    # One test runs seeds in as many processes as there are cores; the others run beside it.
+    # One test runs seeds on all cores. Work stealing lets the other tests run alongside it.
     Stage(
         "seeds",
         folders=("simulation",),
@@ -65,8 +68,9 @@ STAGES = (
         long=True,
     ),
     Stage("faults", folders=("cluster",), pytest_options=(*BY_FILE, "-m", "long"), long=True),
-    Stage("drill", folders=("drill",), long=True),  # The clock judges it, so it runs alone.
-    # Only figures on virtual time are judged, so these may run side by side.
+    # Drills assert on elapsed time, so they do not run in parallel.
+    Stage("drill", folders=("drill",), long=True),
+    # These tests check speed only on virtual time, so they can run in parallel.
     Stage(
         "benchmarks",
         folders=("benchmarks",),
@@ -79,7 +83,7 @@ STAGES = (
 
 @dataclass(slots=True)
 class Outcome:
-    """What one stage came to; ``seconds`` is wall time, ``absent`` if it has no tests yet."""
+    """The result of one stage. ``seconds`` is wall time; ``absent`` means that it has no tests."""
 
     stage: Stage
     seconds: float
@@ -89,7 +93,7 @@ class Outcome:
 
 @dataclass(slots=True)
 class Tally:
-    """Tests of all stages together, as each pytest run reported them."""
+    """The test counts of all stages, summed from the reports of each pytest run."""
 
     passed: int = 0
     failed: int = 0
@@ -136,7 +140,7 @@ def run(stage: Stage, tally: Path) -> Outcome:
     print(f"== {stage.name}", flush=True)
     start = time.monotonic()
     environment = os.environ | {"KVORUM_TEST_TALLY": str(tally)}
-    # Hundreds of processes are started, and each would compile all of kvorum anew.
+    # The tests start hundreds of processes. Without cached bytecode, each would recompile kvorum.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     passed = True
     for command in commands:

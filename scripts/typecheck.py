@@ -7,8 +7,8 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 
-# Only nodes, and the commands that refuse to run on Windows, use these parts of src/kvorum. Every
-# other module, including a new one, must pass the check for Windows.
+# These parts of src/kvorum are used only by nodes and by commands that refuse to run on Windows.
+# Every other module, including any new one, must pass the type check for Windows.
 POSIX_ONLY: Final = (
     "admin/metrics.py",
     "cli/node/compile.py",

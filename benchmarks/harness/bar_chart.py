@@ -1,11 +1,11 @@
-"""A picture of one figure for several stores: a bar for each."""
+"""A bar chart that compares one measurement across several stores."""
 
 from collections.abc import Mapping
 from html import escape
 
 
 def bars(values: Mapping[str, float], title: str) -> str:
-    """Return the bars as SVG, the shortest first."""
+    """Return the chart as SVG, with the shortest bar first."""
     scale = 360 / max(values.values())
     height = 40 + 24 * len(values)
     parts = [

@@ -1,4 +1,4 @@
-"""The C programs of ``limit/``: compiled when their source is newer than what is there."""
+"""Compile the C programs in ``limit/`` on demand."""
 
 import subprocess
 from pathlib import Path
@@ -10,13 +10,13 @@ FLAGS: Final = ("-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror")
 
 
 def program(name: str) -> Path:
-    """The program made of ``limit/NAME.c``, compiled if need be."""
+    """Return the path of the program built from ``limit/NAME.c``, recompiling it if it is stale."""
     source = SOURCES / f"{name}.c"
     built = BUILT / name
     newest = max(file.stat().st_mtime for file in (source, *SOURCES.glob("*.h")))
     if not built.exists() or built.stat().st_mtime < newest:
         BUILT.mkdir(exist_ok=True)
-        # Compiled aside and moved, so that two runs at once never meet half a program.
+        # Compile to a temporary name, so that a concurrent run never starts a partial file.
         fresh = built.with_name(f"{name}.{Path('/proc/self').resolve().name}")
         subprocess.run(["gcc", *FLAGS, "-o", fresh, source], check=True)
         fresh.rename(built)

@@ -1,6 +1,7 @@
-"""The program whose CPU time ``benchmarks/requests/clients.py`` measures: it makes the same requests with both clients.
+"""The program whose CPU time ``clients.py`` measures.
 
-It prints a line for each client, load and round: ``name|load|microseconds for each request``.
+It makes the same requests with kvorum's client and with redis-py, and prints one line for each
+client, load and round: ``client|load|microseconds per request``.
 """
 
 import asyncio
@@ -13,15 +14,15 @@ from typing import Any, Final
 import kvorum
 
 VALUE: Final = b"v" * 100
-OPEN: Final = 64  # requests of the asyncio clients at once
-MANY: Final = 1000  # keys in one call
+OPEN: Final = 64  # concurrent requests of the asyncio clients
+MANY: Final = 1000  # keys per batch call
 OURS: Final = "kvorum"
 
-Load = Callable[[int], None]  # Makes so many requests.
+Load = Callable[[int], None]  # makes the given number of requests
 
 
 def main(nodes: list[str], port: int, rounds: int, requests: int) -> None:
-    """``port`` is that of a Redis; 0: there is none."""
+    """Run all loads. ``port`` is the port of a Redis server, or 0 to skip Redis."""
     loads = {OURS: kvorum_loads(nodes)}
     if port:
         loads[redis_name(port)] = redis_loads(port)
@@ -31,7 +32,8 @@ def main(nodes: list[str], port: int, rounds: int, requests: int) -> None:
                 start = time.process_time()
                 run(requests)
                 taken = (time.process_time() - start) / requests
-                if number:  # The first round opens connections.
+                # The first round opens the connections, so it is not reported.
+                if number:
                     print(name, what, taken * 1_000_000, sep="|")
 
 
@@ -126,7 +128,7 @@ def redis_loads(port: int) -> dict[str, Load]:
 
 
 def redis_name(port: int) -> str:
-    """Return redis-py's version, with all that its speed depends on."""
+    """Return redis-py's version, together with the settings that affect its speed."""
     import redis
 
     try:

@@ -1,7 +1,7 @@
-"""Three nodes on one core, as processes: kvorum's own, or the limit's in C.
+"""Start local clusters for the benchmarks, with kvorum nodes or with the C baseline nodes.
 
-A cluster is ready when each of its nodes has carried a put to all three, so that no connection
-is made while something is measured.
+A kvorum cluster counts as ready when each node has replicated a put to all of the key's replicas,
+so that connection setup is not part of a measurement.
 """
 
 import os
@@ -34,7 +34,7 @@ from kvorum.wire.framing import PUT_OK, REFUSED, UNKNOWN, WELCOME, FrameReader
 from kvorum.wire.messages import ROLE_CLIENT, Hello, StoreStart, Welcome
 
 NODES: Final = 3
-NAMES: Final = ascii_lowercase  # of nodes, a letter each
+NAMES: Final = ascii_lowercase  # one letter per node
 NODES_MAX: Final = len(NAMES)
 START_PATIENCE_SECONDS: Final = 30.0
 STOP_TIMEOUT_SECONDS: Final = 20.0
@@ -42,7 +42,7 @@ HELLO: Final = encode(Hello(version_min=1, version_max=1, role=ROLE_CLIENT, soft
 
 
 def local_topology(partitions: int) -> Topology:
-    """Return the topology of three nodes on free ports, whose puts wait for no disk."""
+    """Return a topology of three nodes on free ports, with ``none`` as the default durability."""
     members = tuple(
         Member(number, name, "127.0.0.1", port)
         for number, (name, port) in enumerate(zip(NAMES, free_ports(NODES), strict=False), 1)
@@ -53,20 +53,20 @@ def local_topology(partitions: int) -> Topology:
 
 
 class ClusterFailed(RuntimeError):
-    """A cluster that did not start, or a node that died; the text says what it said."""
+    """A cluster did not start or failed a request. The message includes the available output."""
 
 
 class Cluster(NamedTuple):
-    """A running cluster, as the load generator needs it."""
+    """The ports and process ids of a running cluster."""
 
     ports: list[int]
     pids: list[int]
-    http_ports: tuple[int, ...] = ()  # of the same nodes, where asked for
+    http_ports: tuple[int, ...] = ()  # empty unless the nodes serve an HTTP API
 
 
 @contextmanager
 def pinned(core: int | None) -> Iterator[None]:
-    """Child processes started inside run on ``core`` alone; None: on any."""
+    """Pin child processes that start in this block to ``core``. With None, do not pin them."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, before if core is None else {core})
     try:
@@ -77,7 +77,7 @@ def pinned(core: int | None) -> Iterator[None]:
 
 @contextmanager
 def limit_cluster(core: int) -> Iterator[Cluster]:
-    """Three nodes in C. They end when their standard input does."""
+    """Run three nodes of the C baseline. They exit when their standard input is closed."""
     node = program("node")
     with pinned(core):
         processes = [
@@ -105,7 +105,7 @@ def limit_cluster(core: int) -> Iterator[Cluster]:
 
 
 def _limit_welcome(member: int) -> bytes:
-    """What a node in C answers to every Hello."""
+    """Return the Welcome frame that a C baseline node sends in response to every Hello."""
     start = StoreStart(store_id=bytes(8), start_count=1, nonce=bytes(8))
     return encode(Welcome(1, bytes(8), member, f"limit{member}", start, wall=0, volatile=True))
 
@@ -130,7 +130,7 @@ def _end(process: subprocess.Popen[str]) -> None:
 
 
 def _node_options(names: Sequence[str], ports: Sequence[int], regions: Sequence[str]) -> list[str]:
-    """Return the options of ``kvorum init`` for the nodes, which are in ``regions`` in turn."""
+    """Return the ``--node`` options of ``kvorum init``, assigning ``regions`` round-robin."""
     options: list[str] = []
     for place, (name, port) in enumerate(zip(names, ports, strict=True)):
         region = regions[place % len(regions)]
@@ -149,12 +149,12 @@ def kvorum_cluster(
     under: Sequence[str] = (),
     regions: Sequence[str] = ("",),
 ) -> Iterator[Cluster]:
-    """Nodes of kvorum with their data below ``folder``, as a user would start them.
+    """Run kvorum nodes through the command line, with their data under ``folder``.
 
-    They serve an ``api`` over HTTP, if it is given, by its option: ``--http``, ``--dynamodb``. They
-    run the package in ``source``, if it is given, in place of the installed one; and ``under``
-    another program, such as valgrind, if that is named with its options.
-    The nodes are in ``regions`` in turn.
+    ``api`` is the option of an HTTP API to enable: ``--http`` or ``--dynamodb``. ``source`` is a
+    directory with a kvorum package to run instead of the installed one. ``under`` is a command that
+    wraps each node, such as valgrind with its options. Nodes are assigned to ``regions``
+    round-robin.
     """
     environment = os.environ | ({"PYTHONPATH": str(source)} if source else {})
     free = free_ports(2 * count)
@@ -205,7 +205,7 @@ def kvorum_cluster(
 
 
 def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NODES) -> None:
-    """Return when the node at ``port`` has carried a put to ``count`` nodes."""
+    """Wait until the node at ``port`` has replicated a put to ``count`` nodes."""
     patience = Patience(START_PATIENCE_SECONDS)
     problem = "nobody answered"
     while process.poll() is None and not patience.is_over((problem, work_done(process.pid))):
@@ -221,7 +221,7 @@ def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NOD
 
 
 def _try_put(connection: socket.socket, count: int) -> str:
-    """Put one record to all nodes; what went wrong, or an empty string."""
+    """Put one record with ``w=count``. Return an error message, or an empty string on success."""
     reader = FrameReader(1 << 20)
     payloads = _ask(connection, reader, HELLO)
     if payloads[0][0] != WELCOME:

@@ -1,8 +1,8 @@
-"""Membership alone on virtual time: hundreds of nodes without stores, links or clients.
+"""A simulation of only the membership protocol, without stores, data links or clients.
 
-Each node is the real ``Membership``: failure detector, gossip and beliefs. What stands for the
-world delays each message, loses some, and counts bytes. The beliefs that travel are immutable and
-shared by all who hold them, so a thousand nodes fit.
+Each node runs the real ``Membership`` component: failure detector, gossip and member states. The
+simulated network delays every message, drops some, and counts bytes. Gossiped member states are
+immutable and shared between nodes, so a thousand nodes fit in memory.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,14 +28,14 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import GossipMessage
 
-DELAY_LEAST: Final = 300  # of one message, microseconds
+DELAY_LEAST: Final = 300  # minimum delay of a message, in microseconds
 DELAY_SPAN: Final = 1_700
-TCP_CLOSES: Final = 2_000  # after which the others see the connections of a killed process end
+TCP_CLOSES: Final = 2_000  # microseconds until peers notice that a process was killed
 SECOND: Final = 1_000_000
 
 
 class SameTables:
-    """The tables and users of all nodes, so nothing of them is ever told."""
+    """A stub for tables and users. They are the same on all nodes, so they are never gossiped."""
 
     version = 1 << 63
 
@@ -44,11 +44,11 @@ class SameTables:
         assert not users
 
     def on_told(self, member: int) -> None:
-        """No table is created here."""
+        """Do nothing, because this simulation creates no tables."""
 
 
 class GossipNode(Environment):
-    """One node, and the world as it sees it."""
+    """One node's membership component, together with its simulated environment."""
 
     def __init__(self, world: "GossipWorld", me: int, start_count: int) -> None:
         self.world = world
@@ -64,7 +64,7 @@ class GossipNode(Environment):
         self.bytes_sent = 0
         self.messages_sent = 0
         self.running = True
-        self.unconnected: dict[int, None] = {}  # members whose connections have ended
+        self.unconnected: dict[int, None] = {}  # members whose connections have closed
         self.timers = Timers()
         self._wakes_at = -1
         store_id, nonce = me.to_bytes(8, "big"), start_count.to_bytes(8, "big")
@@ -93,10 +93,10 @@ class GossipNode(Environment):
         return self.own
 
     def on_heard(self, member: int, nonce: bytes) -> None:
-        """Nobody claims another's place here."""
+        """Do nothing, because no two processes run as the same member in this simulation."""
 
     def learn(self, member: int, asked_at: int, wall: int) -> None:
-        """All clocks are the same."""
+        """Do nothing, because all nodes share one clock."""
 
     def send(self, target: int, message: Message) -> bool:
         if target in self.unconnected:
@@ -118,13 +118,13 @@ class GossipNode(Environment):
         self.arm()
 
     def meet(self, member: int) -> None:
-        """A connection to the member stands."""
+        """Report that a connection to ``member`` has opened."""
         self.now = self.wall = self.world.schedule.now
         self.membership.on_control_open(member)
         self.arm()
 
     def raise_incarnation(self) -> int:
-        """Say something new of itself; the incarnation under which it is said."""
+        """Increment this node's incarnation number, which gossip then spreads, and return it."""
         self.now = self.wall = self.world.schedule.now
         gossip = self.membership.gossip
         own = msgspec.structs.replace(gossip.own, incarnation=gossip.own.incarnation + 1)
@@ -145,7 +145,7 @@ class GossipNode(Environment):
         self.timers.fire(self.now)
         self.arm()
 
-    # What membership does not need, or the world does.
+    # The rest of the Environment interface, most of which membership does not use.
 
     def entropy(self, size: int) -> bytes:
         raise AssertionError("membership draws no ids")
@@ -154,7 +154,7 @@ class GossipNode(Environment):
         raise AssertionError("there are no clients")
 
     def drop_peer(self, target: int) -> None:
-        """There are no links."""
+        """Do nothing, because there are no data links."""
 
     def report(self, event: str, **detail: Any) -> None:
         self.world.on_report(self, event, detail)
@@ -170,7 +170,7 @@ class GossipNode(Environment):
 
 
 class GossipWorld:
-    """So many nodes, on a network that loses messages."""
+    """``count`` nodes on a network that drops ``loss_permille`` of every 1,000 messages."""
 
     def __init__(self, count: int, seed: int, loss_permille: int = 0) -> None:
         self.count = count
@@ -187,7 +187,7 @@ class GossipWorld:
         self.stopped: list[GossipNode] = []
 
     def following_for(self, node: GossipNode) -> Any:
-        """The topology of a node; here all have the same one."""
+        """Return a stub for the node's topology tracking. All nodes share one fixed topology."""
         return self._following
 
     def run(self, microseconds: int) -> None:
@@ -209,10 +209,10 @@ class GossipWorld:
         if self.watch is not None:
             self.watch(node, event, detail)
 
-    # What befalls nodes.
+    # Fault injection.
 
     def crash(self, member: int, silently: bool) -> None:
-        """A machine loses power, or only a process is killed, whose connections then end."""
+        """Crash a member. Unless the crash is silent, its peers see their connections close."""
         node = self.nodes.pop(member)
         node.running = False
         self.stopped.append(node)
@@ -226,7 +226,7 @@ class GossipWorld:
             node.membership.detector.probe_soon(member)
 
     def start(self, member: int) -> None:
-        """A member that was gone is started again; everybody finds a connection to it."""
+        """Restart a crashed member, and connect it to all other nodes."""
         last = max(node.start_count for node in self.stopped if node.me == member)
         node = self.nodes[member] = GossipNode(self, member, last + 1)
         for other in self.nodes.values():
@@ -235,7 +235,7 @@ class GossipWorld:
                 node.meet(other.me)
                 other.meet(member)
 
-    # What came of it.
+    # Results.
 
     def total(self, counter: str) -> int:
         everybody = [*self.nodes.values(), *self.stopped]

@@ -1,4 +1,4 @@
-"""The load generator as a child process that keeps every key's context from step to step."""
+"""Run the C load generator as a child process, which keeps each key's context between steps."""
 
 import json
 import subprocess
@@ -12,14 +12,14 @@ TABLE_DURABILITY: Final = 255
 
 
 class Step(NamedTuple):
-    """One load: so many connections with so many requests in flight on each."""
+    """One period of load: ``connections`` connections with ``depth`` requests in flight on each."""
 
     connections: int
     depth: int
     put_percent: int
     warm_seconds: float
     seconds: float
-    rate: float = 0.0  # of all together, a second; 0: each as soon as the last is answered
+    rate: float = 0.0  # total requests per second, or 0 to send as fast as possible
 
     def __str__(self) -> str:
         shape = f"{self.connections}x{self.depth}"
@@ -27,11 +27,11 @@ class Step(NamedTuple):
 
 
 class LoadFailed(RuntimeError):
-    """The load generator ended, or saw what no correct cluster answers."""
+    """The load generator exited, or received an error or an incorrect response."""
 
 
 class Load:
-    """A load generator bound to one cluster, pinned to a core of its own if one is given."""
+    """A load generator for one cluster, pinned to ``core`` unless that is None."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Load:
         table: bytes = DEFAULT_TABLE_ID,
         nodes: bytes = b"",
     ) -> None:
-        """``nodes`` has the place of a port for each key that does not go to any node."""
+        """If ``nodes`` is given, it holds for each key the index of the port to send it to."""
         arguments = {
             "-p": ",".join(map(str, cluster.ports)),
             "-P": ",".join(map(str, cluster.pids)),

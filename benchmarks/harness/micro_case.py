@@ -1,4 +1,4 @@
-"""What a micro benchmark is: a component set up, and a call of it to be repeated."""
+"""The definition of a microbenchmark case: a setup step and a call to repeat."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -8,18 +8,18 @@ Repeat = Callable[[int], None]
 
 
 class Case(NamedTuple):
-    """One figure; ``prepare`` gives a function that makes so many calls."""
+    """One microbenchmark. ``prepare`` yields a function that makes a given number of calls."""
 
     component: str
     name: str
-    entries: int  # in each call; the figure is for one of them
+    entries: int  # operations per call; the reported time is per operation
     prepare: Callable[[], AbstractContextManager[Repeat]]
 
 
 def case(
     component: str, name: str, entries: int = 1
 ) -> Callable[[Callable[[], Iterator[Repeat]]], Case]:
-    """Make a case of a generator that sets up, yields the repeated call, and clears up."""
+    """Turn a generator into a case. The generator sets up, yields a ``Repeat``, and cleans up."""
 
     def made(prepare: Callable[[], Iterator[Repeat]]) -> Case:
         return Case(component, name, entries, contextmanager(prepare))

@@ -1,7 +1,7 @@
-"""What the micro benchmarks measure: each case sets its component up and calls it so often.
+"""Microbenchmark cases for single components of the model, the wire protocol and the storage.
 
-Keys, values and vectors are those of the macro benchmark: 16-byte keys, 100-byte values, three
-nodes that have each written the key.
+The data resembles that of the macro benchmark: keys of 16 bytes, values of 100 bytes, and version
+vectors from three nodes that have each written the key.
 """
 
 import os
@@ -33,7 +33,7 @@ PARTITION_KEY: Final = b"k000000000000042"
 KEY: Final = engine_key(HASH_KEY, DEFAULT_TABLE_ID, PARTITION_KEY, b"")
 VALUE: Final = PARTITION_KEY + b"v" * 84
 CLOCK: Final = 1_700_000_000_000_000
-BATCH: Final = 64  # entries; about what 256 connections bring a peer in one turn
+BATCH: Final = 64  # roughly the operations per peer and loop iteration with 256 connections
 
 
 def encoded_value(node: int, counter: int) -> bytes:
@@ -42,7 +42,7 @@ def encoded_value(node: int, counter: int) -> bytes:
 
 
 def written_by_three() -> bytes:
-    """A record that three nodes have written one after the other."""
+    """Return a record that three nodes have written, one after the other."""
     record = first_record(encoded_value(1, 1))
     for node in (2, 3):
         record = update(record, seen_of(record), encoded_value(node, 1))
@@ -132,7 +132,7 @@ def frames() -> Iterator[Repeat]:
 
 
 class _Holder(Answers):
-    """A peer that takes every put and holds every key."""
+    """A fake replica that accepts every put and returns the same record for every get."""
 
     def position(self) -> int:
         return 0
@@ -149,7 +149,7 @@ class _Holder(Answers):
 
 
 class _Listener(ReplyHandler):
-    """Whoever asked, without any interest in the answer."""
+    """A reply handler that ignores successful responses."""
 
     def on_ok(self, peer: int) -> None:
         pass
@@ -212,7 +212,7 @@ def gets_answered() -> Iterator[Repeat]:
 
 
 class _NowhereFile(LogFile):
-    """A segment of the log that costs no disk: what is left is the log's own work."""
+    """A write-ahead log segment that discards its data, so that disk time is not measured."""
 
     def append(self, data: bytes) -> None:
         pass
@@ -231,7 +231,7 @@ class _NowhereFile(LogFile):
 
 
 class _NowhereLog(DiskFolder):
-    """A data directory whose log goes nowhere."""
+    """A data directory whose write-ahead log segments discard their data."""
 
     def create(self, name: str) -> LogFile:
         return _NowhereFile() if segment_number(name) >= 0 else super().create(name)

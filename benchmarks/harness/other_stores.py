@@ -1,7 +1,7 @@
-"""The stores that people would pick instead, each as three processes, and what is sent to them.
+"""Start Redis, etcd and Cassandra for the ``peers`` benchmark, and encode requests for them.
 
-Each is found on this machine, or reported as not measured. It runs with its usual settings but
-for addresses and directories, and as few of its own threads compete for the core as it allows.
+A store that is not installed is reported as not measured. The functions below list the settings of
+each store that differ from its defaults.
 """
 
 import os
@@ -26,22 +26,23 @@ from benchmarks.harness.clusters import (
 )
 from kvorum.cli.node.child_processes import free_ports
 
-KEY: Final = b"k000000000000000"  # in whose place the load generator writes each key
-CASSANDRA_JARS: Final = "CASSANDRA_JARS"  # a folder with cassandra-all and all that it needs
+KEY: Final = b"k000000000000000"  # placeholder that the load generator replaces with each key
+# names a directory with cassandra-all and its dependencies
+CASSANDRA_JARS: Final = "CASSANDRA_JARS"
 CASSANDRA_PATIENCE_SECONDS: Final = 300.0
 
 
 class NotHere(Exception):
-    """A store that this machine does not have; the text says how to get it."""
+    """A store is not installed. The message says how to install it."""
 
 
 class Store(NamedTuple):
-    """A store: how it is started, and the frames that ``limit/peerload.c`` sends to it."""
+    """How to start a store, and the frames that ``limit/peerload.c`` sends to it."""
 
     start: Callable[[int, Path], AbstractContextManager[Cluster]]
     framing: str
     hello: bytes
-    put: Callable[[bytes], bytes]  # of a value
+    put: Callable[[bytes], bytes]  # builds the put frame for a value
     get: bytes
 
 
@@ -52,7 +53,7 @@ def started(
     folder: Path,
     environment: dict[str, str] | None = None,
 ) -> Iterator[list[int]]:
-    """Run servers until the end of the block; yield their process ids."""
+    """Run server processes until the end of the block, and yield their process ids."""
     running: list[subprocess.Popen[bytes]] = []
     try:
         with pinned(core):
@@ -101,12 +102,12 @@ def wait_until(
         time.sleep(0.2)
 
 
-# Redis: a primary with its replicas; or alone, with its append-only file.
+# Redis: a primary, optionally with replicas and an append-only file.
 
 
 @contextmanager
 def _redis(core: int, folder: Path, replicas: int, syncs: str = "") -> Iterator[Cluster]:
-    """``syncs`` says when the append-only file is synced; without it there is none."""
+    """Run Redis. ``syncs`` is its ``appendfsync`` policy, or empty for no append-only file."""
     server = _program("redis-server", "redis-server")
     ports = free_ports(1 + replicas)
     commands: list[list[object]] = []
@@ -141,7 +142,7 @@ def _redis_put(value: bytes, waits: bool) -> bytes:
     return _redis_command(b"SET", KEY, value) + wait
 
 
-# etcd: gRPC, whose frames need no state but the number of the stream.
+# etcd: prepared gRPC frames, in which only the stream id changes between requests.
 
 
 @contextmanager
@@ -196,7 +197,7 @@ def _http2(kind: int, flags: int, payload: bytes) -> bytes:
 
 
 def _grpc(method: bytes, message: bytes) -> bytes:
-    """A call, with headers that are never entered into the connection's table."""
+    """Encode a gRPC call. Its headers bypass HPACK's dynamic table, so the frame can be reused."""
     named = [(b"\x04", b"/etcdserverpb.KV/" + method), (b"\x01", b"localhost")]
     named += [(b"\x0f\x10", b"application/grpc"), (b"\x00\x02te", b"trailers")]
     headers = b"\x83\x86" + b"".join(name + bytes([len(text)]) + text for name, text in named)
@@ -205,7 +206,7 @@ def _grpc(method: bytes, message: bytes) -> bytes:
 
 
 def _field(number: int, content: bytes) -> bytes:
-    """A field of a protobuf message."""
+    """Encode a length-delimited protobuf field."""
     length, size = len(content), b""
     while length > 127:
         size += bytes([length & 127 | 128])
@@ -213,7 +214,8 @@ def _field(number: int, content: bytes) -> bytes:
     return bytes([number << 3 | 2]) + size + bytes([length]) + content
 
 
-WINDOW: Final = 2**31 - 1  # so wide that no answer has to widen it
+# the maximum, so that the load generator never has to send a window update
+WINDOW: Final = 2**31 - 1
 ETCD_HELLO: Final = (
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     + _http2(4, 0, struct.pack(">HI", 4, WINDOW))
@@ -316,7 +318,7 @@ def _cassandra(core: int, folder: Path) -> Iterator[Cluster]:
 def _joined_one_by_one(
     core: int, folder: Path, native: list[int], storage: list[int], java: list[str]
 ) -> Iterator[list[int]]:
-    """Start each node when the one before it serves: Cassandra wants no two joining at once."""
+    """Start the nodes one after the other, because Cassandra allows only one join at a time."""
     pids: list[int] = []
     with ExitStack() as stack:
         for each in range(NODES):
@@ -350,7 +352,7 @@ CQL_HELLO: Final = _cql_frame(1, b"\0\1\0\x0bCQL_VERSION\0\x053.0.0")
 
 
 def _ask_cql(port: int, frame: bytes) -> tuple[int, bytes]:
-    """Return the kind and the body of the answer to one frame behind the greeting."""
+    """Send one frame after the handshake, and return the opcode and body of the response."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as connection:
         for sent in (CQL_HELLO, frame):
             connection.sendall(sent)
@@ -377,7 +379,7 @@ def _is_prepared(port: int, text: str) -> bool:
 
 
 def _execute(text: str, *values: bytes) -> bytes:
-    """A prepared statement, which is known by the hash of its text."""
+    """Encode the execution of a prepared statement, whose id is the MD5 hash of its text."""
     body = struct.pack(">H", 16) + md5(text.encode()).digest()
     body += struct.pack(">HBH", QUORUM, 3, len(values))
     return _cql_frame(10, body + b"".join(struct.pack(">I", len(each)) + each for each in values))

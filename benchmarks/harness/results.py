@@ -1,4 +1,4 @@
-"""Results as JSON lines, each with the commit and the machine it was measured on."""
+"""Print results, and save them as JSON Lines together with the commit and the machine."""
 
 import json
 import os
@@ -17,7 +17,7 @@ RESULTS: Final = Path(__file__).parents[1] / "results"
 
 
 def append(benchmark: str, rows: list[dict[str, Any]], folder: Path = RESULTS) -> Path:
-    """Add ``rows`` to the results of ``benchmark``; the file they went to."""
+    """Append ``rows`` to the result file of ``benchmark``, and return the file's path."""
     folder.mkdir(parents=True, exist_ok=True)
     file = folder / f"{benchmark}.jsonl"
     origin = {
@@ -32,7 +32,7 @@ def append(benchmark: str, rows: list[dict[str, Any]], folder: Path = RESULTS) -
 
 
 def show(title: str, rows: list[dict[str, Any]], console: Console) -> None:
-    """One figure as a table; its name stands above it."""
+    """Print the rows as a table with the given title."""
     columns = [name for name in rows[0] if name not in ("figure", "beside")]
     table = Table(title=title)
     for name in columns:
@@ -45,7 +45,7 @@ def show(title: str, rows: list[dict[str, Any]], console: Console) -> None:
 
 @cache
 def commit() -> str:
-    """The commit that is measured, with a plus behind it if files differ from it."""
+    """Return the current commit, followed by "+" if the measured source has uncommitted changes."""
     name = _git("rev-parse", "--short=12", "HEAD")
     changed = _git("status", "--porcelain", "--untracked-files=no", "--", "src", "benchmarks/*.c")
     return (name or "unknown") + ("+" if changed else "")
@@ -63,7 +63,7 @@ def _git(*arguments: str) -> str:
 
 @cache
 def machine() -> dict[str, Any]:
-    """What of the machine bears on a measurement."""
+    """Return the properties of this machine that affect measurements."""
     return {
         "processor": _processor(),
         "cores": len(os.sched_getaffinity(0)),

@@ -1,8 +1,9 @@
-"""What exchange costs while all replicas are equal, and what it costs to find one difference.
+"""Measure the cost of anti-entropy between equal replicas, and of repairing one record.
 
-Whole nodes of the simulator on virtual time, filled and then left alone: every message of
-exchange is counted as it would be on the wire, and what a node spends in exchange itself is its CPU
-time. Messages and bytes depend on no machine; of the CPU time the ratios say most.
+The benchmark fills simulated nodes and then lets them run on virtual time without clients. It
+counts every anti-entropy message at its size on the wire, and the CPU time spent in the
+anti-entropy code. The message and byte counts are the same on every machine. CPU times are not, so
+compare their ratios.
 """
 
 import time
@@ -34,12 +35,12 @@ from kvorum.wire.messages.anti_entropy import ExchangeMessage
 
 SECOND: Final = 1_000_000
 N: Final = 3
-WARM: Final = 20 * SECOND  # in which all find that they are equal
+WARM: Final = 20 * SECOND  # time for all replicas to find that they are equal
 PATIENCE: Final = 60 * SECOND
-STEP: Final = SECOND // 20  # between two looks whether a difference is gone
+STEP: Final = SECOND // 20  # polling interval
 VALUE_BYTES: Final = 100
-ROUNDS: Final = 12  # of each pair, that are watched while nothing differs
-FRAME_BYTES: Final = 4  # the length before each message
+ROUNDS: Final = 12  # anti-entropy rounds to observe for each pair of equal replicas
+FRAME_BYTES: Final = 4  # length prefix of each message
 EQUAL: Final = "nothing differs, per pair and round"
 DIFFERS: Final = "one record, at one of its owners only"
 ACTOR: Final = make_actor(b"benchmar", 1)
@@ -48,7 +49,7 @@ Call = Callable[..., Any]
 
 
 class Shape(NamedTuple):
-    """One cluster that is filled and left alone."""
+    """The size of one cluster."""
 
     nodes: int
     partitions: int
@@ -57,7 +58,7 @@ class Shape(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What is run. Beside the first shape, each differs in one number only."""
+    """The clusters to measure. Each shape differs from the first in only one number."""
 
     shapes: tuple[Shape, ...] = (
         Shape(3, 64, 1_000),
@@ -74,7 +75,7 @@ class Plan(NamedTuple):
 
 
 class Meter:
-    """Counts what exchange says, and the time that it takes, in all nodes of its world."""
+    """Counts the messages, bytes and CPU time of anti-entropy on all nodes, by patching methods."""
 
     def __init__(self) -> None:
         self.messages = 0
@@ -121,7 +122,7 @@ class Meter:
         return send
 
     def _counting_records(self, honest: Call) -> Call:
-        """As if each record travelled alone: a batch of one, and its answer."""
+        """Count each record as if it were sent in its own batch, with its own response."""
 
         def send(delivery: Delivery, copy: bytes, generation: int) -> Any:
             self.messages += 2
@@ -133,7 +134,7 @@ class Meter:
 
 
 class Cluster:
-    """Nodes that hold the same, and nothing happens to them."""
+    """A simulated cluster without clients or faults, whose replicas start out equal."""
 
     def __init__(self, shape: Shape, interval_ms: int) -> None:
         self.shape = shape
@@ -159,7 +160,7 @@ class Cluster:
         return [one.process for one in self.world.machines.values() if one.process is not None]
 
     def write(self, number: int, copies: int) -> bytes:
-        """One more record, at so many of its owners; its key."""
+        """Write a new record directly to ``copies`` of its owners, and return its engine key."""
         table = (number % self.shape.tables).to_bytes(8, "big") if self.shape.tables > 1 else b""
         name = b"key %d" % number
         ring = self.world.ring
@@ -182,7 +183,7 @@ class Cluster:
 
     @property
     def at_rest(self) -> bool:
-        """Every pair knows that it is equal."""
+        """Whether every pair of nodes knows that its replicas are equal."""
         sessions = [
             session for one in self.processes() for session in one.node.exchange.sessions.values()
         ]
@@ -199,11 +200,11 @@ class Cluster:
 
 
 def _nobody_judges(process: Process) -> None:
-    """What is written here comes from no client."""
+    """Replace the history checker, which would reject records that no client has written."""
 
 
 def measure_equal(cluster: Cluster, meter: Meter, interval_ms: int) -> dict[str, Any]:
-    """Nothing differs, for some rounds of every pair."""
+    """Measure several anti-entropy rounds between equal replicas."""
     before = cluster.rounds
     meter.begin()
     duration = ROUNDS * interval_ms * 1000
@@ -223,7 +224,7 @@ def measure_equal(cluster: Cluster, meter: Meter, interval_ms: int) -> dict[str,
 
 
 def measure_difference(cluster: Cluster, meter: Meter, times: int) -> dict[str, Any]:
-    """One record that one of its owners has and the two others lack; until all know it is gone."""
+    """Write a record to only one owner, and measure until all nodes know that they are equal."""
     took: list[int] = []
     meter.begin()
     for number in range(times):
@@ -256,7 +257,7 @@ def measure(shape: Shape, plan: Plan) -> list[dict[str, Any]]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     rows: list[dict[str, Any]] = []
     for shape in plan.shapes:
         rows += measure(shape, plan)

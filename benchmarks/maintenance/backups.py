@@ -1,9 +1,10 @@
-"""More than a month of hourly backups on a shifted clock, as ``--every 1h --keep 30d`` makes them.
+"""Make more than a month of hourly backups with a fake clock, like ``--every 1h --keep 30d``.
 
-The cluster is simulated, the folder is real. A client writes and deletes keys, also while a backup
-is made. A backup is whole if it has each key as it was when the backup began, or as it was written
-meanwhile. After each hour the newest, the oldest and one other are read; once in ten days, and at
-the end, all are. Then the oldest one is restored into a new cluster.
+The cluster is simulated, but the backup directory is real. A client writes and deletes keys, also
+while a backup runs. A backup is correct if each key has the value from the start of the backup or a
+value that was written during it. The newest, the oldest and one random backup are checked every
+hour, and all backups every ten days and at the end. Finally, the oldest backup is restored into a
+new cluster.
 """
 
 import tempfile
@@ -35,21 +36,21 @@ Values = dict[bytes, bytes]  # by key
 
 
 class Plan(NamedTuple):
-    """The data, and how long it is backed up."""
+    """The amount of data, and the duration and retention period of the backups."""
 
     hours: int = 35 * 24
     kept_hours: int = 30 * 24
     keys: int = 1000
     value_bytes: int = 1024
-    changes: int = 10  # in an hour; half of them while the backup is made
+    changes: int = 10  # per hour, half of them during the backup
 
 
 class NotWhole(RuntimeError):
-    """A backup lacks something, or has what it should not."""
+    """A backup is missing a key or contains a wrong value."""
 
 
 class Month:
-    """A cluster that is written to and backed up, and what each backup must have."""
+    """Writes to a cluster, backs it up, and tracks the expected contents of each backup."""
 
     def __init__(self, plan: Plan, client: kvorum.Client, folder: Path) -> None:
         self._plan = plan
@@ -60,7 +61,7 @@ class Month:
             b"%d" % number: self._random.randbytes(plan.value_bytes) for number in range(plan.keys)
         }
         client.table("default").set_many(self.values)
-        # By the name of a backup: the values when it began, and when it had ended.
+        # The values at the start and at the end of each backup, by backup name.
         self._moments: dict[str, tuple[Values, Values]] = {}
 
     def _change(self, key: bytes) -> None:
@@ -73,7 +74,7 @@ class Month:
             table.set(key, self.values[key])
 
     def live_through(self, hour: int) -> float:
-        """Change keys, back up, and remove old backups; return the CPU time of the removal."""
+        """Change keys, back up, and remove old backups. Return the CPU time of the removal."""
         plan = self._plan
         keys = [b"%d" % number for number in self._random.sample(range(plan.keys), plan.changes)]
         while len(keys) > plan.changes // 2:
@@ -97,14 +98,14 @@ class Month:
         return time.process_time() - began
 
     def check(self, path: Path, found: Values) -> None:
-        """Raise ``NotWhole`` unless ``found`` is what the backup must have."""
+        """Raise ``WrongBackupContents`` unless ``contents`` is valid for the backup at ``path``."""
         before, after = self._moments[path.name]
         for key in {*before, *after, *found}:
             if found.get(key) not in (before.get(key), after.get(key)):
                 raise NotWhole(f"{path.name} has key {key.decode()} as it never was")
 
     def read(self, is_all: bool) -> int:
-        """Read and check the kept backups, or three of them; return how many."""
+        """Check all retained backups, or up to three of them, and return how many were checked."""
         kept = backups_in(self.folder)
         chosen = kept if is_all else {kept[0], kept[-1], self._random.choice(kept)}
         for path in chosen:
@@ -115,12 +116,12 @@ class Month:
         return len(chosen)
 
     def size(self) -> int:
-        """Return the bytes of all files in the folder."""
+        """Return the total size of the backup directory in bytes."""
         return sum(path.stat().st_size for path in self.folder.rglob("*") if path.is_file())
 
 
 def measure(plan: Plan, console: Console) -> dict[str, Any]:
-    """Return the largest size of the folder, beside the data and the changes that it keeps."""
+    """Return the peak size of the backup directory, relative to the data and changes it retains."""
     read, ratio, removal = 0, 0.0, 0.0
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as temporary:
         with Cluster() as cluster:
@@ -150,7 +151,7 @@ def measure(plan: Plan, console: Console) -> dict[str, Any]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure, print, keep."""
+    """Run the benchmark, print and save the results, and return them."""
     rows = [measure(plan, console)]
     show(FIGURE, rows, console)
     append("backups", rows, results)

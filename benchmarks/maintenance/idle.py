@@ -1,9 +1,9 @@
-"""What a cluster costs that nobody talks to: CPU time and bytes, per second and node.
+"""Measure the CPU time and traffic of an idle cluster, per node and second.
 
-Real processes that hold the same records and have found out that they do. What is left is
-gossip, exchange, and whatever else a node does from time to time; ``benchmarks/gossip.py`` and ``anti_entropy.py``
-measure the first two alone, on virtual time. Bytes are all that a node's system calls write: to its
-peers, but for a few to its own event loop; and to its disk, which an idle node leaves alone.
+The nodes are real processes whose replicas are known to be equal. Their remaining work is gossip,
+anti-entropy and other periodic tasks. ``gossip.py`` and ``exchange.py`` measure the first two
+separately, in simulation. The byte count covers all write system calls. Nearly all of those bytes
+go to peers, because an idle node does not write to its disk.
 """
 
 import os
@@ -25,17 +25,17 @@ IDLE: Final = "idle, per second and node"
 
 
 class Plan(NamedTuple):
-    """What is left alone, and for how long."""
+    """The clusters to measure, and the duration of each measurement."""
 
     engines: tuple[str, ...] = ("memory", "lmdb")
     counts: tuple[int, ...] = (3, 9)  # nodes
     keys: int = 10_000
-    warm_seconds: float = 30.0  # in which all nodes find that they are equal
+    warm_seconds: float = 30.0  # time for anti-entropy to find that all replicas are equal
     seconds: float = 60.0
 
 
 def measure(engine: str, count: int, plan: Plan) -> dict[str, Any]:
-    """One cluster, filled and left alone."""
+    """Fill one cluster, and measure it while it is idle."""
     cores = sorted(os.sched_getaffinity(0))
     with (
         tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
@@ -64,7 +64,7 @@ def measure(engine: str, count: int, plan: Plan) -> dict[str, Any]:
 
 
 def _cpu_seconds(pids: Iterable[int]) -> float:
-    """The CPU time of processes to the nanosecond: an idle node uses less than a clock tick."""
+    """Return CPU time with nanosecond resolution, because clock ticks are too coarse here."""
     threads = (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir())
     return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
 
@@ -74,7 +74,7 @@ def _bytes_written(processes: list[psutil.Process]) -> int:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     rows = [measure(engine, count, plan) for engine in plan.engines for count in plan.counts]
     show(IDLE, rows, console)
     append("idle", rows, results)

@@ -1,7 +1,7 @@
-"""How fast ``kvorum import`` brings the rows of a file into a cluster of three nodes with disks.
+"""Measure how fast ``kvorum import`` loads a CSV file into three LMDB nodes.
 
-Rates depend on what else the machine does. So in each round a load generator in C puts as many
-values as the same nodes take, with as many requests in flight; the ratio of both rates says more.
+The rate depends on other load on the machine. Each round therefore also measures the put throughput
+of the C load generator on the same nodes, and reports the ratio of the two rates.
 """
 
 import os
@@ -25,23 +25,23 @@ from scripts import compiled
 
 FIGURE: Final = "kvorum import, beside puts of a load generator in C"
 CONNECTIONS: Final = 64
-DEPTH: Final = 16  # requests in flight on each
-DISK: Final = 1  # the durability of both
+DEPTH: Final = 16  # requests in flight per connection
+DISK: Final = 1  # durability "one", which the import also uses
 
 
 class Plan(NamedTuple):
-    """What to import, and how often."""
+    """The size of the import, and the number of rounds."""
 
     records: int = 200_000
     value_bytes: int = 100
     rounds: int = 3
-    seconds: float = 2.0  # of the load generator's puts
-    keys: int = 5_000  # that it puts again and again
+    seconds: float = 2.0  # duration of the load generator's puts
+    keys: int = 5_000  # keys that the load generator overwrites
     is_compiled: bool = False
 
 
 def _write_rows(file: Path, plan: Plan, number: int) -> None:
-    """Write a file whose keys no other round has."""
+    """Write a CSV file with keys that are unique to this round."""
     value = "v" * plan.value_bytes
     rows = (f"import/{number}/{row},{value}\n" for row in range(plan.records))
     with file.open("w") as stream:
@@ -50,7 +50,7 @@ def _write_rows(file: Path, plan: Plan, number: int) -> None:
 
 
 def _import(cluster: Cluster, file: Path, source: Path) -> tuple[float, float]:
-    """Return how long the command took, and its CPU time."""
+    """Run the import, and return its elapsed time and CPU time in seconds."""
     nodes = ",".join(f"127.0.0.1:{port}" for port in cluster.ports)
     began, before = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(
@@ -65,7 +65,7 @@ def _import(cluster: Cluster, file: Path, source: Path) -> tuple[float, float]:
 
 
 def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
-    """Return a row for each round."""
+    """Return a result row for each round."""
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     file = folder / "rows.csv"
     rows = []
@@ -100,7 +100,7 @@ def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
         rows = measure(plan, Path(folder))
     show(FIGURE, rows, console)

@@ -1,8 +1,9 @@
-"""How fast a node with an empty disk gets its data back from the other owners.
+"""Measure how fast a node with an empty disk gets its data back from the other owners.
 
-Three real nodes hold the same records. One is killed, loses its disk, and starts again. The clock
-runs from then until it has caught up with both others. The CPU time of the empty node per record
-says more than the rate, which depends on what else the machine does.
+Three real nodes hold the same records. One is killed, loses its data directory, and is restarted.
+The measurement runs from the first record that it receives until it has caught up with both other
+nodes. CPU time per record is more reliable than the rate, which depends on other load on the
+machine.
 """
 
 import os
@@ -24,13 +25,13 @@ from kvorum.wire.messages import StatusAnswer
 FILL: Final = "a node with an empty disk"
 NAMES: Final = "abc"
 LOST: Final = "c"
-AT_ONCE: Final = 500  # puts
+AT_ONCE: Final = 500  # puts per batch
 LOOK_SECONDS: Final = 0.02
 PARTITIONS: Final = 64
 
 
 class Plan(NamedTuple):
-    """What the node has lost, and how often that is measured."""
+    """The amount of data to restore, and the number of rounds."""
 
     records: int = 50_000
     value_bytes: int = 1024
@@ -42,7 +43,8 @@ def _status(client: kvorum.Client, name: str) -> StatusAnswer | None:
     try:
         return client.status(name)
     except kvorum.KvorumError:
-        return None  # It has not begun to answer.
+        # The node is still starting.
+        return None
 
 
 def _cpu_seconds(process: psutil.Process) -> float:
@@ -59,7 +61,7 @@ def _put_all(client: kvorum.Client, plan: Plan) -> None:
 
 
 def measure(cluster: LocalCluster, plan: Plan) -> dict[str, Any]:
-    """Take the disk of one node away, and wait until it has everything again."""
+    """Delete one node's data directory, and measure until the node has caught up."""
     node = cluster.processes[LOST]
     node.kill()
     shutil.rmtree(node.data, ignore_errors=True)
@@ -90,7 +92,7 @@ def measure(cluster: LocalCluster, plan: Plan) -> dict[str, Any]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     with (
         tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
         LocalCluster(local_topology(PARTITIONS), Path(folder), plan.engine) as cluster,

@@ -1,7 +1,8 @@
-"""Reading and dropping a small table, alone on its nodes and beside many records of other tables.
+"""Check whether the records of other tables slow down reading and dropping a small table.
 
-Both are measured on the same nodes, first without the others. So the ratio says whether a table
-costs what it has, and not what the machine does.
+The small table is measured twice on the same nodes: first alone, and then after many records have
+been written to another table. A ratio near 1 means that the cost depends only on the table's own
+size.
 """
 
 import statistics
@@ -24,15 +25,15 @@ from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
 FIGURE: Final = "a small table beside other records"
-NO_DISK: Final = 0  # the durability of the others
+NO_DISK: Final = 0  # durability "none", for the records of the large table
 VALUE: Final = "v" * 100
 BATCH: Final = 25  # items in a BatchWriteItem
 LOOK_SECONDS: Final = 0.005
-TICK: Final = 0.01  # in which the system counts CPU time
+TICK: Final = 0.01  # resolution of the operating system's CPU time, in seconds
 
 
 class Plan(NamedTuple):
-    """How much there is, and how often it is read."""
+    """The table sizes and the number of rounds."""
 
     records: int = 1_000
     others: int = 100_000
@@ -41,7 +42,7 @@ class Plan(NamedTuple):
 
 
 class _Small:
-    """The small table, as people read and drop it."""
+    """The small table, and the operations on it that are measured."""
 
     def __init__(self, cluster: Cluster, client: kvorum.Client, records: int) -> None:
         self._port = cluster.http_ports[0]
@@ -63,7 +64,7 @@ class _Small:
         self._client.table(name).put_many({f"key {n}": value for n in range(self._records)})
 
     def scan(self) -> int:
-        """Read all items by DynamoDB's Scan."""
+        """Read all items with DynamoDB's Scan, and return their number."""
         request: dict[str, Any] = {"TableName": "bench"}
         count = 0
         while True:
@@ -82,12 +83,12 @@ class _Small:
         return len(list(self._client.table("small").records()))
 
     def prepare_drop(self) -> None:
-        """Fill a table that is to be dropped."""
+        """Create and fill the table that ``drop`` removes."""
         self._fill("gone")
         self._dropped = self._count_dropped()
 
     def drop(self) -> int:
-        """Drop a table, and wait until no node has any record of it."""
+        """Drop the table, and wait until every node has deleted its records."""
         self._client.drop_table("gone")
         while self._count_dropped() < self._dropped + NODES * self._records:
             time.sleep(LOOK_SECONDS)
@@ -98,14 +99,14 @@ class _Small:
 
 
 def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
-    """Return a row for each way to read the table."""
+    """Return a result row for each operation on the small table."""
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     with kvorum_cluster("lmdb", None, folder, api="--dynamodb", source=source) as cluster:
         nodes = [f"127.0.0.1:{port}" for port in cluster.ports]
         with kvorum.connect(nodes, timeout_seconds=60.0) as client:
             small = _Small(cluster, client, plan.records)
             alone = _times(plan, cluster, small)
-            # Each record is put once, and the node that takes it brings it to the others.
+            # Send the puts to a single node, so that each record is written only once.
             one = Cluster(cluster.ports[:1], cluster.pids)
             with Load(one, None, plan.others, len(VALUE), NO_DISK) as load:
                 load.fill()
@@ -129,7 +130,7 @@ def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
 
 
 def _times(plan: Plan, cluster: Cluster, small: _Small) -> dict[str, tuple[float, float]]:
-    """Return the medians of the time and of the nodes' CPU time for each way to read."""
+    """Return the median elapsed time and node CPU time of each operation, in seconds."""
     processes = [psutil.Process(pid) for pid in cluster.pids]
     settle(cluster.pids)
     ways: dict[str, tuple[Callable[[], int], Callable[[], None]]] = {
@@ -154,7 +155,7 @@ def _times(plan: Plan, cluster: Cluster, small: _Small) -> dict[str, tuple[float
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
         rows = measure(plan, Path(folder))
     show(FIGURE, rows, console)

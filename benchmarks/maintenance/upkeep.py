@@ -1,9 +1,10 @@
-"""A loaded cluster is looked after while clients work: what they notice, and how fast a node joins.
+"""Measure client latency during maintenance, and the time that a join takes.
 
-First a backup is made. Then a node loses its disk, and the others fill it. Then a new node joins.
+While clients read and write, the cluster is backed up, one node loses its disk and is refilled by
+the others, and a new node joins.
 
-Real nodes on one machine, on which the clients run, too. Everything competes for its cores, so say
-how many it has and look at the ratio of the latencies before and during the work.
+The nodes and the clients all run on one machine and compete for its cores. Report the number of
+cores with the results, and compare the latencies during maintenance with those before it.
 """
 
 import os
@@ -30,19 +31,19 @@ from scripts import compiled
 JOIN: Final = "a node joins while clients work"
 CLIENTS: Final = "what clients notice"
 NEW: Final = "d"
-LOST: Final = "c"  # who loses its disk
-AT_ONCE: Final = 500  # rows
+LOST: Final = "c"  # the node that loses its disk
+AT_ONCE: Final = 500  # rows per write to the import process
 LOOK_SECONDS: Final = 0.5
 
 
 class Plan(NamedTuple):
-    """What is there before the node joins, and what clients do meanwhile."""
+    """The amount of data and the client load."""
 
-    records: int = 1_000_000  # that the new node gets
+    records: int = 1_000_000  # records that the new node receives
     value_bytes: int = 1024
-    load_seconds: float = 300.0  # after which the cluster has to do with what it has got
-    quiet_seconds: float = 20.0  # that clients are watched before the join
-    join_seconds: float = 300.0  # after which nobody waits for its end
+    load_seconds: float = 300.0  # time limit for loading the records
+    quiet_seconds: float = 20.0  # duration of the baseline measurement
+    join_seconds: float = 300.0  # time limit for the join
     clients: int = 2
     pause_seconds: float = 0.005  # between two operations of a client
     engine: str = "lmdb"
@@ -51,7 +52,7 @@ class Plan(NamedTuple):
 
 
 class Visitor(Thread):
-    """A client that gets and puts in turn, and notes how long each takes."""
+    """A client that sends random gets and puts, and records the latency of each."""
 
     def __init__(self, addresses: list[str], keys: int, plan: Plan, seed: int) -> None:
         super().__init__(daemon=True)
@@ -81,9 +82,9 @@ class Visitor(Thread):
 
 
 def fill(addresses: list[str], plan: Plan) -> int:
-    """Import the records, as many as there is time for; return how many there are."""
+    """Import records until the target or the time limit is reached, and return their number."""
     value = os.urandom(plan.value_bytes // 2).hex()
-    # The new node gets its share of the copies.
+    # The new node receives only its share of the replicas, so the total must be larger.
     wanted = plan.records * (NODES + 1) // DEFAULT_N
     end = time.monotonic() + plan.load_seconds
     done = 0
@@ -114,7 +115,7 @@ def fill(addresses: list[str], plan: Plan) -> int:
 
 
 def latencies(visitors: list[Visitor], when: str) -> dict[str, Any]:
-    """Return the figures of what clients have done since the last look."""
+    """Return and reset the clients' statistics since the previous call."""
     seconds: list[float] = []
     failures = 0
     for visitor in visitors:
@@ -134,7 +135,7 @@ def latencies(visitors: list[Visitor], when: str) -> dict[str, Any]:
 
 
 def has_joined(topology: Topology) -> bool:
-    """Return whether the new node owns its share, and nothing moves any more."""
+    """Return whether the new node owns its share of the partitions and all moves have finished."""
     new = next((each.id for each in topology.members if each.name == NEW), 0)
     owned = [entry for entry in topology.partitions if new in entry.owners]
     share = len(topology.partitions) * DEFAULT_N // len(topology.members)
@@ -142,13 +143,13 @@ def has_joined(topology: Topology) -> bool:
 
 
 def back_up(cluster: LocalCluster, folder: Path) -> None:
-    """Copy all tables into a folder."""
+    """Back up all tables into ``folder``."""
     command = [sys.executable, "-m", "kvorum", "backup", str(folder), "--nodes"]
     subprocess.run([*command, ",".join(cluster.addresses)], check=True, stdout=subprocess.DEVNULL)
 
 
 def fill_again(cluster: LocalCluster) -> None:
-    """Take the disk of one node away, and wait until it has everything again."""
+    """Delete one node's data directory, and wait until the node has caught up."""
     node = cluster.processes[LOST]
     node.kill()
     shutil.rmtree(node.data)
@@ -157,7 +158,7 @@ def fill_again(cluster: LocalCluster) -> None:
 
 
 def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, Any]]:
-    """Fill the cluster, and look after it."""
+    """Fill the cluster, and run the three maintenance operations under client load."""
     addresses = cluster.addresses
     records = fill(addresses, plan)
     with kvorum.connect(addresses, timeout_seconds=60.0) as client:
@@ -198,7 +199,7 @@ def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, A
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure, print and keep it; return the rows."""
+    """Run the benchmark, print and save the results, and return them."""
     if plan.is_compiled:
         os.environ["PYTHONPATH"] = str(compiled.folder())  # for the nodes and the import
     with (

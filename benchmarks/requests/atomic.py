@@ -1,8 +1,8 @@
-"""What an atomic table costs the nodes: CPU time per request, beside that of ``default``.
+"""Compare the nodes' CPU time per request in an atomic table and in the ``default`` table.
 
-Three nodes with LMDB on one core have both tables, which are loaded in turn, round after round.
-Puts into ``default`` have the durability ``quorum``, as those into atomic tables always do. Each
-request goes to the first owner of its key, as clients send it.
+Three LMDB nodes on one core hold both tables, and the load alternates between the tables. Puts into
+``default`` use durability ``quorum``, because puts into atomic tables always do. Each request goes
+to the first owner of its key, as it would from a real client.
 """
 
 import os
@@ -26,12 +26,12 @@ from kvorum.model.tables import DEFAULT_TABLE_ID
 from scripts import compiled
 
 FIGURE: Final = "CPU time of the nodes per request to an atomic table, beside one to default"
-LEADING_KEYS: Final = 15_000  # so many that each of 1,024 partitions has some
+LEADING_KEYS: Final = 15_000  # enough to put some keys into each of 1,024 partitions
 LOADS: Final = {"put": 100, "get": 0}
 
 
 class Plan(NamedTuple):
-    """What to measure, and how long."""
+    """The parameters of the benchmark."""
 
     rounds: int = 9
     seconds: float = 2.0
@@ -42,7 +42,7 @@ class Plan(NamedTuple):
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     cores = sorted(os.sched_getaffinity(0))
     costs: dict[str, list[tuple[float, float]]] = {load: [] for load in LOADS}
     with ExitStack() as stack:
@@ -83,9 +83,10 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
 
 
 def create_seats(cluster: Cluster) -> tuple[bytes, Topology]:
-    """Create an atomic table in which each partition has a leader; return its id, and the topology.
+    """Create an atomic table, and return its id and the topology.
 
-    The load generator takes no refusal.
+    The function writes to every partition so that each has elected a leader. This is necessary
+    because the load generator treats a refused request as an error.
     """
     with Client([f"127.0.0.1:{port}" for port in cluster.ports], timeout_seconds=60) as client:
         table = client.create_table("seats", resolution="atomic").table_id
@@ -94,7 +95,7 @@ def create_seats(cluster: Cluster) -> tuple[bytes, Topology]:
 
 
 def first_owners(topology: Topology, table: bytes, keys: int) -> bytes:
-    """Return the place of each key's first owner among the nodes, for the load generator's keys."""
+    """Return, for each key of the load generator, the index of the node that is its first owner."""
     shift = partition_shift(len(topology.partitions))
     found = []
     for number in range(keys):
@@ -104,7 +105,7 @@ def first_owners(topology: Topology, table: bytes, keys: int) -> bytes:
 
 
 def _row(load: str, costs: list[tuple[float, float]]) -> dict[str, Any]:
-    """Return medians, and those of the ratios of each round."""
+    """Return the median costs, and the median and range of the per-round ratios."""
     ratios = [atomic / default for default, atomic in costs]
     return {
         "figure": FIGURE,

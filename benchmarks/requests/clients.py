@@ -1,8 +1,8 @@
-"""What a request costs the Python program that makes it: kvorum's clients beside redis-py's.
+"""Compare the CPU time that an application spends per request in kvorum's client and in redis-py.
 
-What counts is the CPU time of the program (``benchmarks/harness/client_loads.py``), which has the last core, while the
-servers share the first one. They keep the data in memory. The clients take turns, so that a busy
-machine slows down both, and are compared within each round.
+The application (``client_loads.py``) runs on the last core. The servers share the first core and
+keep their data in memory. The clients alternate and are compared within each round, so that other
+load on the machine affects both.
 """
 
 import os
@@ -28,7 +28,7 @@ OTHER: Final = "Redis alone"
 
 
 class Plan(NamedTuple):
-    """How many requests of each kind each round makes."""
+    """The number of rounds, and the number of requests of each kind per round."""
 
     rounds: int = 7
     requests: int = 2000
@@ -36,7 +36,7 @@ class Plan(NamedTuple):
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure, print, keep."""
+    """Run the benchmark, print and save the results, and return them."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         source = compiled.folder() if plan.is_compiled else compiled.SOURCE
@@ -72,7 +72,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
 
 
 def row_of(request: str, costs: dict[str, list[float]], other: str) -> dict[str, Any]:
-    """Return the medians, and how kvorum's client compares with the ``other`` in each round."""
+    """Return the median costs, and the per-round ratios of kvorum's client to ``other``."""
     row: dict[str, Any] = {"figure": FIGURE, "request": request, OURS: median(costs[OURS])}
     if other:
         ratios = sorted(ours / its for ours, its in zip(costs[OURS], costs[other], strict=True))

@@ -1,8 +1,9 @@
-"""Puts and gets through whole nodes, without sockets: what Python itself costs per request.
+"""Microbenchmark cases that send puts and gets through complete nodes, without sockets.
 
-Three volatile nodes in one process, their links joined end to end, 64 requests a turn as many
-connections bring them. The macro benchmark's figure is this one, plus system calls and event
-loops. (Making the put's frame is part of it, some 5 % of it.)
+Three in-memory nodes run in one process, with their links connected directly. They handle 64
+requests per loop iteration, as they would with many client connections. The macro benchmark
+measures the same work plus system calls and event loops. The time for a put includes building its
+request frame, which accounts for about 5%.
 """
 
 import os
@@ -47,7 +48,7 @@ WALL = 1_700_000_000_000_000
 
 
 class _StillWorld(Environment):
-    """A world whose clock moves when a turn begins, and where nothing else ever happens."""
+    """An environment without I/O, whose clock advances only when a loop iteration begins."""
 
     def __init__(self, members: list[int]) -> None:
         config = NodeConfig()
@@ -63,7 +64,7 @@ class _StillWorld(Environment):
         self.on_call = {}
         self.large_bytes = config.large_bytes
         self.latencies = []
-        self.sent: deque[tuple[int, Message]] = deque()  # to whom, and what
+        self.sent: deque[tuple[int, Message]] = deque()  # (target member, message)
 
     def _links(self, members: list[int], config: NodeConfig) -> dict[int, Link]:
         limits = config.batch_bytes_max, config.peer_queue_bytes_max
@@ -96,7 +97,7 @@ class _StillWorld(Environment):
 
 
 class _Client(ClientPort):
-    """A client that keeps the context of each of its puts."""
+    """A client that remembers the context from the last put of each key."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -114,9 +115,9 @@ class _Client(ClientPort):
 
 
 class _Trio:
-    """Three nodes; one of them coordinates, the others answer in the same turn.
+    """Three nodes, of which one coordinates and the others respond in the same loop iteration.
 
-    Each has written every key once, as after a while of real use.
+    In an ordinary table, each node has written every key once, as happens over time in real use.
     """
 
     def __init__(self, table: bytes = DEFAULT_TABLE_ID) -> None:
@@ -125,11 +126,12 @@ class _Trio:
         members = tuple(Member(i, f"n{i}", "127.0.0.1", 7400 + i) for i in (1, 2, 3))
         ring = Ring(make_topology(members, 3, 64, bytes(range(24))))
         self.keys = KEYS
-        if table == SEATS.id:  # Those whose log the first node leads.
+        # Use only keys whose Raft group the first node leads.
+        if table == SEATS.id:
             drawn = (b"k%015d" % number for number in count())
             self.keys = list(islice((key for key in drawn if _first_owner(ring, key) == 1), BATCH))
         self.nodes = [_node(ring, member.id) for member in members]
-        self.servers = {  # one for each connection: who asks, who answers
+        self.servers = {  # keyed by (sender, receiver)
             (asking.me, node.me): BatchServer(node.replica, False)
             for asking in self.nodes
             for node in self.nodes
@@ -144,7 +146,8 @@ class _Trio:
             for other in self.nodes:
                 if other is not node:
                     node.on_control(other.me, other.generations.states())
-            for number in range(ring.partitions):  # As once caught up.
+            # Mark every replica as caught up.
+            for number in range(ring.partitions):
                 for other in self.nodes:
                     node.partitions.met(node.partitions.get(number), other.me)
             node.tables.learn([SEATS])
@@ -195,12 +198,12 @@ class _Trio:
             node.store.end_turn()
             if node.store.buffer.wants_freeze:
                 drain(node.store.buffer)
-        # The sweep lets go of what is settled; in a real node a timer calls it.
+        # Release the finished requests. In a real node, a timer calls the sweep.
         coordinator.requests.sweep()
         assert self.client.in_flight == 0
 
     def _exchange(self, coordinator: Node) -> bool:
-        """Have all that is on its way arrive and answered; return whether there was any."""
+        """Deliver all pending messages and their responses. Return whether there were any."""
         environment, busy = coordinator.env, False
         for link in environment.links.values():
             server = self.servers[coordinator.me, link.peer]

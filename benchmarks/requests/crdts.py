@@ -1,7 +1,7 @@
-"""Adds to sets, maps and counters beside puts: CPU time of three real nodes, as a ratio.
+"""Compare the CPU time of updates to sets, maps and counters with that of puts, on three nodes.
 
-One request comes after the other. The set that gets all elements travels whole with each of them,
-so its last ones cost more than its first ones.
+Requests are sent one at a time. In the load that grows a single set, each add replicates the entire
+set, so later adds cost more than earlier ones.
 """
 
 import tempfile
@@ -24,7 +24,7 @@ FIGURE: Final = "adds beside puts"
 
 
 class Plan(NamedTuple):
-    """How many requests each round makes of each kind."""
+    """The engines, the number of rounds, and the number of requests of each kind per round."""
 
     engines: tuple[str, ...] = ("memory", "lmdb")
     requests: int = 1000
@@ -33,7 +33,7 @@ class Plan(NamedTuple):
 
 
 def measure(engine: str, plan: Plan) -> list[dict[str, Any]]:
-    """Load one cluster with all kinds of requests in turn."""
+    """Measure each kind of request on one cluster, and return a result row for each."""
     used: dict[str, list[float]] = {}
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     with (
@@ -80,7 +80,7 @@ def measure(engine: str, plan: Plan) -> list[dict[str, Any]]:
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     rows = [row for engine in plan.engines for row in measure(engine, plan)]
     show(FIGURE, rows, console)
     append("merges", rows, results)

@@ -1,6 +1,7 @@
-"""DynamoDB's API beside dynalite, an emulator in one Node.js process, all with data in memory.
+"""Compare kvorum's DynamoDB API with dynalite, an emulator that runs in one Node.js process.
 
-The load comes from wrk, in turn, round after round. Servers and load share all cores.
+All servers keep their data in memory. In each round, wrk loads one server after the other. The
+servers and wrk share all cores.
 """
 
 import http.client
@@ -41,7 +42,7 @@ TABLE: Final = {
 
 
 class Plan(NamedTuple):
-    """What to measure, and how long."""
+    """The parameters of the benchmark."""
 
     seconds: int = 2
     rounds: int = 5
@@ -51,7 +52,7 @@ class Plan(NamedTuple):
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure, print, keep."""
+    """Run the benchmark, print and save the results, and return them."""
     samples: dict[tuple[str, str], list[dict[str, Any]]] = {}
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     with ExitStack() as stack:
@@ -84,7 +85,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
 def _row(
     samples: dict[tuple[str, str], list[dict[str, Any]]], name: str, operation: str
 ) -> dict[str, Any]:
-    """Return medians, and those of the ratios to the emulator in the same round."""
+    """Return the medians, and the median ratios to the emulator's result in the same round."""
     row: dict[str, Any] = {"figure": FIGURE, "store": name, "operation": operation}
     found = samples[name, operation]
     beside = samples.get((EMULATOR, operation), ())
@@ -107,7 +108,7 @@ def _emulator(folder: Path) -> Iterator[Cluster]:
 
 
 def create_table(port: int) -> bool:
-    """Create the table; return whether it is there."""
+    """Create the benchmark's table. Return True if it exists now, or False after a server error."""
     status, said = _request(port, "CreateTable", TABLE)
     if status >= 500:
         return False
@@ -117,7 +118,7 @@ def create_table(port: int) -> bool:
 
 
 def ask(port: int, operation: str, document: dict[str, Any]) -> dict[str, Any]:
-    """Return what an operation answers."""
+    """Call a DynamoDB operation and return its response. Raise ``ClusterFailed`` on an error."""
     status, said = _request(port, operation, document)
     if status != 200:
         raise ClusterFailed(said.decode())

@@ -1,7 +1,7 @@
-"""The time from the start of the fixture ``kvorum_dynamodb`` to its first response, beside moto.
+"""Compare the time to first response of the ``kvorum_dynamodb`` fixture and of moto's server.
 
 Each measurement runs in a new Python process, so the fixture's time includes its imports, as in a
-test run. moto's server is started as a subprocess and polled. The two take turns in each round.
+test run. moto's server is started as a subprocess and polled. The two alternate in each round.
 """
 
 import json
@@ -67,7 +67,7 @@ print(json.dumps([seconds, cpu]))
 
 
 def run(rounds: int, moto_server: str, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure both servers, print the medians and their ratios, and keep them."""
+    """Measure both servers, print and save the medians and their ratios, and return them."""
     programs = {"kvorum_dynamodb": [KVORUM]}
     if (found := shutil.which(moto_server)) is not None:
         programs["moto"] = [MOTO, found]

@@ -1,9 +1,9 @@
-"""HTTP beside the native protocol: the same nodes, the same core, in one run.
+"""Compare HTTP with the native protocol, on the same nodes and in the same run.
 
-The load is 64 connections with one request in flight on each. The native one comes from the C
-load generator, the one of HTTP from wrk, in turn, round after round; medians are reported. A get
-reads one of the keys that the load generator has put, a put writes 100 bytes: over HTTP to a key
-that was not there, since wrk keeps no contexts, and natively to one that was, with its context.
+The load uses 64 connections with one request in flight on each. The C load generator (native) and
+wrk (HTTP) alternate in each round, and medians are reported. A get reads one of the keys that the
+load generator has written. A put writes 100 bytes. Native puts overwrite an existing key with its
+context. HTTP puts create new keys, because wrk cannot keep contexts.
 """
 
 import json
@@ -30,7 +30,7 @@ from benchmarks.requests.macro import cpu_seconds, settle
 SCRIPT: Final = Path(__file__).parents[1] / "limit" / "http.lua"
 CONNECTIONS: Final = 64
 VALUE_BYTES: Final = 100
-SIZES: Final = (3, 1)  # nodes, all on one core
+SIZES: Final = (3, 1)  # cluster sizes; all nodes share one core
 LOADS: Final = {"get": 0, "put": 100}
 IDLE_CONNECTIONS: Final = 100
 GATE_RATIO_MIN: Final = 0.5
@@ -97,7 +97,7 @@ def _run_wrk(cluster: Cluster, core: int, load: str, plan: Plan, number: int) ->
     threads = len(cluster.pids)
     connections = CONNECTIONS // threads * threads
     word = str(plan.keys) if load == "get" else f"r{number}-{time.monotonic_ns()}"
-    # wrk takes whole seconds; what was asked for is rounded up.
+    # wrk accepts only whole seconds.
     duration = f"{max(1, round(plan.seconds))}s"
     command = ["wrk", f"-t{threads}", f"-c{connections}", f"-d{duration}", "-s", str(SCRIPT)]
     ports = [str(port) for port in cluster.http_ports]
@@ -119,7 +119,7 @@ def _run_wrk(cluster: Cluster, core: int, load: str, plan: Plan, number: int) ->
 
 
 def _idle(plan: Plan, cluster: Cluster) -> dict[str, Any]:
-    """What connections cost that were used once and wait: their share of a core, beside none."""
+    """Measure the additional share of a core that idle keep-alive connections use."""
     processes = [psutil.Process(pid) for pid in cluster.pids]
     request = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
     settle(cluster.pids)
@@ -168,7 +168,7 @@ def show(rows: list[dict[str, Any]], console: Console) -> None:
 
 
 def gate(rows: list[dict[str, Any]], console: Console) -> bool:
-    """Print whether the promises hold; True if they do."""
+    """Print whether each result is within its limit, and return whether all of them are."""
     holds = True
     for row in rows:
         if row["load"] == "idle":
@@ -191,7 +191,7 @@ def gate(rows: list[dict[str, Any]], console: Console) -> bool:
 
 
 def run(plan: Plan, console: Console, results: Path | None) -> bool:
-    """Measure, print, keep; False if a gate is broken."""
+    """Run the benchmark, print and save the results, and return whether the checks passed."""
     console.print(f"kvorum {commit()} on {machine()['processor']}, {machine()['python']}")
     rows = measure(plan, console)
     show(rows, console)

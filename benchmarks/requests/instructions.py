@@ -1,15 +1,13 @@
-"""Instructions per request, which do not depend on what else the machine does.
+"""Count instructions and system calls per request. Instruction counts do not depend on load.
 
-The nodes of ``coordination.py`` run under valgrind. It counts what the functions cost that take in
-requests, batches and answers, and not what clients do in the same process. System calls, event
-loops and the disk are not part of it.
-
-Another count is that of a whole node, all that it does outside the kernel: a cluster of one, which
-64 connections ask at once. It says what connections and turns cost.
-
-A third one is what three nodes under load ask of the kernel. Each read is one callback of the event
-loop. Each sleep ends a run of turns: nothing else had arrived. So the fewer there are, the more
-requests share a turn.
+1. The three nodes of ``coordination.py`` run under valgrind. Only the functions that handle
+   requests, batches and responses are counted. The client, which runs in the same process, is
+   excluded, and so are system calls, event loops and the disk.
+2. A real single-node cluster runs under valgrind and receives requests on 64 connections at once.
+   This count covers all user-space work, including connections and the event loop.
+3. Three real nodes run under load while their reads, writes and sleeps are counted. Each read is
+   one event loop callback, and a node sleeps when no more input is waiting. Lower counts therefore
+   mean that more requests share a loop iteration.
 """
 
 import os
@@ -42,13 +40,15 @@ PERCENTS: Final = {"puts": 100, "gets": 0}
 CONNECTIONS: Final = 256
 KEYS: Final = 20_000
 VALGRIND: Final = ("valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null")
-TURNS: Final = (5, 45)  # The difference is counted, so that the start is not.
+# The loop iterations of two runs. Subtracting their counts removes the startup cost.
+TURNS: Final = (5, 45)
 NODE: Final = (
     "CPyDef_node___Node___on_client",
     "CPyDef_batch_server___BatchServer___on_batch",
     "CPyDef_link___Link___take_frames",
     "CPyDef_link___Link___on_answers",
-    "CPyDef_protocol___environment___ClientPort___send__ClientPort_glue",  # Not: it is inside.
+    # The functions above call this one, so toggling collection here excludes the client.
+    "CPyDef_protocol___environment___ClientPort___send__ClientPort_glue",
 )
 PROGRAM: Final = """
 import gc, sys
@@ -60,13 +60,13 @@ with getattr(coordination, sys.argv[1]).prepare() as repeat:
 
 
 def measure(case: str, source: Path) -> int:
-    """Return the instructions that one operation costs. ``source`` has a compiled package."""
+    """Return the instructions per operation. ``source`` must contain a compiled package."""
     first, second = (_counted(case, turns, source) for turns in TURNS)
     return (second - first) // (BATCH * (TURNS[1] - TURNS[0]))
 
 
 def measure_node(case: str, source: Path) -> int:
-    """Return the instructions that one put or get costs a whole node that is alone."""
+    """Return the instructions per put or get of a complete single-node process."""
     first, second = (_counted_node(case, turns, source) for turns in TURNS)
     return (second - first) // (BATCH * (TURNS[1] - TURNS[0]))
 
@@ -78,7 +78,7 @@ def _counted_node(case: str, turns: int, source: Path) -> int:
         ) as cluster:
             connections = [stack.enter_context(_connected(cluster.ports[0])) for _ in range(BATCH)]
             for turn in range(1, turns + 1):
-                # Everything arrives before the node looks, however fast it is.
+                # Pause the node, so that it always finds all requests in one loop iteration.
                 os.kill(cluster.pids[0], signal.SIGSTOP)
                 for number, connection in enumerate(connections):
                     connection.sendall(_frame(case, b"k%d" % number, turn))
@@ -90,7 +90,7 @@ def _counted_node(case: str, turns: int, source: Path) -> int:
 
 
 def measure_system_calls(source: Path, engine: str = "memory") -> list[dict[str, Any]]:
-    """Return how often three nodes read, write and sleep for a put and a get under load."""
+    """Return the reads, writes and sleeps per put and per get of three nodes under load."""
     cores = sorted(os.sched_getaffinity(0))
     durability = Durability.NONE if engine == "memory" else Durability.ONE
     rows: list[dict[str, Any]] = []
@@ -109,7 +109,7 @@ def measure_system_calls(source: Path, engine: str = "memory") -> list[dict[str,
 
 
 def _asked(pids: list[int]) -> dict[str, int]:
-    """Return what processes have asked of the kernel so far, all threads together."""
+    """Return the total reads, writes and sleeps of the processes so far, over all threads."""
     names = {"syscr": "reads", "syscw": "writes", "voluntary_ctxt_switches": "sleeps"}
     asked = dict.fromkeys(names.values(), 0)
     for pid in pids:
@@ -173,7 +173,7 @@ def _collected(said: str) -> int:
 
 
 def run(console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure a put and a get, print them, keep them."""
+    """Run the benchmark, print and save the results, and return them."""
     source = compiled.folder()
     rows = [
         {"figure": FIGURE, "operation": case, "instructions": measure(case, source)}

@@ -1,9 +1,9 @@
-"""Three nodes on one core under a stated load, beside the same work in C in the same run.
+"""Compare three kvorum nodes on one core with the C baseline, which does the same protocol work.
 
-What counts is CPU time per operation, over all three nodes, and its ratio to the limit's: it
-depends far less on what else the machine does than operations per second do. All clusters run
-side by side and are loaded in turn, round after round; medians are reported. A ratio is that of
-two measurements in one round, a few seconds apart, since a shared machine changes between rounds.
+The main result is the CPU time per operation of all three nodes, relative to the baseline. That
+ratio depends far less on other load on the machine than throughput does. All clusters run at the
+same time and are loaded one after the other in each round. Ratios are computed within a round,
+because the speed of a shared machine changes between rounds. Medians are reported.
 """
 
 import os
@@ -26,8 +26,8 @@ from benchmarks.harness.results import append, commit, machine
 SHAPES: Final = ((1, 1), (64, 1), (256, 1), (16, 16))
 LOADS: Final = {"put": 100, "get": 0, "mix": 50}
 LIMIT: Final = "limit"
-# Durability as it stands in a put: none, as a volatile node can promise no disk; and one, the
-# default of every table.
+# The durability level in each put. In-memory nodes use "none" because they have no disk. LMDB nodes
+# use "one", which is the default for tables.
 DURABILITIES: Final = {LIMIT: TABLE_DURABILITY, "memory": 0, "lmdb": 1}
 VALUE_BYTES: Final = 100
 
@@ -42,16 +42,16 @@ METRICS: Final = (
 
 
 class Plan(NamedTuple):
-    """What to measure, and how long."""
+    """The parameters of the benchmark."""
 
     seconds: float = 2.0
     warm_seconds: float = 0.5
     rounds: int = 3
     keys: int = 100_000
-    only: tuple[str, ...] = ()  # words that must all stand in a measurement's name
+    only: tuple[str, ...] = ()  # select measurements whose name has all of these words
 
     def chosen(self) -> list[tuple[str, str, str]]:
-        """(nodes, shape, load) of everything to measure, the limit's beside each of kvorum's."""
+        """Return (nodes, shape, load) for each selected measurement and for its C baseline."""
         wanted = [
             (nodes, f"{connections}x{depth}", load)
             for connections, depth in SHAPES
@@ -65,7 +65,7 @@ class Plan(NamedTuple):
 
 
 def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
-    """Run the plan; one row of medians for each measurement, in the order of the plan."""
+    """Run the plan, and return one row of medians for each measurement, in the plan's order."""
     chosen = plan.chosen()
     samples: dict[tuple[str, str, str], list[dict[str, Any]]] = {name: [] for name in chosen}
     cores = sorted(os.sched_getaffinity(0))
@@ -91,7 +91,7 @@ def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
 def _loaded(
     nodes: str, core: int, load_core: int, folder: Path, keys: int
 ) -> Iterator[tuple[Cluster, Load]]:
-    """A cluster that holds every key, with its load generator."""
+    """Run a cluster, write every key, and yield the cluster with its load generator."""
     own = folder / nodes
     own.mkdir()
     started = limit_cluster(core) if nodes == LIMIT else kvorum_cluster(nodes, core, own)
@@ -105,7 +105,7 @@ def _loaded(
 
 
 def settle(pids: list[int]) -> None:
-    """Wait until the nodes are idle, so that what they do later is charged to nobody else."""
+    """Wait until the nodes are idle, so that leftover work does not affect the next measurement."""
     processes = [psutil.Process(pid) for pid in pids]
     deadline = time.monotonic() + SETTLE_SECONDS
     busy = 1.0
@@ -120,7 +120,7 @@ def cpu_seconds(processes: list[psutil.Process]) -> float:
 
 
 def rows_of(samples: dict[tuple[str, str, str], list[dict[str, Any]]]) -> list[dict[str, Any]]:
-    """One row of medians for each measurement, beside the limit's of the same shape and load."""
+    """Return a row of medians for each measurement, with its ratio to the matching C baseline."""
     rows: list[dict[str, Any]] = []
     for (nodes, shape, load), found in samples.items():
         row: dict[str, Any] = {"nodes": nodes, "shape": shape, "load": load, "rounds": len(found)}
@@ -162,7 +162,7 @@ def show(rows: list[dict[str, Any]], console: Console) -> None:
 
 
 def gate(rows: list[dict[str, Any]], console: Console) -> bool:
-    """Print whether the promised ratio holds; True if it does or was not measured."""
+    """Print whether the checked ratio is within its limit. Return False only if it exceeds it."""
     for row in rows:
         if (row["nodes"], row["shape"], row["load"]) == GATE:
             holds = bool(row["ratio"] <= GATE_RATIO_MAX)
@@ -177,7 +177,7 @@ def gate(rows: list[dict[str, Any]], console: Console) -> bool:
 
 
 def run(plan: Plan, console: Console, results: Path | None) -> bool:
-    """Measure, print, keep; False if the gate is broken."""
+    """Run the benchmark, print and save the results, and return whether the check passed."""
     console.print(f"kvorum {commit()} on {machine()['processor']}, {machine()['python']}")
     rows = measure(plan, console)
     show(rows, console)

@@ -1,8 +1,8 @@
-"""kvorum beside the stores that people would pick instead, in one run on the same cores.
+"""Compare kvorum with Redis, etcd and Cassandra, in one run on the same cores.
 
-All stand side by side, three processes of each on the first core, and are loaded in turn from the
-last one, round after round. What counts is CPU time per operation and its ratio to that of
-``REFERENCE`` in the same round, since a shared machine changes between rounds.
+All stores run at the same time on the first core. In each round, a load generator on the last core
+loads one store after the other. The main result is CPU time per operation, relative to
+``REFERENCE`` in the same round, because the speed of a shared machine changes between rounds.
 """
 
 import json
@@ -54,7 +54,7 @@ BARS: Final = f"CPU time per put, as a multiple of {REFERENCE!r}"
 
 
 class Plan(NamedTuple):
-    """What to measure, and how long."""
+    """The parameters of the benchmark."""
 
     rounds: int = 5
     seconds: float = 2.0
@@ -62,18 +62,18 @@ class Plan(NamedTuple):
     connections: int = 256
     keys: int = 20_000
     value_bytes: int = 256
-    rate: float = 500.0  # at which latencies are measured
-    only: tuple[str, ...] = ()  # words of which one must stand in a name
+    rate: float = 500.0  # puts per second while latency is measured
+    only: tuple[str, ...] = ()  # select stores whose name contains any of these
 
     def chosen(self) -> list[str]:
-        """Return the names of the stores to measure; the reference is always one of them."""
+        """Return the names of the stores to measure, which always include the reference."""
         names = [*OURS, LIMIT, *STORES]
         wanted = [name for name in names if any(word in name for word in self.only or ("",))]
         return list(dict.fromkeys([*wanted, REFERENCE]))
 
 
 class Loaded(NamedTuple):
-    """A running store and its load, which takes the word ``put`` or ``get`` and a rate."""
+    """A running store. ``run`` takes "put" or "get" and a rate, and measures that load."""
 
     pids: list[int]
     run: Callable[[str, float], dict[str, Any]]
@@ -145,7 +145,7 @@ def _theirs(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iter
 
 
 def _filled(cluster: Cluster, fill: Callable[[], object], keys: int) -> float:
-    """Put every key; return how many bytes of memory one takes, in all processes together."""
+    """Write every key, and return the growth in memory per key, summed over all processes."""
     processes = [psutil.Process(pid) for pid in cluster.pids]
     before = sum(process.memory_info().rss for process in processes)
     fill()
@@ -154,7 +154,7 @@ def _filled(cluster: Cluster, fill: Callable[[], object], keys: int) -> float:
 
 
 def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Return a row for each store, and why the others were not measured."""
+    """Return a result row for each measured store, and the reason for each skipped store."""
     cores = sorted(os.sched_getaffinity(0))
     missing: dict[str, str] = {}
     found: dict[str, dict[str, list[dict[str, Any]]]] = {}
@@ -207,7 +207,7 @@ def _row(
 
 
 def table(rows: list[dict[str, Any]], plan: Plan) -> str:
-    """Return the rows as a table for ``README.md``."""
+    """Return the rows as a Markdown table for ``README.md``."""
     heads = (
         "",
         "put, CPU",
@@ -239,7 +239,7 @@ def table(rows: list[dict[str, Any]], plan: Plan) -> str:
 def run(
     plan: Plan, console: Console, results: Path, picture: Path | None = None
 ) -> list[dict[str, Any]]:
-    """Measure, print, keep."""
+    """Run the benchmark, print and save the results, and return them."""
     rows, missing = measure(plan, console)
     console.print(f"CPU time of all processes, as a multiple of that of {REFERENCE!r}:\n")
     console.print(table(rows, plan), soft_wrap=True, highlight=False)

@@ -1,7 +1,8 @@
-"""What TLS costs the nodes: CPU time per request, beside that of the same cluster without it.
+"""Measure the overhead of TLS on the nodes' CPU time per request.
 
-All clusters run side by side on one core, and are loaded in turn, round after round. The load is
-made by kvorum's own clients, as it has to speak TLS; only the nodes' time counts.
+Clusters with and without TLS run at the same time on one core, and are loaded one after the other
+in each round. The load comes from kvorum's Python client, because the C load generator does not
+support TLS. Only the nodes' CPU time is counted.
 """
 
 import asyncio
@@ -38,12 +39,12 @@ LOADS: Final = ("put", "get")
 
 
 class Plan(NamedTuple):
-    """What to measure, and how long."""
+    """The parameters of the benchmark."""
 
     rounds: int = 9
     seconds: float = 2.0
     connections: int = 64
-    before: str = ""  # a commit whose nodes, without TLS, are measured too
+    before: str = ""  # an optional commit whose nodes are also measured, without TLS
 
 
 class Target(NamedTuple):
@@ -55,7 +56,7 @@ class Target(NamedTuple):
 
 @contextmanager
 def _source(commit: str, folder: Path) -> Iterator[None]:
-    """Have nodes that are started inside run the package of a commit."""
+    """Make nodes that start in this block run the source code of ``commit``."""
     folder.mkdir()
     archive = subprocess.run(
         ["git", "archive", commit, "src"], cwd=ROOT, stdout=subprocess.PIPE, check=True
@@ -69,7 +70,7 @@ def _source(commit: str, folder: Path) -> Iterator[None]:
 
 
 def _cluster(kind: str, folder: Path) -> LocalCluster:
-    """Return a cluster that is yet to start."""
+    """Return a cluster of the given kind, without starting it."""
     folder.mkdir()
     secure = ""
     if kind in (BETWEEN, EVERYWHERE):
@@ -80,7 +81,7 @@ def _cluster(kind: str, folder: Path) -> LocalCluster:
 
 
 def _logins(kind: str, cluster: LocalCluster) -> list[str]:
-    """Return an address for each node, with the login of a user where it takes one."""
+    """Return the address of each node, or a connection URL if clients must authenticate."""
     if kind != EVERYWHERE:
         return cluster.addresses
     with Client(cluster.addresses, secure=cluster.secure) as client:
@@ -114,7 +115,7 @@ async def _measure(plan: Plan, clusters: dict[str, LocalCluster], console: Conso
 
 
 async def _load(target: Target, load: str, seconds: float) -> float:
-    """Return the microseconds of CPU time that the nodes take for a request."""
+    """Run a load, and return the nodes' CPU time per request in microseconds."""
     end = time.monotonic() + seconds
     count = 0
 
@@ -137,7 +138,7 @@ async def _load(target: Target, load: str, seconds: float) -> float:
 
 
 def _rows(costs: dict[tuple[str, str], list[float]], kinds: list[str]) -> list[dict[str, Any]]:
-    """Return medians, and those of the ratios of each round."""
+    """Return the median costs, and the median and range of the per-round ratios."""
     rows = []
     for load in LOADS:
         for kind in kinds:
@@ -159,7 +160,7 @@ def _rows(costs: dict[tuple[str, str], list[float]], kinds: list[str]) -> list[d
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
-    """Measure all of it, print it, keep it."""
+    """Run the benchmark, print and save the results, and return them."""
     cores = sorted(os.sched_getaffinity(0))
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))

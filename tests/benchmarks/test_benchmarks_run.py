@@ -1,4 +1,4 @@
-"""Each benchmark for about a second, so that none rots. Their figures are looked at by people."""
+"""Run each benchmark briefly to check that it still works. These tests do not check speed."""
 
 import json
 import os
@@ -32,7 +32,7 @@ EVERYTHING = (
 
 @pytest.fixture
 def _unsettled(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What nodes do after a load may be charged to the next one: nobody looks at the figures."""
+    """Skip the wait for idle nodes between loads, because these tests do not need accuracy."""
     monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
 
 
@@ -61,7 +61,7 @@ def test_a_word_that_names_no_measurement_is_refused(command: list[str]):
 
 @pytest.mark.parametrize("shape", ["1x1", "64x1", "256x1", "16x16"])
 def test_the_limit_answers_every_put_and_get_as_promised(shape: str):
-    """The load generator checks each value that it gets, and that there are no siblings."""
+    """The load generator itself checks every value that it reads, and that there are no siblings."""
     core = min(os.sched_getaffinity(0))
     connections, depth = map(int, shape.split("x"))
     with limit_cluster(core) as cluster, Load(cluster, core, KEYS, 100, 255) as load:
@@ -78,7 +78,6 @@ def test_the_limit_answers_every_put_and_get_as_promised(shape: str):
 
 @pytest.mark.usefixtures("_unsettled")
 def test_the_macro_benchmark_measures_kvorum_beside_the_limit(tmp_path: Path):
-    """Every shape and load of every kind of node, a moment each."""
     plan = macro.Plan(seconds=0.15, warm_seconds=0.02, rounds=1, keys=KEYS)
 
     macro.run(plan, Console(quiet=True), tmp_path)
@@ -91,7 +90,7 @@ def test_the_macro_benchmark_measures_kvorum_beside_the_limit(tmp_path: Path):
 
 
 def test_two_commits_are_measured_in_turn(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
-    """Both are what is here, also where there is no history to take them from."""
+    """The working tree stands in for both commits, so the test does not need git history."""
 
     @contextmanager
     def here(commit: str, checkout: Path) -> Iterator[Path]:
@@ -221,10 +220,11 @@ def test_a_cluster_is_looked_after_while_clients_work(tmp_path: Path):
     joined, *noticed = upkeep.run(plan, Console(quiet=True), tmp_path)
 
     assert joined["joined"]
-    assert 240 < joined["taken"] < 360  # three quarters of 400 keys, as their hashes fall
+    assert 240 < joined["taken"] < 360  # three quarters of 400 keys, depending on their hashes
     assert all(each["operations"] > 0 for each in noticed)
     failures = {each["when"]: each["failures"] for each in noticed}
-    del failures["a disk is filled"]  # What its node was doing when it was killed may have failed.
+    # Requests in flight on the killed node may fail.
+    del failures["a disk is filled"]
     assert not any(failures.values())
 
 

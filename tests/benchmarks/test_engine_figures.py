@@ -1,4 +1,4 @@
-"""``kvorum bench-engine`` measures everything that it shows, and draws it."""
+"""Test that ``kvorum bench-engine`` reports and plots every metric."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The figures of exchange, in little: what idles costs no more, however much of it there is."""
+"""Run the anti-entropy benchmark on small clusters, and check its traffic and repair rate."""
 
 import json
 from pathlib import Path
@@ -28,12 +28,13 @@ def test_the_exchange_benchmark_gives_figures_within_reason(tmp_path: Path):
 
 
 def test_an_empty_node_may_take_twenty_thousand_records_a_second() -> None:
-    """On virtual time: so much the budget for background work allows where no client waits."""
+    """On virtual time, the rate is limited only by the background work budget of an idle node."""
     records = 8_000
     cluster = Cluster(Shape(3, 64, records), interval_ms=30_000)
     cluster.run(5 * SECOND)
     machine = cluster.world.machines[3]
-    machine.stop_clean()  # Its data were in memory.
+    # The node keeps its data in memory, so it restarts empty.
+    machine.stop_clean()
     cluster.run(SECOND // 10)
     machine.start()
     began = 0

@@ -1,4 +1,4 @@
-"""The figures of failure detection, in little: they come out, and none is beyond all reason."""
+"""Run the failure detection benchmark on small clusters, and check that its results are plausible."""
 
 import json
 from pathlib import Path

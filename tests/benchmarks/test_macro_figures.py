@@ -1,4 +1,4 @@
-"""What the macro benchmark makes of its samples."""
+"""Test how the macro benchmark summarizes and checks its samples."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ def samples(*costs: float) -> list[dict[str, Any]]:
 
 
 def test_a_ratio_is_that_of_two_measurements_in_one_round() -> None:
-    """The machine is half as fast in the last two rounds; that is no matter of the nodes'."""
+    """The machine runs at half speed in the last two rounds, which must not distort the ratio."""
     limit, measured = rows_of(
         {
             ("limit", SHAPE, LOAD): samples(10, 20, 20),

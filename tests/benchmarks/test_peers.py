@@ -1,4 +1,4 @@
-"""What the load generator for other stores sends and takes, against a server that plays one."""
+"""Test the load generator for other stores against a fake server."""
 
 import json
 import socket
@@ -11,14 +11,14 @@ from benchmarks.harness.c_programs import program
 from benchmarks.harness.other_stores import STORES, Store
 
 REDIS, ETCD, CASSANDRA = "Redis, 2 replicas, WAIT 1", "etcd", "Cassandra, QUORUM"
-CQL_RESULT = bytes([0x84, 0, 0, 0, 8, 0, 0, 0, 4, 0, 0, 0, 1])  # kind 8, four bytes
+CQL_RESULT = bytes([0x84, 0, 0, 0, 8, 0, 0, 0, 4, 0, 0, 0, 1])  # opcode 8 (RESULT), four-byte body
 CQL_ERROR = bytes([0x84, 0, 0, 0, 0, 0, 0, 0, 4]) + b"full"
 SETTINGS, DATA = bytes(3) + b"\4\0" + bytes(4), b"\0\0\5\0\0\0\0\0\1" + bytes(5)
 TRAILERS = b"\0\0\1\1\5\0\0\0\1\x88"
 
 
 def load(store: Store, answers: bytes) -> subprocess.CompletedProcess[str]:
-    """Send a store's puts to a server that gives the same answer to each."""
+    """Run a store's put load against a fake server that sends the same response to every request."""
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:

@@ -1,4 +1,4 @@
-"""The figures of the planner that moves least, in little."""
+"""Run the placement benchmark on small clusters, and check data movement and balance."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What two regions send each other and cost, beside one."""
+"""Test the benchmark that compares two regions with one."""
 
 import pytest
 

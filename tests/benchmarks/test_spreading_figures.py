@@ -1,4 +1,4 @@
-"""The figures of a topology that gets around, in little."""
+"""Run the topology propagation benchmark on a small cluster."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Gets between distant zones, on virtual time: a client that names its zone waits less."""
+"""Test in simulation that a client that knows its zone has lower get latency."""
 
 from pathlib import Path
 

@@ -1,7 +1,8 @@
-"""How many versions a get sees (Dynamo paper, section 6.3).
+"""Count how many versions a get returns (Dynamo paper, section 6.3).
 
-People have a cart each and change it now and then. Robots share one cart and change it all the
-time; the paper found that they, and neither people nor failures, cause most of its versions.
+Simulated people each change their own cart occasionally. Robots share one cart and change it
+constantly. The paper found that such robots cause most divergent versions, and that people and
+failures rarely do.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,9 +16,9 @@ NODES: Final = 3
 CLIENTS: Final = 4
 PEOPLE: Final = 100
 ROBOTS: Final = 3
-PERSON_PAUSE: Final = 30.0  # seconds between two changes, on average
+PERSON_PAUSE: Final = 30.0  # mean time between two changes, in seconds
 ROBOT_PAUSES: Final = (0.02, 0.06, 0.2, 0.6, 2.0)
-SECONDS: Final = (8.0, 20.0, 60.0, 200.0, 400.0)  # of virtual time, for each pause
+SECONDS: Final = (8.0, 20.0, 60.0, 200.0, 400.0)  # virtual time to simulate for each robot pause
 PAPER: Final = {1: "99.94 %", 2: "0.00057 %", 3: "0.00047 %", 4: "0.00009 %"}
 WORDS: Final = ("", "one", "two", "three", "four")
 
@@ -25,7 +26,7 @@ WORDS: Final = ("", "one", "two", "three", "four")
 def count_versions(
     seed: int, pause: float, seconds: float, robots: int = ROBOTS, carts: int = 1
 ) -> Mapping[int, int]:
-    """Return how many gets saw how many versions, with robots that share so many carts."""
+    """Return the number of gets by how many versions they returned. The robots share ``carts``."""
     crowd, tally = Crowd(NODES, seed), Tally()
     clients = [crowd.client() for _ in range(CLIENTS)]
     for number in range(PEOPLE):

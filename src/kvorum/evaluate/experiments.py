@@ -1,4 +1,4 @@
-"""All experiments, by the paper's section."""
+"""The list of experiments, by section of the Dynamo paper, and the function that runs them."""
 
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
@@ -31,10 +31,11 @@ def run_experiments(
     regions: int = 1,
     tell: Callable[[str], None] = lambda _: None,
 ) -> Iterator[Section]:
-    """Yield the results of experiments as they come; ``effort`` is their length, 1.0 as usual.
+    """Run the named experiments, and yield each result as soon as it is ready.
 
-    The largest cluster of ``GROWTH`` has so many ``nodes`` in each of its ``regions``. ``tell`` is
-    given its progress.
+    ``effort`` scales the duration of the experiments. In the ``GROWTH`` experiment, the largest
+    cluster has ``nodes`` nodes in each of ``regions`` regions, and ``on_progress`` receives
+    progress messages.
     """
     wanted = [each for name, found in MEASURED.items() if name in names for each in found]
     if wanted:

@@ -1,6 +1,7 @@
-"""What an idle node costs in a cluster of some size, and how long news takes to reach all members.
+"""Measure the cost of an idle node, and how long membership changes take to reach all nodes.
 
-For the latter one node loses power, and another one joins and leaves, with nearly empty tables.
+For the second measurement, one node loses power, and a new node joins and leaves. The tables are
+nearly empty, so moving data takes almost no time.
 """
 
 import time
@@ -13,22 +14,22 @@ from kvorum.simulator.faults.membership_changes import let_go, let_in
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
 
-SETTLING: Final = 12.0  # seconds after a start in which the first topology is decided
+SETTLING: Final = 12.0  # seconds for a new cluster to agree on its first topology
 IDLE_SECONDS: Final = 3.0
-STEP: Final = SECOND // 50  # between two looks at who knows
+STEP: Final = SECOND // 50  # polling interval
 PATIENCE: Final = 60 * SECOND
 
 
 class Idle(NamedTuple):
-    """The cost of a node that nobody visits."""
+    """The cost of a node without client requests."""
 
-    cpu: float  # seconds in each second
-    sent_bytes: float  # in a second
-    connections: float  # that it has opened, or others to it
+    cpu: float  # CPU seconds per second
+    sent_bytes: float  # per second
+    connections: float  # outgoing and incoming
 
 
 class News(NamedTuple):
-    """The seconds until the last member knows what has happened to one."""
+    """The time in seconds until the last member learns of a failure, a join and a leave."""
 
     death: float
     join: float
@@ -36,7 +37,7 @@ class News(NamedTuple):
 
 
 def measure_idle(crowd: Crowd) -> Idle:
-    """Look at a cluster that has just started, and that nobody has visited."""
+    """Measure a cluster that has just started and has not served any clients."""
     network = crowd.world.network
     crowd.run(SETTLING)
     cpu, sent = time.process_time(), network.sent_bytes
@@ -48,7 +49,7 @@ def measure_idle(crowd: Crowd) -> Idle:
 
 
 def measure_news(crowd: Crowd) -> News:
-    """Let a member die and come back, and another one join and leave."""
+    """Crash and restart one member, then add and remove another, and time each change."""
     world = crowd.world
     dead = world.machines[len(world.machines) // 2 + 1]
     dead.lose_power()
@@ -63,7 +64,7 @@ def measure_news(crowd: Crowd) -> News:
 
 
 def _has_share(world: World, name: str) -> bool:
-    """Return whether a member has got all partitions that it is to own."""
+    """Return whether the member owns partitions and all partition moves have finished."""
     topology = world.ring.topology
     member = topology.named(name)
     assert member is not None
@@ -80,7 +81,7 @@ def _all_believe(crowd: Crowd, dead: int) -> bool:
 
 
 def _until_named(crowd: Crowd, name: str, is_named: bool) -> float:
-    """Return how long it takes until the topologies of all nodes name a member, or none does."""
+    """Return the seconds until every node's topology contains the member, or until none does."""
 
     def all_know() -> bool:
         topologies = [each.node.ring.topology for each in crowd.world.running]

@@ -1,6 +1,6 @@
-"""Latencies of real nodes on this machine (Dynamo paper, sections 6.1 and 6.4).
+"""Measure the latency of real nodes on this machine (Dynamo paper, sections 6.1 and 6.4).
 
-The load is that of ``kvorum bench``: clients that send the next request when one is answered.
+The load is that of ``kvorum bench``: a client sends its next request when it receives a response.
 """
 
 from math import cos, pi
@@ -12,12 +12,12 @@ from kvorum.evaluate.plot import Axis, Panel, draw, log_axis
 from kvorum.evaluate.report import MACHINE, Section, milliseconds
 from kvorum.model.tables import DEFAULT_TABLE
 
-NODES: Final = 5  # so that not every node is an owner of every key
+NODES: Final = 5  # more than n, so that not every node owns every key
 HOURS: Final = 24
-NIGHT: Final = 0.06  # the least load, as a share of the peak
-CALM: Final = 1 / 8  # of the peak: nobody waits for others
+NIGHT: Final = 0.06  # the lowest load, as a fraction of the peak
+CALM: Final = 1 / 8  # a fraction of the peak load at which requests do not queue
 DAY_SECONDS: Final = 48.0
-SECONDS: Final = 8.0  # of each other measurement
+SECONDS: Final = 8.0  # duration of each of the other measurements
 CONNECTIONS: Final = 4
 PIPELINE: Final = 8
 KEYS: Final = 500
@@ -26,7 +26,7 @@ LEAST_SECONDS: Final = 0.2
 
 
 def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
-    """Put a load on nodes, half of it reads unless the options say otherwise."""
+    """Run a load against the nodes. Half of the requests are reads, unless ``options`` differ."""
     given: dict[str, Any] = {"read_share": 0.5, "durability": None, **options}
     load = Load(
         addresses=addresses,
@@ -45,7 +45,7 @@ def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
 
 
 def _day() -> tuple[float, ...]:
-    """Return the load of each hour: least at night, most in the afternoon."""
+    """Return the relative load for each hour of the day, from a low at 03:00 to a peak at 15:00."""
     swing = (1 - NIGHT) / 2
     return tuple(1 - swing - swing * cos(2 * pi * (hour - 3) / HOURS) for hour in range(HOURS))
 

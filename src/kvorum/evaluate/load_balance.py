@@ -1,8 +1,9 @@
-"""How evenly requests and data are spread over the nodes (Dynamo paper, section 6.2).
+"""Measure how evenly requests and data are spread over the nodes (Dynamo paper, section 6.2).
 
-A few keys are asked for often, most of them hardly ever. At low load the popular ones decide which
-node is busy; at high load the many others even that out (figure 6). How evenly the data is spread
-depends on how the ring is partitioned (figure 8, ``partitioning_strategies.py``).
+A few keys are very popular, and most are rarely requested. At low load, the popular keys determine
+which nodes are busy. At high load, the many other keys even out the difference (figure 6 of the
+paper). How evenly the data is spread depends on how the ring is partitioned (figure 8, see
+``partitioning_strategies.py``).
 """
 
 from bisect import bisect
@@ -19,15 +20,15 @@ from kvorum.model.placement.rebalance import Placed, rebalance
 NODES: Final = 30
 PARTITIONS: Final = 1024
 KEYS: Final = 20_000
-EXPONENT: Final = 0.7  # of the Zipf distribution
-PEAK: Final = 30_000  # requests in half an hour
-LOADS: Final = (1 / 8, 1 / 4, 1 / 2, 3 / 4, 1.0)  # shares of the peak
-WINDOWS: Final = 12  # half-hours at each load
-TOLERANCE: Final = 0.15  # of the mean load, as in the paper
+EXPONENT: Final = 0.7  # exponent of the Zipf distribution
+PEAK: Final = 30_000  # requests per half-hour window at peak load
+LOADS: Final = (1 / 8, 1 / 4, 1 / 2, 3 / 4, 1.0)  # fractions of the peak load
+WINDOWS: Final = 12  # windows to simulate at each load
+TOLERANCE: Final = 0.15  # allowed deviation from the mean load, as in the paper
 
 
 def count_unbalanced(random: Random, load: float, windows: int) -> float:
-    """Return the share of nodes whose load is more than ``TOLERANCE`` off the mean."""
+    """Return the fraction of nodes whose load deviates from the mean by more than ``TOLERANCE``."""
     members = [Member(number, f"m{number}", "", number) for number in range(1, NODES + 1)]
     placed = rebalance(members, partitioning_strategies.N, [Placed(())] * PARTITIONS)
     owners = [placed[random.randrange(PARTITIONS)].owners for _ in range(KEYS)]

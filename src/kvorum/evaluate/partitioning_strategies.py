@@ -1,15 +1,16 @@
-"""Dynamo's three ways to partition the ring beside ours (Dynamo paper, section 6.2, figure 8).
+"""Compare Dynamo's three partitioning strategies with kvorum's (paper, section 6.2, figure 8).
 
-How evenly is the data spread, for how much membership information in each node? Efficiency is the
-mean load of the members, divided by the load of the fullest one. Keys are hashed, so a member's
-load is the part of the ring that it owns.
+The comparison shows how evenly each strategy spreads the data, for a given amount of membership
+information per node. Efficiency is the mean load of the members divided by the highest load. Keys
+are hashed, so a member's load is the fraction of the ring that it owns.
 
-1. Members draw tokens at random; the ranges between tokens are the partitions.
-2. The same tokens, but partitions of equal size: each belongs to the members after its end.
-3. Partitions of equal size, of which each member gets as many as any other, at random.
+1. Members choose random tokens, and the ranges between tokens are the partitions.
+2. Members choose the same tokens, but the partitions have equal size. Each partition belongs to the
+   members whose tokens follow its end.
+3. The partitions have equal size, and every member gets the same number of them at random.
 
-The members that follow own the further copies. kvorum has the partitions of the third way, and
-chooses all owners of each by plan.
+In all three, the next members on the ring hold the other replicas. kvorum uses equal partitions
+like the third strategy, but its planner chooses all owners of each partition.
 """
 
 from bisect import bisect_left
@@ -25,10 +26,11 @@ from kvorum.model.placement.rebalance import LISTED_FALLBACKS, Placed, rebalance
 
 N: Final = 3
 WAYS: Final = ("1: random tokens", "2: equal partitions", "3: equal shares", "kvorum")
-FINER: Final = 4  # so many more partitions than tokens has the second way
+FINER: Final = 4  # partitions per token in the second strategy
 ID_BYTES: Final = 2
 TOKEN_BYTES: Final = 16 + ID_BYTES
-SIZES: Final = (  # of the membership information, by way: what there is of it, and bytes of each
+# The size of each strategy's membership information: the unit that it stores, and bytes per unit.
+SIZES: Final = (
     ("tokens", TOKEN_BYTES),
     ("tokens", TOKEN_BYTES),
     ("partitions", ID_BYTES),
@@ -38,16 +40,16 @@ FIGURE: Final = "the paper's strategies"
 
 
 class Plan(NamedTuple):
-    """The placements that are compared."""
+    """The cluster sizes and ring sizes to compare."""
 
     counts: tuple[int, ...] = (3, 10, 30, 100)  # members
-    pieces: tuple[int, ...] = (4, 16, 64, 256)  # tokens or partitions for each member
-    draws: int = 5  # of random ways; their mean counts
+    pieces: tuple[int, ...] = (4, 16, 64, 256)  # tokens or partitions per member
+    draws: int = 5  # trials of each random strategy, which are averaged
     seed: int = 1
 
 
 def followers(ring: Sequence[int], at: int) -> Iterator[int]:
-    """Return the first N different members from a place in the ring on."""
+    """Yield the first ``N`` distinct members on the ring, starting at ``position``."""
     found: dict[int, None] = {}
     while len(found) < N:
         member = ring[at % len(ring)]
@@ -62,7 +64,7 @@ def efficiency(loads: Sequence[float]) -> float:
 
 
 def by_tokens(members: int, tokens: int, equal: bool, random: Random) -> float:
-    """Return the efficiency of the first way, or the second one with ``equal`` partitions."""
+    """Return the efficiency of the first strategy, or of the second if ``equal`` is true."""
     drawn = sorted((random.random(), member) for member in range(members) for _ in range(tokens))
     places, ring = [place for place, _ in drawn], [member for _, member in drawn]
     loads = [0.0] * members
@@ -79,7 +81,7 @@ def by_tokens(members: int, tokens: int, equal: bool, random: Random) -> float:
 
 
 def by_shares(members: int, partitions: int, random: Random) -> float:
-    """Return the efficiency of the third way."""
+    """Return the efficiency of the third strategy."""
     ring = [number % members for number in range(partitions)]
     random.shuffle(ring)
     loads = [0.0] * members
@@ -90,7 +92,7 @@ def by_shares(members: int, partitions: int, random: Random) -> float:
 
 
 def by_plan(members: int, partitions: int) -> float:
-    """Return the efficiency of what kvorum plans."""
+    """Return the efficiency of kvorum's placement."""
     some = [Member(number + 1, f"m{number}", "", number) for number in range(members)]
     loads = [0.0] * members
     for placed in rebalance(some, N, [Placed(())] * partitions):
@@ -100,12 +102,14 @@ def by_plan(members: int, partitions: int) -> float:
 
 
 def measure(plan: Plan) -> list[dict[str, Any]]:
-    """Return a row for each number of members and size, with the efficiency of each way."""
-    draws = [f"{plan.seed}/{draw}" for draw in range(plan.draws)]  # equal tokens for two ways
+    """Return a row for each cluster size and ring size, with the efficiency of each strategy."""
+    # The first two strategies use the same seeds, so that they get the same tokens.
+    draws = [f"{plan.seed}/{draw}" for draw in range(plan.draws)]
     rows = []
     for members in plan.counts:
         for pieces in plan.pieces:
-            partitions = 1 << (members * pieces - 1).bit_length()  # for the last two ways
+            # for the third strategy and kvorum
+            partitions = 1 << (members * pieces - 1).bit_length()
             even = (
                 mean([by_tokens(members, pieces, False, Random(draw)) for draw in draws]),
                 mean([by_tokens(members, pieces, True, Random(draw)) for draw in draws]),
@@ -125,9 +129,9 @@ def measure(plan: Plan) -> list[dict[str, Any]]:
 
 
 def picture(rows: Sequence[dict[str, Any]]) -> str:
-    """Return the rows as an SVG: a panel for each number of members.
+    """Return the rows as an SVG chart, with one panel per cluster size.
 
-    Where all members own everything, there is nothing to see.
+    Clusters of up to ``N`` members are omitted, because every member owns all data in them.
     """
     panels = [
         Panel(

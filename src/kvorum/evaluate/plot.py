@@ -1,4 +1,4 @@
-"""Line plots as SVG: some panels side by side, with the same axes and the same lines."""
+"""Draw line charts as SVG, in one or more panels that share their axes and legend."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
@@ -6,8 +6,8 @@ from math import ceil, floor, log10
 from typing import Final, NamedTuple
 
 COLOURS: Final = ("#b35806", "#8073ac", "#4393c3", "#1b7837")
-WIDTH: Final = 200  # of a panel's area, if there are several
-WIDE: Final = 640  # if there is one
+WIDTH: Final = 200  # width of each panel if there are several
+WIDE: Final = 640  # width of a single panel
 HEIGHT: Final = 200
 GAP: Final = 34
 LEFT: Final = 52
@@ -17,20 +17,20 @@ UNITS: Final = ((1_000_000, "M"), (1_000, "k"), (1, ""))
 
 
 class Panel(NamedTuple):
-    """One plot: its title, the points of each line by name, and values to compare them with."""
+    """One chart: its title, the points of each named line, and optional reference values."""
 
     title: str
     lines: Mapping[str, Sequence[tuple[float, float]]]
-    marks: Mapping[str, float] = {}  # by name: where on the y axis
+    marks: Mapping[str, float] = {}  # y values of dashed horizontal lines, by label
 
 
 class Axis(NamedTuple):
-    """One side of a plot: its label, and the place of each value."""
+    """One axis of a chart, with its label, ticks and scale."""
 
     label: str
-    ticks: Sequence[float]  # the first and the last are the ends
+    ticks: Sequence[float]  # the first and last ticks are the ends of the axis
     is_log: bool = False
-    digits: int = 0  # behind the point, of every number
+    digits: int = 0  # fixed number of decimals in labels; 0 formats them automatically
 
     def text(self, value: float) -> str:
         for unit, name in UNITS:
@@ -39,7 +39,7 @@ class Axis(NamedTuple):
         return f"{value:.{self.digits}f}" if self.digits else f"{value:.3g}"
 
     def place(self, value: float) -> float:
-        """Return where a value lies between the ends, from 0 to 1."""
+        """Return the position of a value on the axis, from 0 to 1."""
         low, high = self.ticks[0], self.ticks[-1]
         if self.is_log:
             low, high, value = log10(low), log10(high), log10(value)
@@ -52,7 +52,7 @@ def share_axis(label: str) -> Axis:
 
 
 def low_axis(label: str, values: Iterable[float]) -> Axis:
-    """Return an axis from 0 to a little more than the largest value."""
+    """Return a linear axis from 0 to a round number that is at least the largest value."""
     most = max(values)
     step = 10.0 ** floor(log10(most or 1))
     step = next(each for each in (step / 5, step / 2, step, 2 * step) if 6 * each >= most)
@@ -61,7 +61,7 @@ def low_axis(label: str, values: Iterable[float]) -> Axis:
 
 
 def log_axis(label: str, values: Iterable[float]) -> Axis:
-    """Return a logarithmic axis between the powers of ten around all values."""
+    """Return a logarithmic axis between the powers of ten that enclose all values."""
     found = list(values)
     low, high = floor(log10(min(found))), ceil(log10(max(found)))
     return Axis(label, [10.0**power for power in range(low, max(high, low + 1) + 1)], True)

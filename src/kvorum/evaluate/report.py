@@ -1,4 +1,4 @@
-"""The report: a section for each experiment, and one HTML page of all with their pictures."""
+"""The HTML report of ``kvorum evaluate``, with one section for each experiment."""
 
 from collections.abc import Sequence
 from html import escape
@@ -10,11 +10,11 @@ BESIDE: Final = ("", "kvorum", "Dynamo paper")
 
 
 class Section(NamedTuple):
-    """One experiment: what was done and found, and whether another machine would find the same."""
+    """The description and results of one experiment."""
 
-    number: str  # of the paper's section; empty where it has none
+    number: str  # section number in the paper, or empty if there is none
     title: str
-    origin: str  # ``MACHINE`` or ``SEED``
+    origin: str  # ``MACHINE`` if the results depend on the machine, otherwise ``SEED``
     text: str
     rows: Sequence[Sequence[str]]
     picture: str = ""  # as SVG
@@ -22,13 +22,13 @@ class Section(NamedTuple):
 
 
 def percent(part: float, whole: float = 1.0) -> str:
-    """Return a share as text; what is not quite all or nothing does not look like it."""
+    """Format a fraction as a percentage with up to two decimals."""
     share = 100 * part / whole if whole else 0.0
     return f"{share:.2f}".rstrip("0").rstrip(".") + " %"
 
 
 def milliseconds(microseconds: float) -> str:
-    """Return a duration as text, with as many digits as are worth reading."""
+    """Format a duration in milliseconds, with fewer decimals for larger values."""
     value = microseconds / 1000
     digits = 0 if value >= 100 else 1 if value >= 10 else 2
     return f"{value:.{digits}f} ms"
@@ -55,7 +55,7 @@ svg { display: block; width: 100%; height: auto; margin: 0 0 1rem; }
 
 
 def draw_page(sections: Sequence[Section], about: str) -> str:
-    """Return the page; ``about`` says where and how the figures were made."""
+    """Return the report as HTML. ``about`` describes where and how the results were produced."""
     parts = [
         "<!doctype html>",
         '<html lang="en"><meta charset="utf-8">',

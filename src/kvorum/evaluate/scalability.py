@@ -1,10 +1,11 @@
-"""The paper's figures with more and more whole nodes, on virtual time, and what they cost.
+"""Measure latency and per-node cost in simulated clusters of increasing size.
 
-The paper shows one size. Here clusters of 3 to 100 nodes, or up to 1,000 if that is asked for, get
-the same load for each node: visitors with keys of their own, first through the owners of a key,
-then through one node each, and robots of which a few share a cart.
+The Dynamo paper reports on only one cluster size. This experiment runs clusters of 3 to 100 nodes,
+or larger ones on request, with the same load per node. There are three workloads: robots that share
+a cart in small groups, users whose clients send each request to an owner of the key, and users
+whose clients send all requests to one node.
 
-Each size has a process of its own, the largest first, and two of them run at a time.
+Each size runs in its own process. The largest starts first, and two run at a time.
 """
 
 import gc
@@ -28,41 +29,42 @@ from kvorum.simulator.worker_pool import share_out
 COUNTS: Final = (3, 10, 30, 100, 300, 1000)
 USUAL_MOST: Final = 100
 MOST: Final = 2000
-MESSAGE_COST: Final = 50  # microseconds that a node needs for one message
-VISITORS_EACH: Final = 2  # for each node
-PAUSE: Final = 1.0  # seconds between two visits, on average
-KEYS_EACH: Final = 2  # for each visitor
-WARM_SECONDS: Final = 10.0  # in which clients and nodes connect
-SECONDS: Final = 20.0  # of visits that count, through the owners and again through one node each
-NODE_SECONDS: Final = 1000.0  # the same times nodes, at least: few nodes take longer
+MESSAGE_COST: Final = 50  # microseconds that a node needs to handle one message
+VISITORS_EACH: Final = 2  # per node
+PAUSE: Final = 1.0  # mean pause of a user, in seconds
+KEYS_EACH: Final = 2  # per user
+WARM_SECONDS: Final = 10.0  # time for clients and nodes to connect
+SECONDS: Final = 20.0  # minimum duration of each of the two user workloads
+# The minimum product of duration and cluster size, so that small clusters run long enough.
+NODE_SECONDS: Final = 1000.0
 ROBOT_SECONDS: Final = 0.5
-AT_ONCE: Final = 2  # sizes
-# What a node takes in a large cluster, to say beforehand what is asked for.
+AT_ONCE: Final = 2  # cluster sizes that run in parallel
+# The approximate cost of simulating one node of a large cluster, for the warning in ``expense``.
 SECONDS_EACH: Final = 0.7
 MEGABYTES_EACH: Final = 11
 
 
 class Size(NamedTuple):
-    """The figures of a cluster of one size."""
+    """The results for one cluster size."""
 
     nodes: int
     by_owners: Tally
     by_one_node: Tally
     robots: Tally
-    efficiency: float  # of the placement, as in ``partitioning_strategies.py``
+    efficiency: float  # placement efficiency: mean load divided by the highest load
     idle: Idle
     news: News
-    request_cpu: float  # seconds for each request through the owners, with all that goes on then
-    memory: float  # bytes for each node
+    request_cpu: float  # CPU seconds per request sent to an owner, including background work
+    memory: float  # bytes per node
 
 
 def sizes_up_to(most: int) -> list[int]:
-    """Return the sizes of the curve that ends with ``most`` nodes."""
+    """Return the cluster sizes to measure, ending with ``most``."""
     return [*(count for count in COUNTS if count < most), most]
 
 
 def expense(most: int) -> str:
-    """Return what it takes to go up to so many nodes, for people; empty if that is not much."""
+    """Return a warning about the time and memory that ``most`` nodes need, or "" for few nodes."""
     if most <= USUAL_MOST:
         return ""
     minutes, gigabytes = SECONDS_EACH * most / 60, MEGABYTES_EACH * most / 1000
@@ -70,8 +72,9 @@ def expense(most: int) -> str:
 
 
 def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size:
-    """Run a cluster, first idle, then with visitors, and then while its members change."""
-    gc.disable()  # It would walk through all nodes again and again.
+    """Measure one cluster: while idle, under each workload, and during membership changes."""
+    # Each collection would traverse the objects of all nodes.
+    gc.disable()
     used = resident_memory_bytes()
     crowd = Crowd(nodes, seed, MESSAGE_COST, regions)
     used = resident_memory_bytes() - used
@@ -103,7 +106,7 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
 
 
 def _add_visitors(crowd: Crowd, tally: Tally, clients: Sequence[SimulatedShell]) -> None:
-    """Let visitors come with the clients, each with keys of its own."""
+    """Start simulated users on the given clients, each with its own keys."""
     for place, client in enumerate(clients):
         for number in range(VISITORS_EACH):
             keys = [f"{place} {number} {key}" for key in range(KEYS_EACH)]
@@ -111,7 +114,7 @@ def _add_visitors(crowd: Crowd, tally: Tally, clients: Sequence[SimulatedShell])
 
 
 def _count_visits(crowd: Crowd, tally: Tally, warm: float, seconds: float) -> float:
-    """Count the visits of some time after a while; return the CPU time for each request."""
+    """Warm up for ``warm`` seconds, measure for ``seconds``, and return the CPU time per request."""
     crowd.run(warm)
     tally.gets.clear()
     tally.puts.clear()
@@ -124,7 +127,7 @@ def _count_visits(crowd: Crowd, tally: Tally, warm: float, seconds: float) -> fl
 def measure_sizes(
     most: int, regions: int, seed: int, effort: float, tell: Callable[[str], None]
 ) -> Iterable[Size]:
-    """Yield the figures of all sizes as they come, the largest first."""
+    """Start the cluster sizes from the largest down, and yield their results."""
     counts = [nodes * regions for nodes in reversed(sizes_up_to(most))]
     measure = partial(measure_size, seed=seed, effort=effort, regions=regions)
     processes = min(AT_ONCE, usable_cores())
@@ -141,14 +144,15 @@ def evaluate_growth(
     regions: int = 1,
     tell: Callable[[str], None] = lambda _: None,
 ) -> list[Section]:
-    """Return two sections; if that is interrupted, with the sizes that are done.
+    """Return the report sections on latency and cost. After Ctrl-C, they cover the finished sizes.
 
     ``most`` is the number of nodes in each region of the largest cluster.
     """
     sizes: list[Size] = []
     try:
         for size in measure_sizes(most, regions, seed, effort, tell):
-            sizes.append(size)  # What is there stays if the next one never comes.
+            # Append one by one, so that an interrupt keeps the finished sizes.
+            sizes.append(size)
     except KeyboardInterrupt:
         tell("interrupted")
     sizes.sort(key=lambda size: size.nodes)
@@ -217,10 +221,11 @@ def _picture(sizes: Sequence[Size]) -> str:
 
 
 def _drawn(lines: dict[str, list[tuple[float, float]]], label: str) -> str:
-    """Return the curves of all sizes."""
+    """Return an SVG chart of the given lines over the cluster size."""
     nodes = [nodes for nodes, _ in next(iter(lines.values()))]
     if len(nodes) == 1:
-        nodes.append(10 * nodes[0])  # An axis has two ends.
+        # An axis needs two distinct ends.
+        nodes.append(10 * nodes[0])
     values = [value for points in lines.values() for _, value in points]
     return draw([Panel("", lines)], Axis("Nodes", nodes, is_log=True), low_axis(label, values))
 

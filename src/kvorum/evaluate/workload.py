@@ -1,7 +1,7 @@
-"""Clients of a simulated cluster that read and write all the time, and what they have seen.
+"""A read-modify-write workload for a simulated cluster, and the statistics that it collects.
 
-A visitor reads a key, writes what it has read with a change, pauses, and comes again. The paper's
-people and robots do this with their carts (section 6.3).
+Each simulated user reads a key, writes it back with the context of that read, pauses, and repeats.
+This is how the people and robots in section 6.3 of the Dynamo paper use their shopping carts.
 """
 
 from collections import Counter
@@ -21,30 +21,32 @@ from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 
 VALUE: Final = b"x" * 100
-MEETING: Final = SECOND // 2  # in which the nodes find each other
+MEETING: Final = SECOND // 2  # time for the nodes to connect
 PARTITIONS_EACH: Final = 4
 CLIENT_TIMEOUT: Final = 10 * SECOND
-GIVEN: Final = 3  # addresses that a client is given; it learns the others
-SEA: Final = 40_000  # microseconds from one region to another, beside what is usual
+GIVEN: Final = 3  # initial addresses per client, which discovers the other nodes
+SEA: Final = 40_000  # extra one-way delay between regions, in microseconds
 
 
 class Tally:
-    """The latencies and versions that some visitors have seen."""
+    """The latencies and version counts that a group of simulated users has observed."""
 
     def __init__(self) -> None:
         self.gets = Histogram()
         self.puts = Histogram()
-        self.versions: Counter[int] = Counter()  # gets of keys that were there, by their versions
-        self.is_closed = False  # its visitors end, and nothing more is counted
+        # The number of gets of existing keys, by how many versions each get returned.
+        self.versions: Counter[int] = Counter()
+        self.is_closed = False  # once set, the users stop and nothing more is counted
 
 
 class Crowd:
-    """A cluster and all who visit it."""
+    """A simulated cluster and its clients."""
 
     def __init__(self, nodes: int, seed: int, message_cost: int = 0, regions: int = 1) -> None:
-        """``message_cost`` is the time in microseconds that a node needs for one message.
+        """Start the cluster.
 
-        With several regions the nodes are in each in turn, and so are clients.
+        ``message_cost`` is the time in microseconds that a node needs to handle one message. With
+        several regions, nodes and clients are assigned to them round-robin.
         """
         names = tuple([f"r{number}" for number in range(1, regions + 1)]) if regions > 1 else ()
         plan = Plan(
@@ -64,11 +66,12 @@ class Crowd:
         self.world.start()
         self.world.schedule.run_until(MEETING)
         self.random = self.world.schedule.random_for("crowd")
-        self._next_host = max(FIRST_CLIENT, 2 * nodes)  # There is room for members that join.
+        # Client host numbers start high enough to leave room for members that join later.
+        self._next_host = max(FIRST_CLIENT, 2 * nodes)
         self._clients: list[SimulatedShell] = []
 
     def client(self, member: int = 0) -> SimulatedShell:
-        """Return a new client of the cluster, or of one node only, which is in the same region."""
+        """Return a new client. If ``member`` is given, it uses only that node, from its region."""
         world = self.world
         region_of, members = world.plan.region_of, world.ring.topology.members
         given = [one for one in members if one.id == member]
@@ -92,19 +95,19 @@ class Crowd:
         return shell
 
     def go(self) -> None:
-        """Close all clients, whose visitors have ended."""
+        """Close all clients. Their users must have stopped."""
         for client in self._clients:
             client.call_session(lambda session: session.close())
         self._clients.clear()
 
     def run(self, seconds: float) -> None:
-        """Let so much time pass."""
+        """Advance virtual time by ``seconds``."""
         schedule = self.world.schedule
         schedule.run_until(schedule.now + round(seconds * SECOND))
 
 
 class Visitor:
-    """Reads a key and writes it, again and again, with a pause that is drawn anew each time."""
+    """A simulated user who repeatedly reads a key, writes it back, and pauses for a random time."""
 
     __slots__ = ("_at", "_client", "_crowd", "_keys", "_pause", "_request", "_tally")
 
@@ -116,7 +119,7 @@ class Visitor:
         keys: Sequence[str],
         pause_seconds: float,
     ) -> None:
-        """The key of each visit is drawn from ``keys``. The pause is exponentially distributed."""
+        """Start the user. Keys are chosen from ``keys``; pauses are exponentially distributed."""
         self._crowd = crowd
         self._client = client
         self._tally = tally
@@ -139,25 +142,28 @@ class Visitor:
     def _submit(self, request: Get | Put) -> None:
         self._request = request
         self._at = self._crowd.world.schedule.now
-        # The session that calls is not done yet.
+        # Defer the callback, because the session calls ``on_done`` while it is still handling the
+        # response.
         request.on_done = partial(self._crowd.world.schedule.after, 0, self._go_on)
         self._client.call_session(lambda session: session.submit(request))
 
     def _go_on(self) -> None:
-        """Note the answer, and write what was read, or rest if that is done."""
+        """Record the result. After a get, write the key back. After a put, pause."""
         request, tally = self._request, self._tally
         if tally.is_closed:
             return
         assert request is not None
         took = self._crowd.world.schedule.now - self._at
         if isinstance(request, Put):
-            request.outcome()  # Nothing fails here, so an error is one of kvorum's.
+            # No faults are injected, so an error raised here is a bug in kvorum.
+            request.outcome()
             tally.puts[took] += 1
             self._rest()
             return
         found = request.outcome()
         tally.gets[took] += 1
-        if found.known:  # The first one to come finds nothing.
+        # The first get of a key finds no record, and is not counted.
+        if found.known:
             tally.versions[len(found.values)] += 1
         key = request.partition_key
         self._submit(make_put(DEFAULT_TABLE, key, VALUE, found.context if found.known else None))
