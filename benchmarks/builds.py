@@ -26,12 +26,12 @@ from scripts import compiled
 
 ENGINE: Final = "memory"
 CONNECTIONS: Final = 256
-FIGURE: Final = "the compiled build beside pure Python"
+FIGURE: Final = "The compiled build compared with pure Python"
 SEEDS_PROGRAM: Final = """
 import json, sys, time
 from kvorum.simulator.run import run_seed
 first, count = map(int, sys.argv[1:])
-run_seed(first)  # not counted: it imports what is imported late
+run_seed(first)  # warm-up, which triggers the lazy imports
 began = time.process_time()
 digests = [run_seed(seed).digest for seed in range(first, first + count)]
 print(json.dumps([time.process_time() - began, digests]))
@@ -111,7 +111,7 @@ def _simulated(plan: Plan, builds: dict[str, Path], console: Console) -> dict[st
 
     row = _in_turn(plan, console, "ms per simulated seed", cost)
     if seen["pure"] != seen["compiled"]:
-        raise TracesDiffer(f"not all seeds from {plan.first_seed} on have the same trace")
+        raise TracesDiffer(f"the builds' traces differ for a seed from {plan.first_seed} on")
     return row
 
 

@@ -83,7 +83,7 @@ def _measure(comparison: Comparison, found: Found, console: Console) -> None:
                     for samples, cost in zip(found.setdefault(name, ([], [])), costs, strict=True):
                         samples.append(cost)
         except KeyboardInterrupt:
-            console.log(f"interrupted in round {number}: this is what came of those before")
+            console.log(f"interrupted in round {number}; showing the results so far")
             raise
 
 
@@ -171,7 +171,7 @@ def _rows(comparison: Comparison, found: Found) -> list[dict[str, Any]]:
 
 
 def _show(rows: list[dict[str, Any]], comparison: Comparison, console: Console) -> None:
-    title = f"CPU of three nodes per operation: {comparison.new} beside {comparison.old}"
+    title = f"CPU time of three nodes per operation: {comparison.new} against {comparison.old}"
     table = Table(title=title)
     for word in ("load", "shape", "nodes"):
         table.add_column(word)
@@ -192,9 +192,9 @@ def _show(rows: list[dict[str, Any]], comparison: Comparison, console: Console) 
 def gate(rows: list[dict[str, Any]], ratio_max: float, console: Console) -> bool:
     """Print whether each load is within ``ratio_max``, and return whether all of them are."""
     for row in rows:
-        verdict = "holds" if row["new_to_old"] <= ratio_max else "BROKEN"
+        verdict = "passed" if row["new_to_old"] <= ratio_max else "FAILED"
         console.print(
-            f"gate {row['nodes']} {row['shape']} {row['load']}: {row['new_to_old']:.2f} times the "
+            f"check {row['nodes']} {row['shape']} {row['load']}: {row['new_to_old']:.2f} times the "
             f"CPU of {row['old']} ({row['new_to_old_lowest']:.2f} to "
             f"{row['new_to_old_highest']:.2f} in {row['rounds']} rounds), "
             f"at most {ratio_max:.2f}: {verdict}"

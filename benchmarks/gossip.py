@@ -107,7 +107,7 @@ def _crash(world: GossipWorld, member: int, silently: bool) -> dict[str, dict[in
     world.crash(member, silently)
     end = began + CRASH_PATIENCE
     while len(times["member_dead"]) < world.count - 1:
-        assert world.schedule.now < end, f"{member} is not believed dead by all"
+        assert world.schedule.now < end, f"not all nodes declared member {member} dead"
         world.run(STEP)
     world.watch = None
     return times
@@ -125,7 +125,7 @@ def measure_rumours(count: int, rumours: int, seed: int) -> dict[str, Any]:
         began = world.schedule.now
         incarnation = teller.raise_incarnation()
         while not world.all_heard(teller.me, incarnation):
-            assert world.schedule.now < began + RUMOUR_PATIENCE, "a rumour has died out"
+            assert world.schedule.now < began + RUMOUR_PATIENCE, "a broadcast was lost"
             world.run(STEP)
         times.append(world.schedule.now - began)
     return {

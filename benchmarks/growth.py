@@ -25,7 +25,7 @@ from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
 from kvorum.model.quorum import DurabilityName
 from scripts import compiled
 
-FIGURE: Final = "CPU time per request, as a multiple of that with the usual amount"
+FIGURE: Final = "CPU time per request, relative to the reference cluster"
 ROWS_AT_ONCE: Final = 500
 _DURABLE: Final[tuple[DurabilityName, ...]] = ("none", "one")  # indexed by durability level
 
@@ -212,8 +212,8 @@ def picture(rows: list[dict[str, Any]]) -> str:
     ratios = [row[what] for row in rows for what in ("put", "get")]
     return draw(
         panels,
-        log_axis("how many there are", [row["amount"] for row in rows]),
-        low_axis("CPU time per request, times the usual", ratios),
+        log_axis("Amount", [row["amount"] for row in rows]),
+        low_axis("Relative CPU time per request", ratios),
     )
 
 

@@ -54,10 +54,10 @@ KILLED: Final = ("c", "d")  # one node in each region
 PATIENCE_SECONDS: Final = 600.0
 FIRST: Final = 2 * THREADS  # requests to skip while the clients connect
 KINDS: Final = {"get": ("get",), "put": ("put", "delete")}
-NOTICED: Final = "gets and puts"
+NOTICED: Final = "Latency of gets and puts"
 COORDINATOR: Final = "CPU time of a put at its coordinator"
-CUT: Final = "after a cut"
-SEA: Final = "bytes over the sea"
+CUT: Final = "Recovery after a network partition"
+SEA: Final = "Traffic between regions"
 
 
 class Plan(NamedTuple):

@@ -43,9 +43,9 @@ WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
 QUIET: Final = 10 * SECOND  # period in which the idle gossip traffic is measured
 PATIENCE: Final = 120 * SECOND
 STEP: Final = SECOND // 50  # polling interval
-PLANNED: Final = "a join is planned"
-KNOWN: Final = "all members know an epoch"
-TOLD: Final = "told by the proposer"
+PLANNED: Final = "Planning a join"
+KNOWN: Final = "Propagating a new epoch to all members"
+TOLD: Final = "sent by the proposer"
 GOSSIP: Final = "by gossip alone"
 
 
@@ -157,7 +157,7 @@ class SpreadingWorld(GossipWorld):
         self.nodes[sender].now = began
         self.following[sender].spread(topology, told)
         while any(self.following[each].newest.epoch < topology.epoch for each in self.nodes):
-            assert self.schedule.now < began + PATIENCE, "an epoch has not got around"
+            assert self.schedule.now < began + PATIENCE, "an epoch did not reach all members"
             self.run(STEP)
         return self.schedule.now - began
 

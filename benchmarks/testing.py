@@ -12,7 +12,7 @@ from rich.console import Console
 
 from benchmarks.harness.results import append, show
 
-FIGURE: Final = "tests with a cluster each"
+FIGURE: Final = "Tests that each use a simulated cluster"
 # The example from docs/testing.md: four nodes, a network partition, writes on both sides, and
 # healing.
 TEST: Final = """

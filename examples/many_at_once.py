@@ -1,4 +1,4 @@
-"""Write and read a thousand records with asyncio: pipelined, and through many tasks.
+"""Write and read a thousand records with asyncio, using batch calls and concurrent tasks.
 
 kvorum up
 python examples/many_at_once.py

@@ -1,4 +1,4 @@
-"""Write and read a key with nothing but a socket, as docs/reference/wire.md describes it.
+"""Write and read a key over a plain socket, using the protocol in docs/reference/wire.md.
 
 kvorum up
 python examples/plain_sockets.py

@@ -1,7 +1,7 @@
-"""One cart, two shoppers at the same time: nothing that was added is lost.
+"""Two shoppers change one cart concurrently, and neither change is lost.
 
-Both read the cart, both add something, both write with the context they read. The store keeps
-both writes as siblings, and ``update`` merges them. Run it against any cluster:
+Both shoppers read the cart, add an item, and write it with the context that they read. kvorum keeps
+both writes as siblings, and ``update`` merges them. The example runs against any cluster:
 
     kvorum up
     python examples/shopping_cart.py

@@ -1,4 +1,4 @@
-"""Shopping carts with FastAPI: nodes merge what two pages change at the same time.
+"""Shopping carts with FastAPI. Each cart is a map, so kvorum merges concurrent changes to it.
 
 pip install fastapi uvicorn
 kvorum up

@@ -1,4 +1,4 @@
-"""Logins with Flask: its sessions are maps in kvorum, which all web servers share.
+"""User login with Flask. Sessions are stored as maps in kvorum, so all web servers share them.
 
 pip install "/path/to/kvorum[flask]"
 kvorum up

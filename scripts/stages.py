@@ -112,14 +112,14 @@ class Tally:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     names = [stage.name for stage in STAGES]
-    parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"of {', '.join(names)}")
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"any of {', '.join(names)}")
     parser.add_argument("--all", action="store_true", help="run the long stages too")
     given = parser.parse_args()
     usual = [stage.name for stage in STAGES if given.all or not stage.long]
     wanted = given.stages or usual
     unknown = [name for name in wanted if name not in names]
     if unknown:
-        parser.error(f"no stage is called {', '.join(unknown)}; there are {', '.join(names)}")
+        parser.error(f"unknown stage {', '.join(unknown)}; the stages are {', '.join(names)}")
     if not given.all and not given.stages:
         os.environ.setdefault("KVORUM_HYPOTHESIS_PROFILE", "quick")
     tally = Tally()
@@ -163,7 +163,7 @@ def report(outcomes: list[Outcome], tally: Tally) -> None:
         print(f"{outcome.stage.name:<12}{outcome.seconds:>6.0f} s  {verdict}")
     print(f"{'all':<12}{sum(outcome.seconds for outcome in outcomes):>6.0f} s")
     if tally.lacking:
-        print("\nNot run for want of something on this machine (REQUIRE=all makes these fail):")
+        print("\nSkipped because this machine lacks a requirement (REQUIRE=all makes these fail):")
         for line in tally.lacking:
             print(f"  {line}")
     print(f"\n{tally.passed} passed, {tally.failed} failed, {tally.skipped} skipped", flush=True)

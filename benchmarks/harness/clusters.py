@@ -97,7 +97,7 @@ def limit_cluster(core: int) -> Iterator[Cluster]:
             print(*others, file=process.stdin, flush=True)
         for process in processes:
             if _line(process) != "ready\n":
-                raise ClusterFailed("a node of the limit did not become ready")
+                raise ClusterFailed("a node of the C baseline did not become ready")
         yield Cluster(ports, [process.pid for process in processes])
     finally:
         for process in processes:
@@ -207,7 +207,7 @@ def kvorum_cluster(
 def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NODES) -> None:
     """Wait until the node at ``port`` has replicated a put to ``count`` nodes."""
     patience = Patience(START_PATIENCE_SECONDS)
-    problem = "nobody answered"
+    problem = "no response"
     while process.poll() is None and not patience.is_over((problem, work_done(process.pid))):
         try:
             with closing(socket.create_connection(("127.0.0.1", port), timeout=2)) as connection:
@@ -225,7 +225,7 @@ def _try_put(connection: socket.socket, count: int) -> str:
     reader = FrameReader(1 << 20)
     payloads = _ask(connection, reader, HELLO)
     if payloads[0][0] != WELCOME:
-        return f"the Hello was answered {payloads[0]!r}"
+        return f"unexpected response to Hello: {payloads[0]!r}"
     wall = time.time_ns() // 1000
     put = put_frame(
         0,
@@ -250,7 +250,7 @@ def _try_put(connection: socket.socket, count: int) -> str:
         return ""
     if answer[0] in (REFUSED, UNKNOWN):
         return answer[8:].decode(errors="replace")
-    return f"a put was answered {answer!r}"
+    return f"unexpected response to a put: {answer!r}"
 
 
 def _ask(connection: socket.socket, reader: FrameReader, frame: bytes) -> list[bytes]:

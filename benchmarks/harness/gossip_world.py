@@ -148,7 +148,7 @@ class GossipNode(Environment):
     # The rest of the Environment interface, most of which membership does not use.
 
     def entropy(self, size: int) -> bytes:
-        raise AssertionError("membership draws no ids")
+        raise AssertionError("membership must not generate random ids")
 
     def forward(self, target: int) -> ClientPort | None:
         raise AssertionError("there are no clients")
@@ -160,7 +160,7 @@ class GossipNode(Environment):
         self.world.on_report(self, event, detail)
 
     def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
-        raise AssertionError("nobody joins or leaves here")
+        raise AssertionError("the topology must not change in this simulation")
 
     def leave(self, reason: str) -> None:
         raise AssertionError(reason)

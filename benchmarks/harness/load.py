@@ -87,9 +87,9 @@ class Load:
         print(line, file=self._process.stdin, flush=True)
         answer = self._process.stdout.readline()
         if not answer:
-            raise LoadFailed(f"the load generator ended at step {line!r}")
+            raise LoadFailed(f"the load generator exited at step {line!r}")
         result: dict[str, Any] = json.loads(answer)
         wrong = {name: result[name] for name in ("errors", "siblings") if result[name]}
         if wrong:
-            raise LoadFailed(f"step {line!r} met {wrong}")
+            raise LoadFailed(f"step {line!r} had unexpected results: {wrong}")
         return result

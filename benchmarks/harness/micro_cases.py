@@ -60,13 +60,13 @@ def engine_keys() -> Iterator[Repeat]:
     yield repeated(engine_key, HASH_KEY, DEFAULT_TABLE_ID, PARTITION_KEY, b"")
 
 
-@case("model", "value packed")
+@case("model", "encode a value")
 def values() -> Iterator[Repeat]:
     dot = make_dot(make_actor(bytes(8), 1), 1)
     yield repeated(pack_value, dot, CLOCK, 0, bytes(16), False, b"", VALUE)
 
 
-@case("model", "update, the slow way")
+@case("model", "update a record, general path")
 def updates() -> Iterator[Repeat]:
     yield repeated(update, WRITTEN, seen_of(WRITTEN), encoded_value(1, 2))
 
@@ -88,12 +88,12 @@ def merges() -> Iterator[Repeat]:
     yield repeated(merge, NEWER, other)
 
 
-@case("model", "context made")
+@case("model", "build a context")
 def contexts() -> Iterator[Repeat]:
     yield repeated(context_of_record, KEY, WRITTEN, CLOCK)
 
 
-@case("model", "context checked and compared")
+@case("model", "validate and compare a context")
 def context_checks() -> Iterator[Repeat]:
     def repeat(calls: int) -> None:
         for _ in range(calls):
@@ -103,28 +103,28 @@ def context_checks() -> Iterator[Repeat]:
     yield repeat
 
 
-@case("model", "copy packed")
+@case("model", "encode a stored record")
 def records() -> Iterator[Repeat]:
     yield repeated(pack_copy, NO_OWN, PARTITION_KEY, WRITTEN)
 
 
-@case("model", "record out of a copy")
+@case("model", "decode a stored record")
 def records_of_copies() -> Iterator[Repeat]:
     yield repeated(record_of, COPY)
 
 
-@case("model", "hash tree, change of a record")
+@case("model", "Merkle tree, update one record")
 def tree_changes() -> Iterator[Repeat]:
     newer = pack_copy(NO_OWN, PARTITION_KEY, NEWER)
     yield repeated(Trees().change, KEY, COPY, newer)
 
 
-@case("model", "hash tree, digest of all leaves")
+@case("model", "Merkle tree, digest of all leaves")
 def tree_digests() -> Iterator[Repeat]:
     yield repeated(Trees().digest, [(0, LEAVES)])
 
 
-@case("wire", "frame read, of 64 that arrive together", BATCH)
+@case("wire", "read a frame, 64 per buffer", BATCH)
 def frames() -> Iterator[Repeat]:
     data = get_frame(7, 0, DEFAULT_TABLE_ID, PARTITION_KEY, b"", 0, DEFAULT) * BATCH
     reader = FrameReader()
@@ -181,7 +181,7 @@ def batches_sent() -> Iterator[Repeat]:
     yield repeat
 
 
-@case("wire", "put in a batch of 64, sent, taken and answered", BATCH)
+@case("wire", "put in a batch of 64, full round trip", BATCH)
 def puts_answered() -> Iterator[Repeat]:
     handler = _Listener()
     server = BatchServer(_Holder(), False)
@@ -196,7 +196,7 @@ def puts_answered() -> Iterator[Repeat]:
     yield repeat
 
 
-@case("wire", "get in a batch of 64, sent, taken and answered", BATCH)
+@case("wire", "get in a batch of 64, full round trip", BATCH)
 def gets_answered() -> Iterator[Repeat]:
     handler = _Listener()
     server = BatchServer(_Holder(), False)
@@ -237,7 +237,7 @@ class _NowhereLog(DiskFolder):
         return _NowhereFile() if segment_number(name) >= 0 else super().create(name)
 
 
-@case("storage", "put into overlay and log, 64 a turn", BATCH)
+@case("storage", "put into memtable and write-ahead log, 64 per iteration", BATCH)
 def log_appends() -> Iterator[Repeat]:
     with tempfile.TemporaryDirectory() as folder:
         files = _NowhereLog(folder)

@@ -83,7 +83,7 @@ def started(
 def _program(name: str, package: str) -> str:
     found = shutil.which(name)
     if found is None:
-        raise NotHere(f"no {name} on the path (on Debian: package {package})")
+        raise NotHere(f"{name} is not on the PATH (on Debian: package {package})")
     return found
 
 
@@ -276,8 +276,8 @@ def _cassandra(core: int, folder: Path) -> Iterator[Cluster]:
     java, jars = shutil.which("java"), os.environ.get(CASSANDRA_JARS, "")
     if java is None or not list(Path(jars or "-").glob("cassandra-all-*.jar")):
         raise NotHere(
-            f"{CASSANDRA_JARS} names no folder with org.apache.cassandra:cassandra-all and what it"
-            " needs, which mvn dependency:copy-dependencies makes; or there is no java"
+            f"Cassandra needs java on the PATH, and {CASSANDRA_JARS} must name the output of"
+            " mvn dependency:copy-dependencies for org.apache.cassandra:cassandra-all"
         )
     ports = free_ports(2 * NODES)
     native, storage = ports[:NODES], ports[NODES:]

@@ -41,8 +41,8 @@ STEP: Final = SECOND // 20  # polling interval
 VALUE_BYTES: Final = 100
 ROUNDS: Final = 12  # anti-entropy rounds to observe for each pair of equal replicas
 FRAME_BYTES: Final = 4  # length prefix of each message
-EQUAL: Final = "nothing differs, per pair and round"
-DIFFERS: Final = "one record, at one of its owners only"
+EQUAL: Final = "Equal replicas, per pair of nodes and round"
+DIFFERS: Final = "Repair of a record that only one owner has"
 ACTOR: Final = make_actor(b"benchmar", 1)
 
 Call = Callable[..., Any]
@@ -192,7 +192,7 @@ class Cluster:
     def run_until_at_rest(self) -> None:
         end = self.world.schedule.now + PATIENCE
         while not self.at_rest:
-            assert self.world.schedule.now < end, "they do not find that they are equal"
+            assert self.world.schedule.now < end, "the replicas did not converge"
             self.run(STEP)
 
     def holders(self, key: bytes) -> int:
@@ -231,7 +231,7 @@ def measure_difference(cluster: Cluster, meter: Meter, times: int) -> dict[str, 
         key = cluster.write(cluster.shape.keys + number, 1)
         began = cluster.world.schedule.now
         while cluster.holders(key) < N:
-            assert cluster.world.schedule.now < began + PATIENCE, "a difference stays"
+            assert cluster.world.schedule.now < began + PATIENCE, "the record was not repaired"
             cluster.run(STEP)
         took.append(cluster.world.schedule.now - began)
         cluster.run_until_at_rest()

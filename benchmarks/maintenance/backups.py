@@ -26,7 +26,7 @@ from kvorum.backup.retention import remove_older
 from kvorum.model.records.record import alive_values
 from kvorum.testing import Cluster
 
-FIGURE: Final = "hourly backups that keep themselves"
+FIGURE: Final = "Hourly backups with a retention period"
 BEGUN: Final = datetime(2026, 1, 1, tzinfo=UTC)
 HOUR: Final = timedelta(hours=1)
 ALL_READ_EVERY: Final = 240  # hours
@@ -102,7 +102,7 @@ class Month:
         before, after = self._moments[path.name]
         for key in {*before, *after, *found}:
             if found.get(key) not in (before.get(key), after.get(key)):
-                raise NotWhole(f"{path.name} has key {key.decode()} as it never was")
+                raise NotWhole(f"{path.name} has a wrong value for key {key.decode()}")
 
     def read(self, is_all: bool) -> int:
         """Check all retained backups, or up to three of them, and return how many were checked."""

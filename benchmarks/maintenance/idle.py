@@ -21,7 +21,7 @@ from benchmarks.harness.load import Load
 from benchmarks.harness.results import append, show
 from benchmarks.requests.macro import DURABILITIES, VALUE_BYTES, settle
 
-IDLE: Final = "idle, per second and node"
+IDLE: Final = "Cost of an idle cluster, per node and second"
 
 
 class Plan(NamedTuple):

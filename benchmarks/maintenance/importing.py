@@ -23,7 +23,7 @@ from benchmarks.harness.results import append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
-FIGURE: Final = "kvorum import, beside puts of a load generator in C"
+FIGURE: Final = "kvorum import compared with the C load generator"
 CONNECTIONS: Final = 64
 DEPTH: Final = 16  # requests in flight per connection
 DISK: Final = 1  # durability "one", which the import also uses

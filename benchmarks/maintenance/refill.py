@@ -22,7 +22,7 @@ from benchmarks.harness.results import append, show
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.wire.messages import StatusAnswer
 
-FILL: Final = "a node with an empty disk"
+FILL: Final = "Refilling a node with an empty disk"
 NAMES: Final = "abc"
 LOST: Final = "c"
 AT_ONCE: Final = 500  # puts per batch

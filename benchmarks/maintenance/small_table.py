@@ -24,7 +24,7 @@ from benchmarks.requests.dynamodb import ask, create_table
 from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
-FIGURE: Final = "a small table beside other records"
+FIGURE: Final = "A small table, alone and next to a large table"
 NO_DISK: Final = 0  # durability "none", for the records of the large table
 VALUE: Final = "v" * 100
 BATCH: Final = 25  # items in a BatchWriteItem

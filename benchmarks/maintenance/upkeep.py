@@ -28,8 +28,8 @@ from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import DEFAULT_N, Topology
 from scripts import compiled
 
-JOIN: Final = "a node joins while clients work"
-CLIENTS: Final = "what clients notice"
+JOIN: Final = "A join under client load"
+CLIENTS: Final = "Client latency during maintenance"
 NEW: Final = "d"
 LOST: Final = "c"  # the node that loses its disk
 AT_ONCE: Final = 500  # rows per write to the import process
@@ -169,9 +169,9 @@ def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, A
         time.sleep(plan.quiet_seconds)
         noticed = [latencies(visitors, "before")]
         back_up(cluster, folder / "backup")
-        noticed.append(latencies(visitors, "a backup is made"))
+        noticed.append(latencies(visitors, "backup"))
         fill_again(cluster)
-        noticed.append(latencies(visitors, "a disk is filled"))
+        noticed.append(latencies(visitors, "disk replacement"))
         cluster.add_node(NEW, Address("127.0.0.1", free_ports(1)[0]))
         began = time.monotonic()
         while not (done := has_joined(client.learn_topology())):
@@ -179,7 +179,7 @@ def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, A
                 break
             time.sleep(LOOK_SECONDS)
         seconds = time.monotonic() - began
-        noticed.append(latencies(visitors, "a node joins"))
+        noticed.append(latencies(visitors, "join"))
         for visitor in visitors:
             visitor.over.set()
         for visitor in visitors:

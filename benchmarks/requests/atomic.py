@@ -25,7 +25,7 @@ from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from scripts import compiled
 
-FIGURE: Final = "CPU time of the nodes per request to an atomic table, beside one to default"
+FIGURE: Final = "Node CPU time per request: atomic table and default table"
 LEADING_KEYS: Final = 15_000  # enough to put some keys into each of 1,024 partitions
 LOADS: Final = {"put": 100, "get": 0}
 

@@ -23,7 +23,7 @@ from benchmarks.harness.other_stores import STORES, NotHere
 from benchmarks.harness.results import ROOT, append, show
 from scripts import compiled
 
-FIGURE: Final = "CPU time of the client for a request, in microseconds"
+FIGURE: Final = "Client CPU time per request, in microseconds"
 OTHER: Final = "Redis alone"
 
 
@@ -66,7 +66,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     clients = next(iter(taken.values()))
     other = next((name for name in clients if name != OURS), "")
     rows = [row_of(request, costs, other) for request, costs in taken.items()]
-    show(f"{FIGURE}; beside {other}" if other else FIGURE, rows, console)
+    show(f"{FIGURE}, compared with {other}" if other else FIGURE, rows, console)
     append("clients", rows, results)
     return rows
 

@@ -81,13 +81,13 @@ class _StillWorld(Environment):
         return None
 
     def drop_peer(self, target: int) -> None:
-        raise AssertionError(f"the connection to member {target} was given up")
+        raise AssertionError(f"the connection to member {target} was dropped")
 
     def report(self, event: str, **detail: Any) -> None:
         pass
 
     def on_topology(self, others: Sequence[Member]) -> None:
-        raise AssertionError("nobody joins or leaves here")
+        raise AssertionError("the topology must not change in this benchmark")
 
     def leave(self, reason: str) -> None:
         raise AssertionError(reason)

@@ -20,7 +20,7 @@ from benchmarks.requests.macro import DURABILITIES, cpu_seconds, settle
 from kvorum.model.quorum import Durability
 from scripts import compiled
 
-FIGURE: Final = "adds beside puts"
+FIGURE: Final = "Updates of sets, maps and counters compared with puts"
 
 
 class Plan(NamedTuple):
@@ -51,10 +51,10 @@ def measure(engine: str, plan: Plan) -> list[dict[str, Any]]:
         maps, counters = client.maps("map"), client.counters("counter")
         loads: dict[str, Callable[[str, int], object]] = {
             "put": lambda key, _: plain.put(key, b"value"),
-            "put over what is there": lambda key, _: plain.set(key, b"value"),
-            "add to a set each": lambda key, _: sets[key].add("value"),
-            "write to a map each": lambda key, _: maps[key].update(a=1),
-            "add to a counter each": lambda key, _: counters[key].add(),
+            "overwrite": lambda key, _: plain.set(key, b"value"),
+            "add to separate sets": lambda key, _: sets[key].add("value"),
+            "write to separate maps": lambda key, _: maps[key].update(a=1),
+            "add to separate counters": lambda key, _: counters[key].add(),
             "add to one set": lambda _, number: sets["all"].add(f"element {number}"),
             "add to one counter": lambda _, number: counters["all"].add(number),
         }

@@ -29,7 +29,7 @@ from scripts import compiled
 
 SCRIPT: Final = Path(__file__).parents[1] / "limit" / "dynamodb.lua"
 EMULATOR: Final = "dynalite"
-FIGURE: Final = "DynamoDB's API, beside an emulator"
+FIGURE: Final = "The DynamoDB API compared with dynalite"
 NODES: Final = {1: "kvorum, 1 node", 3: "kvorum, 3 nodes"}
 OPERATIONS: Final = ("GetItem", "PutItem")
 METRICS: Final = ("a second", "CPU µs")
@@ -100,7 +100,7 @@ def _row(
 def _emulator(folder: Path) -> Iterator[Cluster]:
     program = shutil.which(EMULATOR)
     if program is None:
-        raise NotHere(f"no {EMULATOR} on the path (npm install {EMULATOR})")
+        raise NotHere(f"{EMULATOR} is not on the PATH (npm install {EMULATOR})")
     (port,) = free_ports(1)
     command = [program, "--host", "127.0.0.1", "--port", port, "--createTableMs", 0]
     with started(None, [command], folder) as pids:
@@ -169,7 +169,9 @@ def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
     used = cpu_seconds(processes) - before
     result = json.loads(done.stdout.strip().splitlines()[-1])
     if result["errors"] or not result["operations"]:
-        raise LoadFailed(f"wrk met {result['errors']} errors in {result['operations']} requests")
+        raise LoadFailed(
+            f"wrk reported {result['errors']} errors in {result['operations']} requests"
+        )
     return {
         "a second": result["operations"] / result["seconds"],
         "CPU µs": used * 1e6 / result["operations"],

@@ -72,7 +72,7 @@ def run(rounds: int, moto_server: str, console: Console, results: Path) -> list[
     if (found := shutil.which(moto_server)) is not None:
         programs["moto"] = [MOTO, found]
     else:
-        console.print(f"no {moto_server} on the path, so no ratio: pip install 'moto[server]'")
+        console.print(f"moto is not measured: {moto_server} not found (pip install 'moto[server]')")
     samples: dict[str, list[list[float]]] = {name: [] for name in programs}
     for _ in range(1 + rounds):
         for name, (program, *arguments) in programs.items():

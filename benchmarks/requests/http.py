@@ -112,7 +112,9 @@ def _run_wrk(cluster: Cluster, core: int, load: str, plan: Plan, number: int) ->
     used = cpu_seconds(processes) - before
     result: dict[str, Any] = json.loads(done.stdout.strip().splitlines()[-1])
     if result["errors"] or not result["operations"]:
-        raise LoadFailed(f"wrk met {result['errors']} errors in {result['operations']} requests")
+        raise LoadFailed(
+            f"wrk reported {result['errors']} errors in {result['operations']} requests"
+        )
     result["ops_per_second"] = result["operations"] / result["seconds"]
     result["server_cpu_us_per_op"] = used * 1e6 / result["operations"]
     return result
@@ -145,7 +147,9 @@ def _share(processes: list[psutil.Process], seconds: float) -> float:
 
 
 def show(rows: list[dict[str, Any]], console: Console) -> None:
-    table = Table(title=f"HTTP beside the native protocol, {CONNECTIONS} connections, one core")
+    table = Table(
+        title=f"HTTP compared with the native protocol, {CONNECTIONS} connections, one core"
+    )
     for title in ("nodes", "load", "api"):
         table.add_column(title)
     for title in ("ops/s", "of native", "CPU µs/op", "by CPU", "p50 ms", "p99 ms"):
@@ -174,15 +178,15 @@ def gate(rows: list[dict[str, Any]], console: Console) -> bool:
         if row["load"] == "idle":
             good = row["share"] <= GATE_IDLE_MAX
             console.print(
-                f"gate {row['nodes']} nodes, {IDLE_CONNECTIONS} idle connections: "
+                f"check {row['nodes']} nodes, {IDLE_CONNECTIONS} idle connections: "
                 f"{row['share']:.2%} of a core more, at most {GATE_IDLE_MAX:.0%}: "
-                f"{'holds' if good else 'BROKEN'}"
+                f"{'passed' if good else 'FAILED'}"
             )
         elif row["api"] == "http" and row["nodes"] == SIZES[0]:
             good = row["ratio"] >= GATE_RATIO_MIN
             console.print(
-                f"gate {row['nodes']} nodes, {row['load']}: {row['ratio']:.2f} of the native "
-                f"throughput, at least {GATE_RATIO_MIN}: {'holds' if good else 'BROKEN'}"
+                f"check {row['nodes']} nodes, {row['load']}: {row['ratio']:.2f} of the native "
+                f"throughput, at least {GATE_RATIO_MIN}: {'passed' if good else 'FAILED'}"
             )
         else:
             continue

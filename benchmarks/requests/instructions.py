@@ -34,8 +34,8 @@ from kvorum.wire.client_frames import DEFAULT, READ_FIRST, get_frame, put_frame
 from kvorum.wire.framing import GET_OK, PUT_OK, WELCOME
 from scripts import compiled
 
-FIGURE: Final = "instructions on all nodes"
-ASKED: Final = "what a request asks of the kernel"
+FIGURE: Final = "Instructions per request, summed over all nodes"
+ASKED: Final = "System calls and sleeps per request"
 PERCENTS: Final = {"puts": 100, "gets": 0}
 CONNECTIONS: Final = 256
 KEYS: Final = 20_000
@@ -53,7 +53,7 @@ NODE: Final = (
 PROGRAM: Final = """
 import gc, sys
 from benchmarks import coordination
-gc.disable()  # It comes at other moments each time.
+gc.disable()  # Collections would happen at different points in each run.
 with getattr(coordination, sys.argv[1]).prepare() as repeat:
     repeat(int(sys.argv[2]))
 """

@@ -140,7 +140,7 @@ def rows_of(samples: dict[tuple[str, str, str], list[dict[str, Any]]]) -> list[d
 
 def show(rows: list[dict[str, Any]], console: Console) -> None:
     """Print the rows as a table."""
-    table = Table(title="Three nodes on one core; CPU of all three per operation")
+    table = Table(title="Total CPU time per operation of three nodes on one core")
     for title in ("load", "shape", "nodes"):
         table.add_column(title)
     for title in ("CPU µs/op", "ratio to C", "ops/s", "p50 ms", "p99 ms", "busy"):
@@ -166,9 +166,9 @@ def gate(rows: list[dict[str, Any]], console: Console) -> bool:
     for row in rows:
         if (row["nodes"], row["shape"], row["load"]) == GATE:
             holds = bool(row["ratio"] <= GATE_RATIO_MAX)
-            verdict = "holds" if holds else "BROKEN"
+            verdict = "passed" if holds else "FAILED"
             console.print(
-                f"gate {' '.join(GATE)}: {row['ratio']:.2f} times the CPU of the same work in C "
+                f"check {' '.join(GATE)}: {row['ratio']:.2f} times the CPU of the same work in C "
                 f"({row['ratio_lowest']:.2f} to {row['ratio_highest']:.2f} in {row['rounds']} "
                 f"rounds), at most {GATE_RATIO_MAX}: {verdict}"
             )

@@ -38,7 +38,7 @@ from kvorum.model.tables import DEFAULT_TABLE_ID
 from scripts import compiled
 
 REFERENCE: Final = "Redis, 2 replicas, WAIT 1"
-LIMIT: Final = "the limit in C"
+LIMIT: Final = "C baseline"
 ATOMIC: Final = "kvorum, LMDB, atomic table"
 ONE_DEAD: Final = "kvorum, in memory, 1 of 3 dead"
 OURS: Final = {
@@ -134,7 +134,7 @@ def _theirs(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iter
             print(step, file=asked, flush=True)
             answer = said.readline()
             if not answer:
-                raise LoadFailed(f"the load of {name} ended at step {step!r}")
+                raise LoadFailed(f"the load generator for {name} exited at step {step!r}")
             result: dict[str, Any] = json.loads(answer)
             return result
 
@@ -182,7 +182,7 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
                     taken[what].append(loaded.run(operation, rate))
                     settle(loaded.pids)
     if REFERENCE in missing:
-        raise ClusterFailed(f"{REFERENCE} is what all are compared with: {missing[REFERENCE]}")
+        raise ClusterFailed(f"cannot start the reference ({REFERENCE}): {missing[REFERENCE]}")
     return [_row(name, found[name], found[REFERENCE], running[name]) for name in running], missing
 
 
@@ -216,7 +216,7 @@ def table(rows: list[dict[str, Any]], plan: Plan) -> str:
         "get, CPU",
         "gets/s",
         f"p50, p99, p99.9 at {plan.rate:.0f} puts/s",
-        "memory a key",
+        "memory per key",
     )
     lines = [heads, ("---", *("---:" for _ in heads[1:]))]
     for row in sorted(rows, key=lambda row: float(row["put_ratio"])):

@@ -31,7 +31,7 @@ from kvorum.client.sync_client import Client
 
 KEYS: Final = 1000
 VALUE: Final = b"v" * 100
-FIGURE: Final = "CPU time of the nodes per request with TLS, beside that without"
+FIGURE: Final = "Node CPU time per request, with and without TLS"
 PLAIN: Final = "plain"
 BETWEEN: Final = "TLS between nodes"
 EVERYWHERE: Final = "TLS, clients too"

@@ -56,7 +56,7 @@ def test_a_word_that_names_no_measurement_is_refused(command: list[str]):
     refused = CliRunner().invoke(app, [*command, "--only", "mxi"])
 
     assert refused.exit_code == 2
-    assert "nothing to measure has 'mxi'" in refused.output
+    assert "no measurement matches 'mxi'" in refused.output
 
 
 @pytest.mark.parametrize("shape", ["1x1", "64x1", "256x1", "16x16"])
@@ -224,7 +224,7 @@ def test_a_cluster_is_looked_after_while_clients_work(tmp_path: Path):
     assert all(each["operations"] > 0 for each in noticed)
     failures = {each["when"]: each["failures"] for each in noticed}
     # Requests in flight on the killed node may fail.
-    del failures["a disk is filled"]
+    del failures["disk replacement"]
     assert not any(failures.values())
 
 

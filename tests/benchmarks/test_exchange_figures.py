@@ -17,13 +17,13 @@ def test_the_exchange_benchmark_gives_figures_within_reason(tmp_path: Path):
     kept = [json.loads(line) for line in (tmp_path / "exchange.jsonl").read_text().splitlines()]
     assert [row["figure"] for row in kept] == [row["figure"] for row in rows]
     equal = [row for row in rows if row["figure"] == EQUAL]
-    assert [row["messages"] for row in equal] == [1] * len(shapes), "one digest a pair and round"
+    assert [row["messages"] for row in equal] == [1] * len(shapes), "one digest per pair and round"
     assert [row["bytes_ratio"] for row in equal] == pytest.approx([1] * len(shapes), abs=0.1)
     for row in rows:
         assert row["cpu_us"] > 0
         if row["figure"] == DIFFERS:
             assert 10 < row["messages"] < 200
-            assert row["bytes"] < 65_536 * 8, "less than all leaves"
+            assert row["bytes"] < 65_536 * 8, "less than sending all Merkle leaves"
             assert 0 < row["seconds"] < 30
 
 
@@ -43,5 +43,5 @@ def test_an_empty_node_may_take_twenty_thousand_records_a_second() -> None:
         if machine.process is not None and machine.process.env.counters.replica_puts and not began:
             began = cluster.world.schedule.now - SECOND // 100
         assert cluster.world.schedule.now < 60 * SECOND
-    assert machine.process.env.counters.replica_puts < records * 1.1, "hardly anything comes twice"
+    assert machine.process.env.counters.replica_puts < records * 1.1, "few duplicate records"
     assert records / (cluster.world.schedule.now - began) * SECOND > 20_000

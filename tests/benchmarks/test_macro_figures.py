@@ -39,4 +39,4 @@ def test_the_gate_is_the_median_and_says_how_far_the_rounds_were_apart() -> None
         with console.capture() as printed:
             assert gate(rows, console) is holds
         assert "(3.00 to 9.00 in 3 rounds)" in printed.get()
-        assert ("holds" if holds else "BROKEN") in printed.get()
+        assert ("passed" if holds else "FAILED") in printed.get()

@@ -60,7 +60,7 @@ def test_an_answer_lets_the_next_request_go(name: str, answer: bytes):
     ("name", "answer", "said"),
     [
         (REDIS, b"-READONLY\r\n:0\r\n", "READONLY"),
-        (ETCD, TRAILERS, "answered"),  # without data
+        (ETCD, TRAILERS, "answered"),  # trailers without a data frame
         (CASSANDRA, CQL_ERROR, "full"),
     ],
 )

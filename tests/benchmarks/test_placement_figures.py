@@ -25,7 +25,7 @@ def test_the_placement_benchmark_gives_figures_within_reason(tmp_path: Path):
         assert row["balance"] > 0.85
     small, large = (row for row in rows if row["figure"] == partitioning_strategies.FIGURE)
     assert [small[way] for way in partitioning_strategies.WAYS] == [1, 1, 1, 1], (
-        "all own everything"
+        "all nodes own all data"
     )
     tokens, _, shares, planned = (large[way] for way in partitioning_strategies.WAYS)
     assert 0.4 < tokens < shares < planned <= 1

@@ -16,8 +16,8 @@ def test_gets_of_clients_that_name_their_zone_stay_there(tmp_path: Path) -> None
         for row in run(80, 20, Console(quiet=True), tmp_path)
     }
     assert found[3, 1, "yes"][0] == 100
-    assert found[3, 1, "yes"][1] < 2, "no packet has left the zone"
+    assert found[3, 1, "yes"][1] < 2, "the median get stays in the zone"
     assert found[3, 1, "no"][0] < 50
     assert found[3, 1, "no"][1] > 80
-    assert found[3, 2, "yes"][1] < 100 < found[3, 2, "no"][1], "one way to another zone, not two"
+    assert found[3, 2, "yes"][1] < 100 < found[3, 2, "no"][1], "one remote round trip, not two"
     assert found[2, 2, "yes"][0] > found[2, 2, "no"][0]

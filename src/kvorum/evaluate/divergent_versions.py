@@ -54,11 +54,11 @@ def evaluate_versions(seed: int, effort: float) -> Section:
     ]
     return Section(
         "6.3",
-        "Versions that diverge",
+        "Divergent versions",
         SEED,
-        f"{PEOPLE} people change a cart each, every {PERSON_PAUSE:.0f} s on average, and {ROBOTS} "
-        "robots change one cart. The table has the share of gets that see so many versions. In the "
-        "paper, too, robots caused them, and rarely people or failures.",
+        f"{PEOPLE} people each change their own cart every {PERSON_PAUSE:.0f} s on average, and "
+        f"{ROBOTS} robots change one shared cart. The table shows the share of gets that return "
+        "each number of versions. The paper also found that robots cause most divergent versions.",
         rows,
         _picture(found),
         (
@@ -78,4 +78,6 @@ def _picture(found: Sequence[Mapping[int, int]]) -> str:
     ]
     panel = Panel("", {"gets that see several versions": points})
     x_axis = log_axis("Mean pause of a robot, in ms", [pause for pause, _ in points])
-    return draw([panel], x_axis, low_axis("Share of all, in %", [share for _, share in points]))
+    return draw(
+        [panel], x_axis, low_axis("Share of all gets, in %", [share for _, share in points])
+    )

@@ -94,6 +94,6 @@ def _until(crowd: Crowd, is_done: Callable[[], bool]) -> float:
     schedule = crowd.world.schedule
     began = schedule.now
     while not is_done():
-        assert schedule.now < began + PATIENCE, "news does not reach all members"
+        assert schedule.now < began + PATIENCE, "a membership change did not reach all nodes"
         schedule.run_until(schedule.now + STEP)
     return (schedule.now - began) / SECOND

@@ -73,13 +73,14 @@ def evaluate_day(addresses: list[str], effort: float) -> Section:
         "6.1",
         "Latencies over a day",
         MACHINE,
-        f"{NODES} nodes. The load rises and falls as in a day, in {DAY_SECONDS * effort:.0f} "
-        f"seconds: up to {CONNECTIONS * PIPELINE} requests at a time. Compare shapes, not heights.",
+        f"{NODES} nodes. The daily load cycle is compressed into {DAY_SECONDS * effort:.0f} "
+        f"seconds, with up to {CONNECTIONS * PIPELINE} concurrent requests. Compare the shape of "
+        "the curves with the paper, not their absolute values.",
         [
             ("99.9th percentile of reads", milliseconds(gets.percentile(99.9)), "around 200 ms"),
             ("99.9th percentile of writes", milliseconds(puts.percentile(99.9)), "around 200 ms"),
-            ("the same beside the mean, reads", _times(gets), "10 times"),
-            ("the same beside the mean, writes", _times(puts), "10 times"),
+            ("99.9th percentile over mean, reads", _times(gets), "10 times"),
+            ("99.9th percentile over mean, writes", _times(puts), "10 times"),
         ],
         picture,
     )
@@ -97,14 +98,14 @@ def evaluate_buffer(addresses: list[str], effort: float) -> Section:
         for name, puts in found.items()
     ]
     gain = found["all"].percentile(99.9) / max(1, found["none"].percentile(99.9))
-    rows.append(("so many times lower without a disk", f"{gain:.1f}", "5, at the peak"))
+    rows.append(("improvement factor from buffering", f"{gain:.1f}", "5, at the peak"))
     return Section(
         "6.1",
-        "Writes that are buffered",
+        "Buffered writes",
         MACHINE,
-        "The paper's nodes answer writes from a buffer in memory, which goes to the disk later. So "
-        "does kvorum with durability none; with one or all, so many disks have synced the write. "
-        "The load is low enough for writes to wait for disks, and not for processors.",
+        "The paper's nodes acknowledge a write from a buffer in memory and save it to disk later. "
+        "kvorum does the same with durability none. With durability one or all, that many replicas "
+        "sync the write first. The load is low, so that writes wait for disks rather than CPUs.",
         rows,
     )
 
@@ -125,8 +126,8 @@ def evaluate_coordination(addresses: list[str], effort: float) -> Section:
         "6.4",
         "Coordination by clients and by nodes",
         MACHINE,
-        "A client that knows the owners of a key asks one of them. Another one asks any node, "
-        "which asks an owner if it is none.",
+        "A client that knows the owners of a key sends its request to one of them. Other clients "
+        "use any node, which has to contact an owner if it does not own the key itself.",
         [
             ("through any node", *through_any),
             ("the same in the paper", "68.9 ms", "68.5 ms", "3.9 ms", "4.02 ms"),

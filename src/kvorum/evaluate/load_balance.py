@@ -54,8 +54,8 @@ def evaluate_load_balance(seed: int, effort: float) -> Section:
         "6.2",
         "Nodes out of balance",
         SEED,
-        f"{NODES} nodes, and keys that are asked for by Zipf's law (exponent {EXPONENT}). A node "
-        "is out of balance when its load is more than 15 % off the mean.",
+        f"{NODES} nodes, with key popularity following Zipf's law (exponent {EXPONENT}). A node "
+        "is out of balance when its load deviates from the mean by more than 15 %.",
         [
             ("nodes out of balance at an eighth of the peak", percent(off[0]), "up to 20 %"),
             ("nodes out of balance at the peak", percent(off[-1]), "about 10 %"),
@@ -71,11 +71,11 @@ def evaluate_strategies(seed: int, effort: float) -> Section:
     places = ("", "the worst", "the best", "")
     return Section(
         "6.2",
-        "Ways to partition the ring",
+        "Partitioning strategies",
         SEED,
-        "Efficiency is the mean load of the nodes, divided by that of the fullest one. kvorum has "
-        "the partitions of the third strategy, and chooses all owners of each by plan. From equal "
-        "tokens the first two come out alike here.",
+        "Efficiency is the mean load of the nodes divided by the highest load. kvorum uses equal "
+        "partitions, like the third strategy, but a planner chooses the owners of each partition. "
+        "The first two strategies get the same tokens here, so their results are nearly equal.",
         [
             (f"efficiency with {NODES} nodes, {way}", f"{largest[way]:.2f}", place)
             for way, place in zip(partitioning_strategies.WAYS, places, strict=True)

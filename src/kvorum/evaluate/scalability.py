@@ -68,7 +68,9 @@ def expense(most: int) -> str:
     if most <= USUAL_MOST:
         return ""
     minutes, gigabytes = SECONDS_EACH * most / 60, MEGABYTES_EACH * most / 1000
-    return f"{most} nodes take about {minutes:.0f} minutes of one core and {gigabytes:.0f} GB"
+    return (
+        f"{most} nodes take about {minutes:.0f} minutes of CPU time and {gigabytes:.0f} GB of RAM"
+    )
 
 
 def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size:
@@ -133,7 +135,7 @@ def measure_sizes(
     processes = min(AT_ONCE, usable_cores())
     with closing(share_out(measure, counts, processes, "{} nodes", fresh=True)) as sizes:
         for size in sizes:
-            tell(f"{size.nodes} nodes are done")
+            tell(f"finished the cluster of {size.nodes} nodes")
             yield size
 
 
@@ -169,10 +171,10 @@ def _latencies_of(sizes: Sequence[Size], title: str) -> Section:
         "",
         f"From {title}",
         SEED,
-        "The paper shows one size. Here are whole nodes on virtual time, each with the same load. "
-        f"A message takes a node {MESSAGE_COST} µs, the network 0.1 to 0.3 ms, a sync 0.25 to 0.75 "
-        f"ms, and the way to another region {SEA // 1000} ms. Latencies are those of reads and of "
-        "writes.",
+        "The paper reports on one cluster size. These clusters are simulated, with the same load "
+        f"per node. A node needs {MESSAGE_COST} µs to handle a message, the network adds 0.1 to "
+        "0.3 ms, a disk sync takes 0.25 to 0.75 ms, and another region is "
+        f"{SEA // 1000} ms away. Each latency cell shows reads first and writes second.",
         [_row(size) for size in sizes],
         _picture(sizes),
         (
@@ -235,12 +237,12 @@ def _costs_of(sizes: Sequence[Size], title: str) -> Section:
         "",
         f"What each node costs in a cluster of {title}",
         MACHINE,
-        "The same clusters, idle but for the column of requests. CPU time and memory are those of "
-        "this machine, with what the simulation needs for itself: the more nodes it has, the less "
-        "of them is in the processor's caches, so each takes longer for the same work. All else is "
-        "equal everywhere. A death is one by power loss; join and leave are known when every node "
-        "has the topology that says so. The picture compares with the smallest cluster that has 10 "
-        "nodes or more.",
+        "These are the same clusters, measured while idle except for the CPU time per request. "
+        "CPU time and memory depend on this machine and include the simulator's overhead. A "
+        "larger simulation fits less well into the processor's caches, so the same work takes "
+        "longer. The other columns are the same on every machine. The last three show how long it "
+        "takes until all nodes know of a power loss, a join and a leave. The chart is relative to "
+        "the smallest cluster with at least 10 nodes.",
         [
             (
                 str(size.nodes),
@@ -279,7 +281,7 @@ def _cost_picture(sizes: Sequence[Size]) -> str:
 
     lines = {
         "write, 99th percentile": line(lambda size: size.by_owners.puts.percentile(99)),
-        "sent by an idle node": line(lambda size: size.idle.sent_bytes),
-        "until a death is known": line(lambda size: size.news.death),
+        "traffic of an idle node": line(lambda size: size.idle.sent_bytes),
+        "time to detect a failure": line(lambda size: size.news.death),
     }
-    return _drawn(lines, f"times as much as with {first.nodes} nodes")
+    return _drawn(lines, f"Relative to {first.nodes} nodes")
