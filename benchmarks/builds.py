@@ -57,18 +57,20 @@ class TracesDiffer(RuntimeError):
 def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
     """Return a result row for each load, one for memory use, and one for the simulator."""
     builds = {"pure": compiled.SOURCE, "compiled": compiled.folder()}
-    return [*_loaded(plan, builds, console), _simulated(plan, builds, console)]
+    return [*_measure_nodes(plan, builds, console), _measure_simulator(plan, builds, console)]
 
 
-def _loaded(plan: Plan, builds: dict[str, Path], console: Console) -> list[dict[str, Any]]:
+def _measure_nodes(plan: Plan, builds: dict[str, Path], console: Console) -> list[dict[str, Any]]:
     cores = sorted(os.sched_getaffinity(0))
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         targets = {}
         for build, source in builds.items():
-            own = folder / build
-            own.mkdir()
-            cluster = stack.enter_context(kvorum_cluster(ENGINE, cores[0], own, source=source))
+            build_folder = folder / build
+            build_folder.mkdir()
+            cluster = stack.enter_context(
+                kvorum_cluster(ENGINE, cores[0], build_folder, source=source)
+            )
             load = stack.enter_context(
                 Load(cluster, cores[-1], plan.keys, plan.value_bytes, DURABILITIES[ENGINE])
             )
@@ -79,16 +81,16 @@ def _loaded(plan: Plan, builds: dict[str, Path], console: Console) -> list[dict[
         def cost(build: str, put_percent: int) -> float:
             cluster, load = targets[build]
             step = Step(CONNECTIONS, 1, put_percent, plan.warm_seconds, plan.seconds)
-            taken = load.run(step)
+            sample = load.run(step)
             settle(cluster.pids)
-            return float(taken["server_cpu_us_per_op"])
+            return float(sample["server_cpu_us_per_op"])
 
         def memory(build: str) -> float:
             pids = targets[build][0].pids
             return sum(psutil.Process(pid).memory_info().rss for pid in pids) / len(pids) / 2**20
 
         rows = [
-            _in_turn(
+            _alternate(
                 plan,
                 console,
                 f"µs per operation, {CONNECTIONS}x1 {name}",
@@ -96,40 +98,40 @@ def _loaded(plan: Plan, builds: dict[str, Path], console: Console) -> list[dict[
             )
             for name, percent in LOADS.items()
         ]
-        return [*rows, _in_turn(plan, console, "MiB of memory per node", memory)]
+        return [*rows, _alternate(plan, console, "MiB of memory per node", memory)]
 
 
-def _simulated(plan: Plan, builds: dict[str, Path], console: Console) -> dict[str, Any]:
-    seen: dict[str, list[str]] = {}
+def _measure_simulator(plan: Plan, builds: dict[str, Path], console: Console) -> dict[str, Any]:
+    digests: dict[str, list[str]] = {}
 
     def cost(build: str) -> float:
         command = [sys.executable, "-c", SEEDS_PROGRAM, str(plan.first_seed), str(plan.seeds)]
         environment = os.environ | {"PYTHONPATH": str(builds[build])}
-        said = subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout
-        taken, seen[build] = json.loads(said)
-        return float(taken) * 1000 / plan.seeds
+        output = subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout
+        cpu_seconds, digests[build] = json.loads(output)
+        return float(cpu_seconds) * 1000 / plan.seeds
 
-    row = _in_turn(plan, console, "ms per simulated seed", cost)
-    if seen["pure"] != seen["compiled"]:
+    row = _alternate(plan, console, "ms per simulated seed", cost)
+    if digests["pure"] != digests["compiled"]:
         raise TracesDiffer(f"the builds' traces differ for a seed from {plan.first_seed} on")
     return row
 
 
-def _in_turn(
-    plan: Plan, console: Console, what: str, cost: Callable[[str], float]
+def _alternate(
+    plan: Plan, console: Console, label: str, cost: Callable[[str], float]
 ) -> dict[str, Any]:
     """Measure both builds in each round. Return the medians and the median per-round ratio."""
     pure: list[float] = []
     compiled: list[float] = []
     for number in range(1, plan.rounds + 1):
-        console.log(f"round {number} of {plan.rounds}: {what}")
-        turns = [(pure, "pure"), (compiled, "compiled")]
-        for found, build in turns if number % 2 else turns[::-1]:
-            found.append(cost(build))
+        console.log(f"round {number} of {plan.rounds}: {label}")
+        order = [(pure, "pure"), (compiled, "compiled")]
+        for samples, build in order if number % 2 else order[::-1]:
+            samples.append(cost(build))
     ratios = [after / before for before, after in zip(pure, compiled, strict=True)]
     return {
         "figure": FIGURE,
-        "measured": what,
+        "measured": label,
         "rounds": plan.rounds,
         "pure": statistics.median(pure),
         "compiled": statistics.median(compiled),

@@ -32,7 +32,9 @@ WARM_SECONDS: Final = 0.1
 
 Name = tuple[str, str, str]  # nodes, shape, load
 Cost = Callable[[Name], float]  # runs a short load and returns the CPU time per operation
-Found = dict[Name, tuple[list[float], list[float]]]  # per-round costs of the old and the new commit
+CostsByLoad = dict[
+    Name, tuple[list[float], list[float]]
+]  # per-round costs of the old and the new commit
 
 
 class ComparisonFailed(Exception):
@@ -57,20 +59,20 @@ def run(comparison: Comparison, console: Console, results: Path) -> bool:
     After Ctrl-C, the results so far are printed. They are incomplete, so they are neither saved nor
     checked.
     """
-    found: Found = {}
+    costs_by_load: CostsByLoad = {}
     try:
-        _measure(comparison, found, console)
+        _measure(comparison, costs_by_load, console)
     except KeyboardInterrupt:
-        if measured := _rows(comparison, found):
+        if measured := _rows(comparison, costs_by_load):
             _show(measured, comparison, console)
         raise
-    rows = _rows(comparison, found)
+    rows = _rows(comparison, costs_by_load)
     _show(rows, comparison, console)
     append("compare", rows, results)
     return gate(rows, comparison.ratio_max, console)
 
 
-def _measure(comparison: Comparison, found: Found, console: Console) -> None:
+def _measure(comparison: Comparison, costs_by_load: CostsByLoad, console: Console) -> None:
     names = [name for name in Macro(only=comparison.only).chosen() if name[0] != LIMIT]
     with _nodes(comparison.old, comparison) as old, _nodes(comparison.new, comparison) as new:
         try:
@@ -78,9 +80,11 @@ def _measure(comparison: Comparison, found: Found, console: Console) -> None:
                 console.log(f"round {number} of {comparison.rounds}")
                 for name in names:
                     # Alternate the order too, because it can bias the measurement.
-                    turn = 1 if number % 2 else -1
-                    costs = [cost(name) for cost in (old, new)[::turn]][::turn]
-                    for samples, cost in zip(found.setdefault(name, ([], [])), costs, strict=True):
+                    direction = 1 if number % 2 else -1
+                    costs = [cost(name) for cost in (old, new)[::direction]][::direction]
+                    for samples, cost in zip(
+                        costs_by_load.setdefault(name, ([], [])), costs, strict=True
+                    ):
                         samples.append(cost)
         except KeyboardInterrupt:
             console.log(f"interrupted in round {number}; showing the results so far")
@@ -97,10 +101,10 @@ def _nodes(commit: str, comparison: Comparison) -> Iterator[Cost]:
         source = stack.enter_context(_checked_out(commit, folder / "checkout")) / "src"
         targets = {}
         for engine in dict.fromkeys(name[0] for name in plan.chosen() if name[0] != LIMIT):
-            own = folder / engine
-            own.mkdir()
+            engine_folder = folder / engine
+            engine_folder.mkdir()
             try:
-                started = kvorum_cluster(engine, cores[0], own, source=source)
+                started = kvorum_cluster(engine, cores[0], engine_folder, source=source)
                 cluster = stack.enter_context(started)
             except (ClusterFailed, subprocess.CalledProcessError) as error:
                 raise ComparisonFailed(f"{commit} does not start: {error}") from error
@@ -116,9 +120,9 @@ def _nodes(commit: str, comparison: Comparison) -> Iterator[Cost]:
             cluster, generator = targets[nodes]
             connections, depth = map(int, shape.split("x"))
             step = Step(connections, depth, LOADS[load], WARM_SECONDS, comparison.seconds)
-            taken = generator.run(step)
+            sample = generator.run(step)
             settle(cluster.pids)
-            return float(taken["server_cpu_us_per_op"])
+            return float(sample["server_cpu_us_per_op"])
 
         yield cost
 
@@ -135,22 +139,24 @@ def _checked_out(commit: str, checkout: Path) -> Iterator[Path]:
 
 
 def _git(arguments: list[str], commit: str) -> str:
-    done = subprocess.run(
+    process = subprocess.run(
         ["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=False
     )
-    if done.returncode:
-        raise ComparisonFailed(f"{commit}: git {' '.join(arguments)} failed: {done.stderr.strip()}")
-    return done.stdout.strip()
+    if process.returncode:
+        raise ComparisonFailed(
+            f"{commit}: git {' '.join(arguments)} failed: {process.stderr.strip()}"
+        )
+    return process.stdout.strip()
 
 
-def _rows(comparison: Comparison, found: Found) -> list[dict[str, Any]]:
+def _rows(comparison: Comparison, costs_by_load: CostsByLoad) -> list[dict[str, Any]]:
     """Return one row of medians for each load."""
     names = [
         _git(["rev-parse", "--short=12", commit], commit)
         for commit in (comparison.old, comparison.new)
     ]
     rows: list[dict[str, Any]] = []
-    for (nodes, shape, load), (old, new) in found.items():
+    for (nodes, shape, load), (old, new) in costs_by_load.items():
         ratios = [after / before for before, after in zip(old, new, strict=True)]
         rows.append(
             {
@@ -173,10 +179,10 @@ def _rows(comparison: Comparison, found: Found) -> list[dict[str, Any]]:
 def _show(rows: list[dict[str, Any]], comparison: Comparison, console: Console) -> None:
     title = f"CPU time of three nodes per operation: {comparison.new} against {comparison.old}"
     table = Table(title=title)
-    for word in ("load", "shape", "nodes"):
-        table.add_column(word)
-    for word in ("old µs/op", "new µs/op", "new/old"):
-        table.add_column(word, justify="right")
+    for heading in ("load", "shape", "nodes"):
+        table.add_column(heading)
+    for heading in ("old µs/op", "new µs/op", "new/old"):
+        table.add_column(heading, justify="right")
     for row in rows:
         table.add_row(
             row["load"],
@@ -206,10 +212,10 @@ def main(comparison: Comparison, check: bool, results: Path) -> int:
     """Run the comparison and return an exit code. A failed check counts only with ``check``."""
     console = Console()
     try:
-        holds = run(comparison, console, results)
+        passed = run(comparison, console, results)
     except ComparisonFailed as failure:
         Console(file=sys.stderr).print(f"compare: {failure}")
         return 1
     except KeyboardInterrupt:
         return INTERRUPTED
-    return 1 if check and not holds else 0
+    return 1 if check and not passed else 0

@@ -1,8 +1,8 @@
 """Measure the traffic, detection time and false positives of failure detection in simulation.
 
-Only the membership protocol runs (see ``gossip_world.py``), on virtual time, so all results except
-CPU time are the same on every machine. There are two kinds of crash. A silent crash is like a power
-loss. In a process crash, the other nodes see their connections close.
+Only the membership protocol runs (see ``harness/gossip_world.py``), on virtual time, so all results
+except CPU time are the same on every machine. There are two kinds of crash. A silent crash is like
+a power loss. In a process crash, the other nodes see their connections close.
 """
 
 import time
@@ -16,9 +16,9 @@ from benchmarks.harness.results import append, show
 from kvorum.model.cluster.member_status import State
 
 WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
-CRASH_PATIENCE: Final = 60 * SECOND
+CRASH_TIMEOUT: Final = 60 * SECOND
 BETWEEN_CRASHES: Final = 10 * SECOND
-RUMOUR_PATIENCE: Final = 60 * SECOND
+BROADCAST_TIMEOUT: Final = 60 * SECOND
 STEP: Final = SECOND // 50  # polling interval
 
 
@@ -50,16 +50,16 @@ def measure_quiet(count: int, loss_percent: int, node_hours: float, seed: int) -
     cpu = time.process_time()
     world.run(seconds * SECOND)
     cpu = time.process_time() - cpu
-    found = {name: world.total(name) - before[name] for name in names}
+    increase = {name: world.total(name) - before[name] for name in names}
     hours = seconds * count / 3600
     return {
         "figure": "quiet",
         "nodes": count,
         "loss_percent": loss_percent,
         "node_hours": hours,
-        "false_suspicions_per_node_hour": found["suspicions"] / hours,
-        "false_deaths_per_node_hour": found["deaths_declared"] / hours,
-        "refutations_per_node_hour": found["refutations"] / hours,
+        "false_suspicions_per_node_hour": increase["suspicions"] / hours,
+        "false_deaths_per_node_hour": increase["deaths_declared"] / hours,
+        "refutations_per_node_hour": increase["refutations"] / hours,
         "bytes_per_node_second": (world.bytes_sent - bytes_before) / count / seconds,
         "cpu_us_per_node_second": cpu * 1_000_000 / count / seconds,
     }
@@ -95,7 +95,7 @@ def measure_crashes(count: int, crashes: int, silently: bool, seed: int) -> dict
 
 
 def _crash(world: GossipWorld, member: int, silently: bool) -> dict[str, dict[int, int]]:
-    """Crash a member. Return the delay until each node suspects it, and until it declares it dead."""
+    """Crash a member. Return how long each node takes to suspect it and to declare it dead."""
     began = world.schedule.now
     times: dict[str, dict[int, int]] = {"member_suspect": {}, "member_dead": {}}
 
@@ -105,7 +105,7 @@ def _crash(world: GossipWorld, member: int, silently: bool) -> dict[str, dict[in
 
     world.watch = watch
     world.crash(member, silently)
-    end = began + CRASH_PATIENCE
+    end = began + CRASH_TIMEOUT
     while len(times["member_dead"]) < world.count - 1:
         assert world.schedule.now < end, f"not all nodes declared member {member} dead"
         world.run(STEP)
@@ -121,11 +121,11 @@ def measure_rumours(count: int, rumours: int, seed: int) -> dict[str, Any]:
     times: list[int] = []
     for _ in range(rumours):
         world.run(random.randrange(SECOND))
-        teller = world.nodes[random.randrange(1, count + 1)]
+        sender = world.nodes[random.randrange(1, count + 1)]
         began = world.schedule.now
-        incarnation = teller.raise_incarnation()
-        while not world.all_heard(teller.me, incarnation):
-            assert world.schedule.now < began + RUMOUR_PATIENCE, "a broadcast was lost"
+        incarnation = sender.raise_incarnation()
+        while not world.all_heard(sender.me, incarnation):
+            assert world.schedule.now < began + BROADCAST_TIMEOUT, "a broadcast was lost"
             world.run(STEP)
         times.append(world.schedule.now - began)
     return {

@@ -47,7 +47,7 @@ CURVES: Final[dict[str, Callable[[int], Shape]]] = {
     "tables": lambda count: Shape(tables=count),
 }
 # The reference cluster of each curve, where it differs from ``Shape()``.
-USUAL: Final = {"keys": Shape(keys=100_000, is_quick=True)}
+REFERENCE_SHAPES: Final = {"keys": Shape(keys=100_000, is_quick=True)}
 # The load generator does not support sort keys, so this curve uses the Python client.
 SORT_KEYS: Final = "records under one key"
 
@@ -76,7 +76,7 @@ class Loaded(NamedTuple):
 
 
 @contextmanager
-def _cluster(plan: Plan, asked: int = NODES) -> Iterator[Cluster]:
+def _cluster(plan: Plan, port_count: int = NODES) -> Iterator[Cluster]:
     """Run a cluster, and yield it with the ports of only its first ``port_count`` nodes."""
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     core = min(os.sched_getaffinity(0))
@@ -84,7 +84,7 @@ def _cluster(plan: Plan, asked: int = NODES) -> Iterator[Cluster]:
         tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
         kvorum_cluster(plan.engine, core, Path(folder), source=source) as cluster,
     ):
-        yield cluster._replace(ports=cluster.ports[:asked])
+        yield cluster._replace(ports=cluster.ports[:port_count])
 
 
 @contextmanager
@@ -139,10 +139,10 @@ def _sorted(count: int, plan: Plan) -> Iterator[Loaded]:
         asyncio.run(_write([f"127.0.0.1:{port}" for port in cluster.ports], names, durability))
         processes = [psutil.Process(pid) for pid in cluster.pids]
 
-        def cost(ask: Callable[[str], object]) -> float:
+        def cost(send: Callable[[str], object]) -> float:
             before = cpu_seconds(processes)
             for number in range(requests):
-                ask(names[number * 7919 % count])
+                send(names[number * 7919 % count])
             return 1e6 * (cpu_seconds(processes) - before) / requests
 
         def costs() -> tuple[float, float]:
@@ -159,8 +159,8 @@ def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
     rows = []
     for curve, amounts in plan.amounts.items():
         with ExitStack() as stack:
-            shape = USUAL.get(curve, Shape())
-            usual = stack.enter_context(
+            shape = REFERENCE_SHAPES.get(curve, Shape())
+            reference = stack.enter_context(
                 _sorted(100, plan) if curve == SORT_KEYS else _shaped(shape, plan)
             )
             for amount in amounts:
@@ -168,20 +168,22 @@ def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
                 is_sorted = curve == SORT_KEYS
                 with (
                     _sorted(amount, plan) if is_sorted else _shaped(CURVES[curve](amount), plan)
-                ) as there:
-                    rows.append(_row(curve, amount, there, usual, plan.rounds))
+                ) as subject:
+                    rows.append(_row(curve, amount, subject, reference, plan.rounds))
     return rows
 
 
-def _row(curve: str, amount: int, there: Loaded, usual: Loaded, rounds: int) -> dict[str, Any]:
+def _row(
+    curve: str, amount: int, subject: Loaded, reference: Loaded, rounds: int
+) -> dict[str, Any]:
     ratios: list[tuple[float, float]] = []
     for _ in range(rounds):
-        found = []
-        for each in (there, usual):
-            settle(each.pids)
-            found.append(each.costs())
-        (put, get), (usual_put, usual_get) = found
-        ratios.append((put / max(usual_put, 1e-9), get / max(usual_get, 1e-9)))
+        costs = []
+        for cluster in (subject, reference):
+            settle(cluster.pids)
+            costs.append(cluster.costs())
+        (put, get), (reference_put, reference_get) = costs
+        ratios.append((put / max(reference_put, 1e-9), get / max(reference_get, 1e-9)))
     puts, gets = zip(*ratios, strict=True)
     return {
         "figure": FIGURE,
@@ -203,13 +205,13 @@ def picture(rows: list[dict[str, Any]]) -> str:
         Panel(
             curve,
             {
-                what: [(row["amount"], row[what]) for row in rows if row["of"] == curve]
-                for what in ("put", "get")
+                operation: [(row["amount"], row[operation]) for row in rows if row["of"] == curve]
+                for operation in ("put", "get")
             },
         )
         for curve in curves
     ]
-    ratios = [row[what] for row in rows for what in ("put", "get")]
+    ratios = [row[operation] for row in rows for operation in ("put", "get")]
     return draw(
         panels,
         log_axis("Amount", [row["amount"] for row in rows]),

@@ -21,10 +21,10 @@ DEFAULT_SECONDS: Final = 0.5
 RUNS: Final = 7
 FIRST_CALLS: Final = 64
 CASES: Final = [
-    found
+    value
     for module in (micro_cases, coordination)
-    for found in vars(module).values()
-    if isinstance(found, Case)
+    for value in vars(module).values()
+    if isinstance(value, Case)
 ]
 
 

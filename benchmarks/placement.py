@@ -41,8 +41,15 @@ class Plan(NamedTuple):
 
 def some_members(count: int, zones: Sequence[str], weights: Sequence[int]) -> list[Member]:
     return [
-        Member(at + 1, f"m{at}", "", at, zones[at % len(zones)], weights[at % len(weights)])
-        for at in range(count)
+        Member(
+            index + 1,
+            f"m{index}",
+            "",
+            index,
+            zones[index % len(zones)],
+            weights[index % len(weights)],
+        )
+        for index in range(count)
     ]
 
 
@@ -110,8 +117,10 @@ def run(
     large = [join_large(*plan.large)]
     show("growth", growth, console)
     show("one join into a large cluster", large, console)
-    ways = partitioning_strategies.measure(plan.ways)
-    show(partitioning_strategies.FIGURE, ways, console)
-    append("placement", growth + large + ways, results)
-    (picture or results / "placement.svg").write_text(partitioning_strategies.picture(ways))
-    return growth + large + ways
+    strategy_rows = partitioning_strategies.measure(plan.ways)
+    show(partitioning_strategies.FIGURE, strategy_rows, console)
+    append("placement", growth + large + strategy_rows, results)
+    (picture or results / "placement.svg").write_text(
+        partitioning_strategies.picture(strategy_rows)
+    )
+    return growth + large + strategy_rows

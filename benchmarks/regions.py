@@ -47,17 +47,17 @@ EU: Final = ["a", "c", "e", CLIENT]
 US: Final = ["b", "d", "f", OTHER_CLIENT]
 REGIONS: Final = ("eu", "us")
 TABLE: Final = "default"
-MEETING: Final = 2 * SECOND  # time for simulated nodes to connect
+CONNECT_TIME: Final = 2 * SECOND  # time for simulated nodes to connect
 SETTLING: Final = SECOND // 2  # time for the last write to reach the other region
-PATIENCE: Final = 10 * SECOND
+CLIENT_TIMEOUT: Final = 10 * SECOND
 KILLED: Final = ("c", "d")  # one node in each region
-PATIENCE_SECONDS: Final = 600.0
-FIRST: Final = 2 * THREADS  # requests to skip while the clients connect
+CONVERGENCE_TIMEOUT_SECONDS: Final = 600.0
+WARM_UP_REQUESTS: Final = 2 * THREADS  # requests to skip while the clients connect
 KINDS: Final = {"get": ("get",), "put": ("put", "delete")}
-NOTICED: Final = "Latency of gets and puts"
+LATENCY: Final = "Latency of gets and puts"
 COORDINATOR: Final = "CPU time of a put at its coordinator"
 CUT: Final = "Recovery after a network partition"
-SEA: Final = "Traffic between regions"
+TRAFFIC: Final = "Traffic between regions"
 
 
 class Plan(NamedTuple):
@@ -78,23 +78,27 @@ class Plan(NamedTuple):
 def load(cluster: NetworkCluster, plan: Plan) -> list[Request]:
     """Run the clients of both hosts for one round. Return their requests after the warm-up."""
     with (
-        Updates(cluster, CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as near,
-        Updates(cluster, OTHER_CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as far,
+        Updates(cluster, CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as eu_client,
+        Updates(cluster, OTHER_CLIENT, plan.keys, plan.timed_writes, plan.value_bytes) as us_client,
     ):
-        for each in (near, far):
-            each.wait_for(FIRST)
+        for updates in (eu_client, us_client):
+            updates.wait_for(WARM_UP_REQUESTS)
         began = time.time()
         time.sleep(plan.seconds)
-    return [each for each in near.requests + far.requests if each.began >= began]
+    return [
+        request for request in eu_client.requests + us_client.requests if request.began >= began
+    ]
 
 
 def latency(requests: list[Request], kinds: tuple[str, ...], percent: int) -> float:
     """Return a latency percentile of the requests of the given kinds, in milliseconds."""
-    taken = sorted(each.seconds for each in requests if each.kind in kinds)
-    return round(taken[len(taken) * percent // 100] * 1000, 2)
+    durations = sorted(request.seconds for request in requests if request.kind in kinds)
+    return round(durations[len(durations) * percent // 100] * 1000, 2)
 
 
-def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[str, Any]:
+def write_during_network_partition(
+    cluster: NetworkCluster, plan: Plan, wanted: Wanted
+) -> dict[str, Any]:
     """Write in both regions during a network partition, and measure the time to converge.
 
     One node in each region is down during the middle third of the network partition.
@@ -102,11 +106,11 @@ def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[
     cluster.hosts.cut_apart(EU, US)
     third = plan.cut_seconds / 3
     with (
-        Updates(cluster, CLIENT, plan.keys, plan.writes, plan.value_bytes) as near,
-        Updates(cluster, OTHER_CLIENT, plan.keys, plan.writes, plan.value_bytes) as far,
+        Updates(cluster, CLIENT, plan.keys, plan.writes, plan.value_bytes) as eu_client,
+        Updates(cluster, OTHER_CLIENT, plan.keys, plan.writes, plan.value_bytes) as us_client,
     ):
-        for each in (near, far):
-            each.wait_for(FIRST)
+        for client in (eu_client, us_client):
+            client.wait_for(WARM_UP_REQUESTS)
         time.sleep(third)
         for name in KILLED:
             cluster.processes[name].kill()
@@ -116,21 +120,21 @@ def write_in_a_cut(cluster: NetworkCluster, plan: Plan, wanted: Wanted) -> dict[
         time.sleep(third)
     cluster.hosts.join(EU, US)
     healed = time.time()
-    cluster.ask("equal", str(PATIENCE_SECONDS))
+    cluster.ask("equal", str(CONVERGENCE_TIMEOUT_SECONDS))
     equal = time.time()
     # No waiting: the nodes have reported that they are equal, so the data must be equal now.
-    cluster.wait_until_alike(joined(wanted, near.left, far.left), 0.0)
-    requests = near.requests + far.requests
+    cluster.wait_until_alike(joined(wanted, eu_client.left, us_client.left), 0.0)
+    requests = eu_client.requests + us_client.requests
     return {
         "figure": CUT,
         "cut_seconds": plan.cut_seconds,
-        "writes": sum(each.kind != "get" and not each.error for each in requests),
-        "failed": sum(bool(each.error) for each in requests),
+        "writes": sum(request.kind != "get" and not request.error for request in requests),
+        "failed": sum(bool(request.error) for request in requests),
         "equal_after_s": round(equal - healed, 1),
     }
 
 
-class Sea:
+class SimulatedRegions:
     """Two simulated regions, with a count of the bytes that their nodes send between them."""
 
     def __init__(self, plan: Plan) -> None:
@@ -149,44 +153,46 @@ class Sea:
         )
         self.world = World(self.plan, Trace(), is_judged=False)
         self.world.start()
-        self.spend(MEETING)
-        self.clients = [self._connect(place) for place in range(len(REGIONS))]
+        self.spend(CONNECT_TIME)
+        self.clients = [self._connect(region_index) for region_index in range(len(REGIONS))]
         self.spend(SECOND)
 
-    def _connect(self, place: int) -> SimulatedShell:
-        near = [
-            Address(one.host, one.port)
-            for one in self.world.ring.topology.members
-            if one.region == REGIONS[place]
+    def _connect(self, region_index: int) -> SimulatedShell:
+        addresses = [
+            Address(member.host, member.port)
+            for member in self.world.ring.topology.members
+            if member.region == REGIONS[region_index]
         ]
-        host = FIRST_CLIENT + place
-        client = SimulatedShell(self.world, host, near, host.to_bytes(8, "little"), PATIENCE)
+        host = FIRST_CLIENT + region_index
+        client = SimulatedShell(
+            self.world, host, addresses, host.to_bytes(8, "little"), CLIENT_TIMEOUT
+        )
         client.call_session(lambda session: session.start())
         return client
 
     def spend(self, microseconds: int) -> int:
-        """Advance virtual time, and return the number of bytes sent between the regions meanwhile."""
-        before, honest = self.bytes, End.send
+        """Advance virtual time, and return the bytes sent between the regions meanwhile."""
+        before, original_send = self.bytes, End.send
 
         def send(end: End, data: bytes) -> None:
             hosts = (end.host, end.other.host)
             if max(hosts) < FIRST_CLIENT and len({*map(self.plan.region_of, hosts)}) > 1:
                 self.bytes += len(data)
-            honest(end, data)
+            original_send(end, data)
 
         End.send = send
         try:
             self.world.schedule.run_until(self.world.schedule.now + microseconds)
         finally:
-            End.send = honest
+            End.send = original_send
         return self.bytes - before
 
 
-def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
+def measure_traffic(plan: Plan, seconds: int = 10) -> dict[str, Any]:
     """Measure the bytes sent between regions per put, excluding the traffic of an idle cluster."""
-    sea, random = Sea(plan), Random(1)
-    schedule = sea.world.schedule
-    idle = sea.spend(seconds * SECOND)
+    simulation, random = SimulatedRegions(plan), Random(1)
+    schedule = simulation.world.schedule
+    idle = simulation.spend(seconds * SECOND)
     count = int(plan.writes) * seconds
 
     def put(client: SimulatedShell, key: int) -> None:
@@ -194,12 +200,12 @@ def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
         client.call_session(lambda session: session.submit(request))
 
     for number in range(count):
-        for client in sea.clients:
+        for client in simulation.clients:
             at = schedule.now + number * seconds * SECOND // count
             schedule.at(at, put, client, random.randrange(plan.keys))
-    crossed = sea.spend(seconds * SECOND + SETTLING) - idle
+    crossed = simulation.spend(seconds * SECOND + SETTLING) - idle
     return {
-        "figure": SEA,
+        "figure": TRAFFIC,
         "value_bytes": plan.value_bytes,
         "writes_a_second": plan.writes,
         "bytes_a_put": round(crossed / (count * len(REGIONS))),
@@ -209,18 +215,18 @@ def measure_sea(plan: Plan, seconds: int = 10) -> dict[str, Any]:
 
 @contextmanager
 def two_regions(plan: Plan) -> Iterator[tuple[NetworkCluster, Wanted]]:
-    """Run two regions with a network delay between them. Yield the cluster and its expected data."""
+    """Run two regions with a delay between them. Yield the cluster and its expected data."""
     with network_cluster(2 * NODES, regions=REGIONS) as cluster:
         cluster.hosts.set_apart(plan.round_trip_ms / 2000, EU, US)
         wanted = cluster.fill(plan.keys)
-        cluster.wait_until_alike(wanted, PATIENCE_SECONDS)
+        cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)
         yield cluster, wanted
 
 
 def measure_cut(plan: Plan) -> dict[str, Any]:
     """Measure how long two regions take to converge after both wrote during a network partition."""
     with two_regions(plan) as (cluster, wanted):
-        return write_in_a_cut(cluster, plan, wanted)
+        return write_during_network_partition(cluster, plan, wanted)
 
 
 def measure_latency(plan: Plan) -> list[dict[str, Any]]:
@@ -230,19 +236,24 @@ def measure_latency(plan: Plan) -> list[dict[str, Any]]:
         # Discard the first round, because the engines are still flushing the initial data.
         rounds = [(load(one, plan), load(two, plan)) for _ in range(plan.rounds + 1)][1:]
     rows = []
-    for (what, kinds), percent in product(KINDS.items(), (50, 99)):
+    for (operation, kinds), percent in product(KINDS.items(), (50, 99)):
         pairs = [[latency(requests, kinds, percent) for requests in both] for both in rounds]
         ratios = [after / before for before, after in pairs]
         rows.append(
             {
-                "figure": NOTICED,
-                "latency": f"{what}, p{percent}",
-                "one_region_ms": median(each[0] for each in pairs),
-                "two_regions_ms": median(each[1] for each in pairs),
+                "figure": LATENCY,
+                "latency": f"{operation}, p{percent}",
+                "one_region_ms": median(pair[0] for pair in pairs),
+                "two_regions_ms": median(pair[1] for pair in pairs),
                 "ratio": median(ratios),
                 "from": min(ratios),
                 "to": max(ratios),
-                "failed": sum(bool(e.error) for _, two in rounds for e in two if e.kind in kinds),
+                "failed": sum(
+                    bool(request.error)
+                    for _, two in rounds
+                    for request in two
+                    if request.kind in kinds
+                ),
             }
         )
     return rows
@@ -251,7 +262,7 @@ def measure_latency(plan: Plan) -> list[dict[str, Any]]:
 def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
     """Measure the CPU time per put of the coordinating node, with and without a second region."""
     cores = sorted(os.sched_getaffinity(0))
-    found: dict[str, list[float]] = {"one region": [], "two regions": []}
+    costs: dict[str, list[float]] = {"one region": [], "two regions": []}
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         loads: list[tuple[str, Cluster, Load]] = []
@@ -271,16 +282,16 @@ def measure_coordinator(plan: Plan) -> list[dict[str, Any]]:
             for name, cluster, generator in loads:
                 settle(cluster.pids)
                 step = Step(64, 1, 100, 0.5, 2.0)
-                found[name].append(generator.run(step)["server_cpu_us_per_op"])
-    ratios = sorted(two / one for one, two in zip(*found.values(), strict=True))
+                costs[name].append(generator.run(step)["server_cpu_us_per_op"])
+    ratios = sorted(two / one for one, two in zip(*costs.values(), strict=True))
     return [
         {
             "figure": COORDINATOR,
             "nodes": name,
-            "cpu_us": round(sorted(taken)[len(taken) // 2], 1),
+            "cpu_us": round(sorted(samples)[len(samples) // 2], 1),
             "ratio": round(ratios[len(ratios) // 2], 2) if name == "two regions" else 1.0,
         }
-        for name, taken in found.items()
+        for name, samples in costs.items()
     ]
 
 
@@ -288,7 +299,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Run the benchmark, print and save the results, and return them."""
     build = {"PYTHONPATH": str(compiled.folder())} if plan.is_compiled else {}
     with patch.dict(os.environ, build):  # for all nodes and clients
-        rows = [measure_sea(plan), *measure_coordinator(plan), *measure_latency(plan)]
+        rows = [measure_traffic(plan), *measure_coordinator(plan), *measure_latency(plan)]
         rows.append(measure_cut(plan))
     for figure in dict.fromkeys(row["figure"] for row in rows):
         show(figure, [row for row in rows if row["figure"] == figure], console)

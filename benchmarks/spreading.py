@@ -41,11 +41,11 @@ from kvorum.wire.codec import encode
 N: Final = 3
 WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
 QUIET: Final = 10 * SECOND  # period in which the idle gossip traffic is measured
-PATIENCE: Final = 120 * SECOND
+TIMEOUT: Final = 120 * SECOND
 STEP: Final = SECOND // 50  # polling interval
 PLANNED: Final = "Planning a join"
 KNOWN: Final = "Propagating a new epoch to all members"
-TOLD: Final = "sent by the proposer"
+DIRECT: Final = "sent by the proposer"
 GOSSIP: Final = "by gossip alone"
 
 
@@ -58,17 +58,22 @@ class Plan(NamedTuple):
     seed: int = 1
 
 
-def found(members: int, partitions: int) -> Topology:
+def established_topology(members: int, partitions: int) -> Topology:
     """Return the topology of an established cluster, in which every member's disk id is known."""
-    made = [
+    member_list = [
         msgspec.structs.replace(
-            each, host=f"10.0.{each.id >> 8}.{each.id & 255}", port=7401, disk=f"{each.id:016x}"
+            member,
+            host=f"10.0.{member.id >> 8}.{member.id & 255}",
+            port=7401,
+            disk=f"{member.id:016x}",
         )
-        for each in some_members(members, ("x", "y", "z"), (1,))
+        for member in some_members(members, ("x", "y", "z"), (1,))
     ]
-    founding = make_topology(tuple(made), N, 1, bytes(range(ENTROPY_BYTES)))
-    placed = rebalance(made, N, [Placed(())] * partitions)
-    entries = tuple(PartitionEntry(each.owners, fallbacks=each.fallbacks) for each in placed)
+    founding = make_topology(tuple(member_list), N, 1, bytes(range(ENTROPY_BYTES)))
+    placed = rebalance(member_list, N, [Placed(())] * partitions)
+    entries = tuple(
+        PartitionEntry(placement.owners, fallbacks=placement.fallbacks) for placement in placed
+    )
     return succeed(founding, 1, partitions=entries)
 
 
@@ -90,46 +95,46 @@ def plan_join(topology: Topology) -> tuple[Topology, Topology]:
 
 def measure_plan(plan: Plan) -> dict[str, Any]:
     """Return the CPU time to plan and validate a join, and the size of its largest change."""
-    topology = found(plan.members - 1, plan.partitions)
+    topology = established_topology(plan.members - 1, plan.partitions)
     began = time.process_time()
     joined, filling = plan_join(topology)
     planned = time.process_time()
     assert not objection(joined, filling)
-    judged = time.process_time()
+    validated = time.process_time()
     return {
         "figure": PLANNED,
         "members": plan.members,
         "partitions": plan.partitions,
         "cpu_seconds": planned - began,
-        "voter_cpu_seconds": judged - planned,
+        "voter_cpu_seconds": validated - planned,
         "change_bytes": len(encode(make_change(joined.epoch, joined.members, filling))),
         "document_bytes": len(encode_topology(filling)),
     }
 
 
 @contextmanager
-def worked_once() -> Iterator[None]:
+def cached_topology_changes() -> Iterator[None]:
     """Cache topology changes across nodes, so that a thousand nodes can share one result."""
-    honest = {name: getattr(sync, name) for name in ("apply_change", "make_change")}
+    originals = {name: getattr(sync, name) for name in ("apply_change", "make_change")}
 
-    def once(work: Callable[..., Any]) -> Callable[..., Any]:
-        known: dict[tuple[int, int], Any] = {}
+    def cached(work: Callable[..., Any]) -> Callable[..., Any]:
+        cache: dict[tuple[int, int], Any] = {}
 
-        def run(*given: Any) -> Any:
+        def run(*arguments: Any) -> Any:
             # Each epoch has exactly one topology, so the two epochs identify the call.
-            key = (getattr(given[0], "epoch", given[0]), given[-1].epoch)
-            if key not in known:
-                known[key] = work(*given)
-            return known[key]
+            key = (getattr(arguments[0], "epoch", arguments[0]), arguments[-1].epoch)
+            if key not in cache:
+                cache[key] = work(*arguments)
+            return cache[key]
 
         return run
 
-    for name, work in honest.items():
-        setattr(sync, name, once(work))
+    for name, work in originals.items():
+        setattr(sync, name, cached(work))
     try:
         yield
     finally:
-        for name, work in honest.items():
+        for name, work in originals.items():
             setattr(sync, name, work)
 
 
@@ -147,24 +152,24 @@ class SpreadingWorld(GossipWorld):
             ring=SimpleNamespace(topology=self.topology),
             abilities=self.abilities,
         )
-        made = Following(core)
-        self.following[node.me] = made
-        return made
+        tracker = Following(core)
+        self.following[node.me] = tracker
+        return tracker
 
-    def spread(self, topology: Topology, sender: int, told: Sequence[int]) -> int:
+    def spread(self, topology: Topology, sender: int, recipients: Sequence[int]) -> int:
         """Send a topology to ``recipients``. Return the microseconds until every member has it."""
         began = self.schedule.now
         self.nodes[sender].now = began
-        self.following[sender].spread(topology, told)
-        while any(self.following[each].newest.epoch < topology.epoch for each in self.nodes):
-            assert self.schedule.now < began + PATIENCE, "an epoch did not reach all members"
+        self.following[sender].spread(topology, recipients)
+        while any(self.following[member].newest.epoch < topology.epoch for member in self.nodes):
+            assert self.schedule.now < began + TIMEOUT, "an epoch did not reach all members"
             self.run(STEP)
         return self.schedule.now - began
 
 
 def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
     """Propagate several epochs, first directly from the proposer and then by gossip alone."""
-    topology = found(plan.members, plan.partitions)
+    topology = established_topology(plan.members, plan.partitions)
     world = SpreadingWorld(topology, plan.seed)
     random = world.schedule.random_for("senders")
     world.run(WARM)
@@ -172,22 +177,22 @@ def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
     world.run(QUIET)
     idle = (world.bytes_sent - before) / QUIET  # per microsecond
     rows = []
-    for way in (TOLD, GOSSIP):
+    for method in (DIRECT, GOSSIP):
         times, sent = [], 0.0
         for _ in range(plan.epochs):
-            topology = moved_on(topology, random)
+            topology = with_moved_partitions(topology, random)
             sender, first = random.sample(sorted(world.nodes), 2)
-            others = [each for each in world.nodes if each != sender]
+            others = [member for member in world.nodes if member != sender]
             before = world.bytes_sent
-            took = world.spread(topology, sender, others if way == TOLD else [first])
+            duration = world.spread(topology, sender, others if method == DIRECT else [first])
             # Let duplicate requests for the topology finish.
             world.run(SECOND)
-            sent += world.bytes_sent - before - idle * (took + SECOND)
-            times.append(took)
+            sent += world.bytes_sent - before - idle * (duration + SECOND)
+            times.append(duration)
         rows.append(
             {
                 "figure": KNOWN,
-                "way": way,
+                "way": method,
                 "members": plan.members,
                 "partitions": plan.partitions,
                 "known_to_all_p50_seconds": percentile(times, 50),
@@ -198,7 +203,7 @@ def measure_spreading(plan: Plan) -> list[dict[str, Any]]:
     return rows
 
 
-def moved_on(topology: Topology, random: Random) -> Topology:
+def with_moved_partitions(topology: Topology, random: Random) -> Topology:
     """Return the next topology, in which as many partitions move as in a join."""
     entries = list(topology.partitions)
     for number in random.sample(range(len(entries)), N * len(entries) // len(topology.members) + 1):
@@ -218,7 +223,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Run the benchmark, print and save the results, and return them."""
     planned = [measure_plan(plan)]
     show(PLANNED, planned, console)
-    with worked_once():
+    with cached_topology_changes():
         known = measure_spreading(plan)
     show(KNOWN, known, console)
     append("spreading", planned + known, results)

@@ -22,8 +22,8 @@ from kvorum.simulator.trace import Trace
 
 N: Final = 3
 TABLE: Final = "default"
-MEETING: Final = 2 * SECOND  # time for the nodes to connect
-PATIENCE: Final = 10 * SECOND
+CONNECT_TIME: Final = 2 * SECOND  # time for the nodes to connect
+CLIENT_TIMEOUT: Final = 10 * SECOND
 
 
 class Shape(NamedTuple):
@@ -31,23 +31,25 @@ class Shape(NamedTuple):
 
     zones: int
     r: int
-    is_near: bool  # whether the clients know their own zone
+    is_zone_aware: bool  # whether the clients know their own zone
 
 
 SHAPES: Final = tuple(
-    Shape(zones, r, is_near) for zones, r in ((3, 1), (3, 2), (2, 2)) for is_near in (False, True)
+    Shape(zones, r, is_zone_aware)
+    for zones, r in ((3, 1), (3, 2), (2, 2))
+    for is_zone_aware in (False, True)
 )
 
 
-class Far:
+class ZonedCluster:
     """Six simulated nodes in zones that are equally far apart, with a client in each zone."""
 
     def __init__(self, shape: Shape, round_trip_ms: int) -> None:
         names = ("north", "south", "west")[: shape.zones]
         distances = tuple(
             Distance(zone, other, round_trip_ms * 1000 // 2)
-            for place, zone in enumerate(names)
-            for other in names[:place]
+            for position, zone in enumerate(names)
+            for other in names[:position]
         )
         self.plan = Plan(
             seed=1,
@@ -63,16 +65,22 @@ class Far:
         )
         self.world = World(self.plan, Trace(), is_judged=False)
         self.world.start()
-        self._pass(MEETING)
-        addresses = [Address(one.host, one.port) for one in self.world.ring.topology.members]
+        self._pass(CONNECT_TIME)
+        addresses = [
+            Address(member.host, member.port) for member in self.world.ring.topology.members
+        ]
         self.clients = [
             SimulatedShell(
-                self.world, FIRST_CLIENT + at, addresses, at.to_bytes(8, "little"), PATIENCE
+                self.world,
+                FIRST_CLIENT + index,
+                addresses,
+                index.to_bytes(8, "little"),
+                CLIENT_TIMEOUT,
             )
-            for at in range(shape.zones)
+            for index in range(shape.zones)
         ]
         for client in self.clients:
-            if shape.is_near:
+            if shape.is_zone_aware:
                 client.session.routes.zone = self.plan.zone_of(client.host)
             client.call_session(lambda session: session.start())
         self._pass(SECOND)
@@ -80,42 +88,42 @@ class Far:
     def _pass(self, microseconds: int) -> None:
         self.world.schedule.run_until(self.world.schedule.now + microseconds)
 
-    def ask(self, client: SimulatedShell, request: Get | Put) -> tuple[Any, int]:
+    def send(self, client: SimulatedShell, request: Get | Put) -> tuple[Any, int]:
         """Send a request, and return its result and its latency in microseconds."""
         schedule = self.world.schedule
         began = schedule.now
         client.call_session(lambda session: session.submit(request))
-        schedule.run_until(began + PATIENCE, lambda: request.done)
+        schedule.run_until(began + CLIENT_TIMEOUT, lambda: request.done)
         return request.outcome(), schedule.now - began
 
-    def is_inside(self, client: SimulatedShell, found: Any) -> bool:
+    def is_inside(self, client: SimulatedShell, result: Any) -> bool:
         """Return whether only nodes in the client's zone took part in the get."""
-        members = {found.coordinator, *found.replicas}
-        return {self.plan.zone_of(each) for each in members} == {self.plan.zone_of(client.host)}
+        members = {result.coordinator, *result.replicas}
+        return {self.plan.zone_of(member) for member in members} == {self.plan.zone_of(client.host)}
 
 
 def measure(shape: Shape, round_trip_ms: int, keys: int) -> dict[str, Any]:
     """Return the result row of one configuration, with ``keys`` gets from each zone."""
-    far = Far(shape, round_trip_ms)
+    cluster = ZonedCluster(shape, round_trip_ms)
     names = [f"key {number}" for number in range(keys)]
     for name in names:
-        far.ask(far.clients[0], make_put(TABLE, name, b"value"))
+        cluster.send(cluster.clients[0], make_put(TABLE, name, b"value"))
     # Let the puts reach all owners.
-    far.world.schedule.run_until(far.world.schedule.now + SECOND)
-    taken, inside = [], 0
-    for client in far.clients:
+    cluster.world.schedule.run_until(cluster.world.schedule.now + SECOND)
+    latencies, inside = [], 0
+    for client in cluster.clients:
         for name in names:
-            found, microseconds = far.ask(client, make_get(TABLE, name, b"", shape.r, None))
-            assert found.value == b"value"
-            taken.append(microseconds)
-            inside += far.is_inside(client, found)
+            result, microseconds = cluster.send(client, make_get(TABLE, name, b"", shape.r, None))
+            assert result.value == b"value"
+            latencies.append(microseconds)
+            inside += cluster.is_inside(client, result)
     return {
         "figure": "zones",
         "zones": shape.zones,
         "r": shape.r,
-        "clients_name_their_zone": "yes" if shape.is_near else "no",
-        "percent_within_the_zone": round(100 * inside / len(taken)),
-        "p50_ms": median(taken) / 1000,
+        "clients_name_their_zone": "yes" if shape.is_zone_aware else "no",
+        "percent_within_the_zone": round(100 * inside / len(latencies)),
+        "p50_ms": median(latencies) / 1000,
     }
 
 

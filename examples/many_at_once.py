@@ -17,15 +17,18 @@ async def main() -> None:
         stored = await table.set_many(readings)
         print("written:", len(stored))
 
-        found = await asyncio.gather(*[table.get(key) for key in readings])
-        print("read:   ", sum(one.value == "21.5" for one in found))
+        results = await asyncio.gather(*[table.get(key) for key in readings])
+        print("read:   ", sum(result.value == "21.5" for result in results))
 
         # Each delete carries the context of a get, so it removes only the versions that the get
         # returned.
         await asyncio.gather(
-            *[table.delete(key, one.context) for key, one in zip(readings, found, strict=True)]
+            *[
+                table.delete(key, result.context)
+                for key, result in zip(readings, results, strict=True)
+            ]
         )
-        print("left:   ", sum(bool(one) for one in await table.get_many(readings)))
+        print("left:   ", sum(bool(result) for result in await table.get_many(readings)))
 
 
 if __name__ == "__main__":

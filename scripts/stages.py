@@ -114,13 +114,13 @@ def main() -> int:
     names = [stage.name for stage in STAGES]
     parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"any of {', '.join(names)}")
     parser.add_argument("--all", action="store_true", help="run the long stages too")
-    given = parser.parse_args()
-    usual = [stage.name for stage in STAGES if given.all or not stage.long]
-    wanted = given.stages or usual
+    arguments = parser.parse_args()
+    default_names = [stage.name for stage in STAGES if arguments.all or not stage.long]
+    wanted = arguments.stages or default_names
     unknown = [name for name in wanted if name not in names]
     if unknown:
         parser.error(f"unknown stage {', '.join(unknown)}; the stages are {', '.join(names)}")
-    if not given.all and not given.stages:
+    if not arguments.all and not arguments.stages:
         os.environ.setdefault("KVORUM_HYPOTHESIS_PROFILE", "quick")
     tally = Tally()
     with TemporaryDirectory() as folder:
@@ -144,9 +144,9 @@ def run(stage: Stage, tally: Path) -> Outcome:
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     passed = True
     for command in commands:
-        done = subprocess.run(command, cwd=ROOT, env=environment, check=False)
-        if done.returncode != 0:
-            print(f"== failed with code {done.returncode}: {' '.join(command)}", flush=True)
+        process = subprocess.run(command, cwd=ROOT, env=environment, check=False)
+        if process.returncode != 0:
+            print(f"== failed with code {process.returncode}: {' '.join(command)}", flush=True)
             passed = False
     seconds = time.monotonic() - start
     print(f"== {stage.name}: {seconds:.0f} s\n", flush=True)

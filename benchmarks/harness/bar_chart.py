@@ -14,8 +14,8 @@ def bars(values: Mapping[str, float], title: str) -> str:
         f'<rect width="660" height="{height}" fill="#fff"/>',
         f'<text x="330" y="20" text-anchor="middle" font-weight="bold">{escape(title)}</text>',
     ]
-    for at, (name, value) in enumerate(sorted(values.items(), key=lambda each: each[1])):
-        y, width = 34 + 24 * at, scale * value
+    for index, (name, value) in enumerate(sorted(values.items(), key=lambda item: item[1])):
+        y, width = 34 + 24 * index, scale * value
         colour = "#b35806" if name.startswith("kvorum") else "#4393c3"
         parts += [
             f'<text x="220" y="{y + 13}" text-anchor="end">{escape(name)}</text>',

@@ -14,8 +14,8 @@ from typing import Any, Final
 import kvorum
 
 VALUE: Final = b"v" * 100
-OPEN: Final = 64  # concurrent requests of the asyncio clients
-MANY: Final = 1000  # keys per batch call
+CONCURRENCY: Final = 64  # concurrent requests of the asyncio clients
+BATCH_KEYS: Final = 1000  # keys per batch call
 OURS: Final = "kvorum"
 
 Load = Callable[[int], None]  # makes the given number of requests
@@ -27,18 +27,18 @@ def main(nodes: list[str], port: int, rounds: int, requests: int) -> None:
     if port:
         loads[redis_name(port)] = redis_loads(port)
     for number in range(rounds + 1):
-        for name, each in loads.items():
-            for what, run in each.items():
+        for name, client_loads in loads.items():
+            for load_name, run in client_loads.items():
                 start = time.process_time()
                 run(requests)
-                taken = (time.process_time() - start) / requests
+                seconds = (time.process_time() - start) / requests
                 # The first round opens the connections, so it is not reported.
                 if number:
-                    print(name, what, taken * 1_000_000, sep="|")
+                    print(name, load_name, seconds * 1_000_000, sep="|")
 
 
 def keys(requests: int) -> Iterator[str]:
-    return (f"k{number % MANY}" for number in range(requests))
+    return (f"k{number % BATCH_KEYS}" for number in range(requests))
 
 
 def one_by_one(put: Callable[[str, bytes], Any], get: Callable[[str], Any]) -> dict[str, Load]:
@@ -58,13 +58,13 @@ def many_tasks(
     put: Callable[[str, bytes], Awaitable[Any]],
     get: Callable[[str], Awaitable[Any]],
 ) -> dict[str, Load]:
-    async def work(wanted: Iterator[str], ask: Callable[[str], Awaitable[Any]]) -> None:
-        for key in wanted:
-            await ask(key)
+    async def work(pending_keys: Iterator[str], send: Callable[[str], Awaitable[Any]]) -> None:
+        for key in pending_keys:
+            await send(key)
 
-    async def share(requests: int, ask: Callable[[str], Awaitable[Any]]) -> None:
-        wanted = keys(requests)
-        await asyncio.gather(*(work(wanted, ask) for _ in range(OPEN)))
+    async def share(requests: int, send: Callable[[str], Awaitable[Any]]) -> None:
+        pending_keys = keys(requests)
+        await asyncio.gather(*(work(pending_keys, send) for _ in range(CONCURRENCY)))
 
     def puts(requests: int) -> None:
         loop.run_until_complete(share(requests, lambda key: put(key, VALUE)))
@@ -72,21 +72,21 @@ def many_tasks(
     def gets(requests: int) -> None:
         loop.run_until_complete(share(requests, get))
 
-    return {f"asyncio put, {OPEN} open": puts, f"asyncio get, {OPEN} open": gets}
+    return {f"asyncio put, {CONCURRENCY} open": puts, f"asyncio get, {CONCURRENCY} open": gets}
 
 
-def in_calls(
+def in_batches(
     set_many: Callable[[dict[str, bytes]], Any], get_many: Callable[[list[str]], Any]
 ) -> dict[str, Load]:
     def puts(requests: int) -> None:
-        for _ in range(0, requests, MANY):
-            set_many(dict.fromkeys(keys(min(requests, MANY)), VALUE))
+        for _ in range(0, requests, BATCH_KEYS):
+            set_many(dict.fromkeys(keys(min(requests, BATCH_KEYS)), VALUE))
 
     def gets(requests: int) -> None:
-        for _ in range(0, requests, MANY):
-            get_many(list(keys(min(requests, MANY))))
+        for _ in range(0, requests, BATCH_KEYS):
+            get_many(list(keys(min(requests, BATCH_KEYS))))
 
-    return {f"{MANY:,} puts in a call": puts, f"{MANY:,} gets in a call": gets}
+    return {f"{BATCH_KEYS:,} puts in a call": puts, f"{BATCH_KEYS:,} gets in a call": gets}
 
 
 def kvorum_loads(nodes: list[str]) -> dict[str, Load]:
@@ -94,11 +94,11 @@ def kvorum_loads(nodes: list[str]) -> dict[str, Load]:
     client.set_table("default", durability="none")
     table = client.table("default")
     loop = asyncio.new_event_loop()
-    other = loop.run_until_complete(kvorum.aconnect(nodes).connect()).table("default")
+    async_table = loop.run_until_complete(kvorum.aconnect(nodes).connect()).table("default")
     return (
         one_by_one(table.set, table.get)
-        | many_tasks(loop, other.set, other.get)
-        | in_calls(table.set_many, table.get_many)
+        | many_tasks(loop, async_table.set, async_table.get)
+        | in_batches(table.set_many, table.get_many)
     )
 
 
@@ -106,7 +106,7 @@ def redis_loads(port: int) -> dict[str, Load]:
     import redis.asyncio
 
     client = redis.Redis("127.0.0.1", port)
-    other = redis.asyncio.Redis(host="127.0.0.1", port=port)
+    async_client = redis.asyncio.Redis(host="127.0.0.1", port=port)
 
     def set_many(items: dict[str, bytes]) -> None:
         pipeline = client.pipeline(transaction=False)
@@ -114,16 +114,16 @@ def redis_loads(port: int) -> dict[str, Load]:
             pipeline.set(key, value)
         pipeline.execute()
 
-    def get_many(wanted: list[str]) -> None:
+    def get_many(names: list[str]) -> None:
         pipeline = client.pipeline(transaction=False)
-        for key in wanted:
+        for key in names:
             pipeline.get(key)
         pipeline.execute()
 
     return (
         one_by_one(client.set, client.get)
-        | many_tasks(asyncio.new_event_loop(), other.set, other.get)
-        | in_calls(set_many, get_many)
+        | many_tasks(asyncio.new_event_loop(), async_client.set, async_client.get)
+        | in_batches(set_many, get_many)
     )
 
 

@@ -36,7 +36,7 @@ from kvorum.wire.messages import ROLE_CLIENT, Hello, StoreStart, Welcome
 NODES: Final = 3
 NAMES: Final = ascii_lowercase  # one letter per node
 NODES_MAX: Final = len(NAMES)
-START_PATIENCE_SECONDS: Final = 30.0
+START_TIMEOUT_SECONDS: Final = 30.0
 STOP_TIMEOUT_SECONDS: Final = 20.0
 HELLO: Final = encode(Hello(version_min=1, version_max=1, role=ROLE_CLIENT, software="benchmark"))
 
@@ -101,7 +101,7 @@ def limit_cluster(core: int) -> Iterator[Cluster]:
         yield Cluster(ports, [process.pid for process in processes])
     finally:
         for process in processes:
-            _end(process)
+            _stop(process)
 
 
 def _limit_welcome(member: int) -> bytes:
@@ -115,7 +115,7 @@ def _line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline()
 
 
-def _end(process: subprocess.Popen[str]) -> None:
+def _stop(process: subprocess.Popen[str]) -> None:
     if process.stdin is not None:
         process.stdin.close()
     else:
@@ -132,8 +132,8 @@ def _end(process: subprocess.Popen[str]) -> None:
 def _node_options(names: Sequence[str], ports: Sequence[int], regions: Sequence[str]) -> list[str]:
     """Return the ``--node`` options of ``kvorum init``, assigning ``regions`` round-robin."""
     options: list[str] = []
-    for place, (name, port) in enumerate(zip(names, ports, strict=True)):
-        region = regions[place % len(regions)]
+    for index, (name, port) in enumerate(zip(names, ports, strict=True)):
+        region = regions[index % len(regions)]
         options += ["--node", f"{name}=127.0.0.1:{port}" + (f",region={region}" if region else "")]
     return options
 
@@ -193,20 +193,20 @@ def kvorum_cluster(
             for process, port in zip(processes, ports, strict=True):
                 wait_until_ready(process, port, min(count, DEFAULT_N))
         except ClusterFailed as error:
-            said = "".join(log.read_text()[-2000:] for log in logs)
-            raise ClusterFailed(f"{error}\n{said}") from None
+            log_tails = "".join(log.read_text()[-2000:] for log in logs)
+            raise ClusterFailed(f"{error}\n{log_tails}") from None
         pids = [process.pid for process in processes]
         yield Cluster(ports, pids, http_ports if api else ())
     finally:
         for process in processes:
             process.send_signal(signal.SIGTERM)
         for process in processes:
-            _end(process)
+            _stop(process)
 
 
 def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NODES) -> None:
     """Wait until the node at ``port`` has replicated a put to ``count`` nodes."""
-    patience = Patience(START_PATIENCE_SECONDS)
+    patience = Patience(START_TIMEOUT_SECONDS)
     problem = "no response"
     while process.poll() is None and not patience.is_over((problem, work_done(process.pid))):
         try:
@@ -223,7 +223,7 @@ def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NOD
 def _try_put(connection: socket.socket, count: int) -> str:
     """Put one record with ``w=count``. Return an error message, or an empty string on success."""
     reader = FrameReader(1 << 20)
-    payloads = _ask(connection, reader, HELLO)
+    payloads = _request(connection, reader, HELLO)
     if payloads[0][0] != WELCOME:
         return f"unexpected response to Hello: {payloads[0]!r}"
     wall = time.time_ns() // 1000
@@ -245,15 +245,15 @@ def _try_put(connection: socket.socket, count: int) -> str:
         DEFAULT,
         0,
     )
-    answer = _ask(connection, reader, put)[0]
-    if answer[0] == PUT_OK:
+    response = _request(connection, reader, put)[0]
+    if response[0] == PUT_OK:
         return ""
-    if answer[0] in (REFUSED, UNKNOWN):
-        return answer[8:].decode(errors="replace")
-    return f"unexpected response to a put: {answer!r}"
+    if response[0] in (REFUSED, UNKNOWN):
+        return response[8:].decode(errors="replace")
+    return f"unexpected response to a put: {response!r}"
 
 
-def _ask(connection: socket.socket, reader: FrameReader, frame: bytes) -> list[bytes]:
+def _request(connection: socket.socket, reader: FrameReader, frame: bytes) -> list[bytes]:
     connection.sendall(frame)
     payloads: list[bytes] = []
     while not payloads:

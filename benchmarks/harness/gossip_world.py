@@ -112,9 +112,9 @@ class GossipNode(Environment):
     def receive(self, sender: int, message: Message) -> None:
         self.now = self.wall = self.world.schedule.now
         assert isinstance(message, GossipMessage)
-        answer = self.membership.on_control(sender, message)
-        if answer is not None:
-            self._dispatch(sender, answer)
+        response = self.membership.on_control(sender, message)
+        if response is not None:
+            self._dispatch(sender, response)
         self.arm()
 
     def meet(self, member: int) -> None:

@@ -85,10 +85,10 @@ class Load:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         print(line, file=self._process.stdin, flush=True)
-        answer = self._process.stdout.readline()
-        if not answer:
+        output = self._process.stdout.readline()
+        if not output:
             raise LoadFailed(f"the load generator exited at step {line!r}")
-        result: dict[str, Any] = json.loads(answer)
+        result: dict[str, Any] = json.loads(output)
         wrong = {name: result[name] for name in ("errors", "siblings") if result[name]}
         if wrong:
             raise LoadFailed(f"step {line!r} had unexpected results: {wrong}")

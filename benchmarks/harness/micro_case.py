@@ -21,10 +21,10 @@ def case(
 ) -> Callable[[Callable[[], Iterator[Repeat]]], Case]:
     """Turn a generator into a case. The generator sets up, yields a ``Repeat``, and cleans up."""
 
-    def made(prepare: Callable[[], Iterator[Repeat]]) -> Case:
+    def decorate(prepare: Callable[[], Iterator[Repeat]]) -> Case:
         return Case(component, name, entries, contextmanager(prepare))
 
-    return made
+    return decorate
 
 
 def repeated(function: Callable[..., object], *arguments: object) -> Repeat:

@@ -131,7 +131,7 @@ def frames() -> Iterator[Repeat]:
     yield repeated(reader.feed, data)
 
 
-class _Holder(Answers):
+class _FakeReplica(Answers):
     """A fake replica that accepts every put and returns the same record for every get."""
 
     def position(self) -> int:
@@ -148,7 +148,7 @@ class _Holder(Answers):
         return RECORD
 
 
-class _Listener(ReplyHandler):
+class _IgnoringHandler(ReplyHandler):
     """A reply handler that ignores successful responses."""
 
     def on_ok(self, peer: int) -> None:
@@ -169,7 +169,7 @@ def _link() -> Link:
 
 @case("wire", "put in a batch of 64, sent", BATCH)
 def batches_sent() -> Iterator[Repeat]:
-    handler = _Listener()
+    handler = _IgnoringHandler()
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
@@ -183,8 +183,8 @@ def batches_sent() -> Iterator[Repeat]:
 
 @case("wire", "put in a batch of 64, full round trip", BATCH)
 def puts_answered() -> Iterator[Repeat]:
-    handler = _Listener()
-    server = BatchServer(_Holder(), False)
+    handler = _IgnoringHandler()
+    server = BatchServer(_FakeReplica(), False)
     link = _link()
 
     def repeat(calls: int) -> None:
@@ -198,8 +198,8 @@ def puts_answered() -> Iterator[Repeat]:
 
 @case("wire", "get in a batch of 64, full round trip", BATCH)
 def gets_answered() -> Iterator[Repeat]:
-    handler = _Listener()
-    server = BatchServer(_Holder(), False)
+    handler = _IgnoringHandler()
+    server = BatchServer(_FakeReplica(), False)
     link = _link()
 
     def repeat(calls: int) -> None:
@@ -211,7 +211,7 @@ def gets_answered() -> Iterator[Repeat]:
     yield repeat
 
 
-class _NowhereFile(LogFile):
+class _DiscardingFile(LogFile):
     """A write-ahead log segment that discards its data, so that disk time is not measured."""
 
     def append(self, data: bytes) -> None:
@@ -230,17 +230,17 @@ class _NowhereFile(LogFile):
         pass
 
 
-class _NowhereLog(DiskFolder):
+class _DiscardingFolder(DiskFolder):
     """A data directory whose write-ahead log segments discard their data."""
 
     def create(self, name: str) -> LogFile:
-        return _NowhereFile() if segment_number(name) >= 0 else super().create(name)
+        return _DiscardingFile() if segment_number(name) >= 0 else super().create(name)
 
 
 @case("storage", "put into memtable and write-ahead log, 64 per iteration", BATCH)
 def log_appends() -> Iterator[Repeat]:
     with tempfile.TemporaryDirectory() as folder:
-        files = _NowhereLog(folder)
+        files = _DiscardingFolder(folder)
         store = open_store(
             files,
             DurableMemoryEngine(),

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from benchmarks.harness.clusters import (
     NODES,
-    START_PATIENCE_SECONDS,
+    START_TIMEOUT_SECONDS,
     Cluster,
     ClusterFailed,
     pinned,
@@ -29,10 +29,10 @@ from kvorum.cli.node.child_processes import free_ports
 KEY: Final = b"k000000000000000"  # placeholder that the load generator replaces with each key
 # names a directory with cassandra-all and its dependencies
 CASSANDRA_JARS: Final = "CASSANDRA_JARS"
-CASSANDRA_PATIENCE_SECONDS: Final = 300.0
+CASSANDRA_START_TIMEOUT_SECONDS: Final = 300.0
 
 
-class NotHere(Exception):
+class NotInstalled(Exception):
     """A store is not installed. The message says how to install it."""
 
 
@@ -81,16 +81,16 @@ def started(
 
 
 def _program(name: str, package: str) -> str:
-    found = shutil.which(name)
-    if found is None:
-        raise NotHere(f"{name} is not on the PATH (on Debian: package {package})")
-    return found
+    path = shutil.which(name)
+    if path is None:
+        raise NotInstalled(f"{name} is not on the PATH (on Debian: package {package})")
+    return path
 
 
 def wait_until(
-    ready: Callable[[], bool], who: str, patience: float = START_PATIENCE_SECONDS
+    ready: Callable[[], bool], name: str, timeout_seconds: float = START_TIMEOUT_SECONDS
 ) -> None:
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout_seconds
     while True:
         try:
             if ready():
@@ -98,7 +98,7 @@ def wait_until(
         except OSError:
             pass
         if time.monotonic() > deadline:
-            raise ClusterFailed(f"{who} did not become ready within {patience:.0f} s")
+            raise ClusterFailed(f"{name} did not become ready within {timeout_seconds:.0f} s")
         time.sleep(0.2)
 
 
@@ -112,9 +112,17 @@ def _redis(core: int, folder: Path, replicas: int, syncs: str = "") -> Iterator[
     ports = free_ports(1 + replicas)
     commands: list[list[object]] = []
     for port in ports:
-        own = folder / str(port)
-        own.mkdir()
-        options: list[object] = [server, "--port", port, "--bind", "127.0.0.1", "--dir", own]
+        data_folder = folder / str(port)
+        data_folder.mkdir()
+        options: list[object] = [
+            server,
+            "--port",
+            port,
+            "--bind",
+            "127.0.0.1",
+            "--dir",
+            data_folder,
+        ]
         options += ["--save", ""]
         if syncs:
             options += ["--appendonly", "yes", "--appendfsync", syncs]
@@ -150,17 +158,17 @@ def _etcd(core: int, folder: Path) -> Iterator[Cluster]:
     server = _program("etcd", "etcd-server")
     ports = free_ports(2 * NODES)
     clients, peers = ports[:NODES], ports[NODES:]
-    members = ",".join(f"n{each}=http://127.0.0.1:{port}" for each, port in enumerate(peers))
+    members = ",".join(f"n{index}=http://127.0.0.1:{port}" for index, port in enumerate(peers))
     commands = []
-    for each, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+    for index, (client, peer) in enumerate(zip(clients, peers, strict=True)):
         urls = [f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"]
         commands.append(
             [
                 server,
                 "--name",
-                f"n{each}",
+                f"n{index}",
                 "--data-dir",
-                folder / f"n{each}",
+                folder / f"n{index}",
                 "--listen-client-urls",
                 urls[0],
                 "--advertise-client-urls",
@@ -180,10 +188,10 @@ def _etcd(core: int, folder: Path) -> Iterator[Cluster]:
         for port in clients:
             with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
                 connection.sendall(b"GET /health HTTP/1.0\r\n\r\n")
-                said = b""
+                response = b""
                 while data := connection.recv(4096):
-                    said += data
-            if b'"health":"true"' not in said:
+                    response += data
+            if b'"health":"true"' not in response:
                 return False
         return True
 
@@ -275,7 +283,7 @@ LOGGING: Final = """<configuration>
 def _cassandra(core: int, folder: Path) -> Iterator[Cluster]:
     java, jars = shutil.which("java"), os.environ.get(CASSANDRA_JARS, "")
     if java is None or not list(Path(jars or "-").glob("cassandra-all-*.jar")):
-        raise NotHere(
+        raise NotInstalled(
             f"Cassandra needs java on the PATH, and {CASSANDRA_JARS} must name the output of"
             " mvn dependency:copy-dependencies for org.apache.cassandra:cassandra-all"
         )
@@ -321,26 +329,28 @@ def _joined_one_by_one(
     """Start the nodes one after the other, because Cassandra allows only one join at a time."""
     pids: list[int] = []
     with ExitStack() as stack:
-        for each in range(NODES):
-            own = folder / f"n{each}"
-            own.mkdir()
+        for index in range(NODES):
+            node_folder = folder / f"n{index}"
+            node_folder.mkdir()
             text = SETTINGS.format(
-                folder=own, storage=storage[each], native=native[each], seed=storage[0]
+                folder=node_folder, storage=storage[index], native=native[index], seed=storage[0]
             )
-            (own / "cassandra.yaml").write_text(text)
-            (own / "logback.xml").write_text(LOGGING)
+            (node_folder / "cassandra.yaml").write_text(text)
+            (node_folder / "logback.xml").write_text(LOGGING)
             command = [
                 *java,
-                f"-Dcassandra.config=file://{own}/cassandra.yaml",
-                f"-Dcassandra.storagedir={own}",
-                f"-Dcassandra.logdir={own}",
-                f"-Dlogback.configurationFile={own}/logback.xml",
+                f"-Dcassandra.config=file://{node_folder}/cassandra.yaml",
+                f"-Dcassandra.storagedir={node_folder}",
+                f"-Dcassandra.logdir={node_folder}",
+                f"-Dlogback.configurationFile={node_folder}/logback.xml",
                 "-Dcassandra-foreground=yes",
                 "-Dcassandra.ring_delay_ms=5000",
                 "org.apache.cassandra.service.CassandraDaemon",
             ]
-            pids += stack.enter_context(started(core, [command], own))
-            wait_until(partial(_serves, native[each]), "Cassandra", CASSANDRA_PATIENCE_SECONDS)
+            pids += stack.enter_context(started(core, [command], node_folder))
+            wait_until(
+                partial(_serves, native[index]), "Cassandra", CASSANDRA_START_TIMEOUT_SECONDS
+            )
         yield pids
 
 
@@ -351,7 +361,7 @@ def _cql_frame(opcode: int, body: bytes) -> bytes:
 CQL_HELLO: Final = _cql_frame(1, b"\0\1\0\x0bCQL_VERSION\0\x053.0.0")
 
 
-def _ask_cql(port: int, frame: bytes) -> tuple[int, bytes]:
+def _cql_request(port: int, frame: bytes) -> tuple[int, bytes]:
     """Send one frame after the handshake, and return the opcode and body of the response."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as connection:
         for sent in (CQL_HELLO, frame):
@@ -362,7 +372,7 @@ def _ask_cql(port: int, frame: bytes) -> tuple[int, bytes]:
 
 
 def _cql(port: int, text: str) -> None:
-    kind, body = _ask_cql(
+    kind, body = _cql_request(
         port, _cql_frame(7, struct.pack(">I", len(text)) + text.encode() + struct.pack(">HB", 1, 0))
     )
     if kind != 8:
@@ -370,11 +380,11 @@ def _cql(port: int, text: str) -> None:
 
 
 def _serves(port: int) -> bool:
-    return _ask_cql(port, _cql_frame(5, b""))[0] == 6
+    return _cql_request(port, _cql_frame(5, b""))[0] == 6
 
 
 def _is_prepared(port: int, text: str) -> bool:
-    kind, body = _ask_cql(port, _cql_frame(9, struct.pack(">I", len(text)) + text.encode()))
+    kind, body = _cql_request(port, _cql_frame(9, struct.pack(">I", len(text)) + text.encode()))
     return kind == 8 and body[6:22] == md5(text.encode()).digest()
 
 
@@ -382,7 +392,9 @@ def _execute(text: str, *values: bytes) -> bytes:
     """Encode the execution of a prepared statement, whose id is the MD5 hash of its text."""
     body = struct.pack(">H", 16) + md5(text.encode()).digest()
     body += struct.pack(">HBH", QUORUM, 3, len(values))
-    return _cql_frame(10, body + b"".join(struct.pack(">I", len(each)) + each for each in values))
+    return _cql_frame(
+        10, body + b"".join(struct.pack(">I", len(value)) + value for value in values)
+    )
 
 
 STORES: Final = {

@@ -36,7 +36,7 @@ from kvorum.wire.messages.anti_entropy import ExchangeMessage
 SECOND: Final = 1_000_000
 N: Final = 3
 WARM: Final = 20 * SECOND  # time for all replicas to find that they are equal
-PATIENCE: Final = 60 * SECOND
+TIMEOUT: Final = 60 * SECOND
 STEP: Final = SECOND // 20  # polling interval
 VALUE_BYTES: Final = 100
 ROUNDS: Final = 12  # anti-entropy rounds to observe for each pair of equal replicas
@@ -81,7 +81,7 @@ class Meter:
         self.messages = 0
         self.bytes = 0
         self.nanoseconds = 0
-        self._kept: list[tuple[type, str, Call]] = []
+        self._originals: list[tuple[type, str, Call]] = []
 
     def begin(self) -> None:
         self.messages = self.bytes = self.nanoseconds = 0
@@ -94,41 +94,41 @@ class Meter:
         return self
 
     def __exit__(self, *error: object) -> None:
-        for kind, name, honest in self._kept:
-            setattr(kind, name, honest)
+        for patched_class, name, original in self._originals:
+            setattr(patched_class, name, original)
 
-    def _replace(self, kind: type, name: str, wrapped: Callable[[Call], Call]) -> None:
-        honest = getattr(kind, name)
-        self._kept.append((kind, name, honest))
-        setattr(kind, name, wrapped(honest))
+    def _replace(self, patched_class: type, name: str, wrapped: Callable[[Call], Call]) -> None:
+        original = getattr(patched_class, name)
+        self._originals.append((patched_class, name, original))
+        setattr(patched_class, name, wrapped(original))
 
-    def _timed(self, honest: Call) -> Call:
-        def run(*given: Any) -> Any:
+    def _timed(self, original: Call) -> Call:
+        def run(*arguments: Any) -> Any:
             began = time.thread_time_ns()
             try:
-                return honest(*given)
+                return original(*arguments)
             finally:
                 self.nanoseconds += time.thread_time_ns() - began
 
         return run
 
-    def _counting(self, honest: Call) -> Call:
+    def _counting(self, original: Call) -> Call:
         def send(env: SimulatedEnvironment, target: int, message: Message) -> Any:
             if isinstance(message, ExchangeMessage):
                 self.messages += 1
                 self.bytes += FRAME_BYTES + len(encode(message))
-            return honest(env, target, message)
+            return original(env, target, message)
 
         return send
 
-    def _counting_records(self, honest: Call) -> Call:
+    def _counting_records(self, original: Call) -> Call:
         """Count each record as if it were sent in its own batch, with its own response."""
 
         def send(delivery: Delivery, copy: bytes, generation: int) -> Any:
             self.messages += 2
             heads = 2 * (FRAME_BYTES + HEAD_BYTES)
             self.bytes += heads + ENTRY_BYTES + len(delivery.key) + len(copy) + 1
-            return honest(delivery, copy, generation)
+            return original(delivery, copy, generation)
 
         return send
 
@@ -151,13 +151,17 @@ class Cluster:
             limit_bytes=1 << 31,
         )
         self.world = World(plan, Trace(False))
-        self.world.history.watch = _nobody_judges
+        self.world.history.watch = _skip_history_check
         self.world.start()
         for number in range(shape.keys):
             self.write(number, N)
 
     def processes(self) -> list[Process]:
-        return [one.process for one in self.world.machines.values() if one.process is not None]
+        return [
+            machine.process
+            for machine in self.world.machines.values()
+            if machine.process is not None
+        ]
 
     def write(self, number: int, copies: int) -> bytes:
         """Write a new record directly to ``copies`` of its owners, and return its engine key."""
@@ -179,27 +183,29 @@ class Cluster:
 
     @property
     def rounds(self) -> int:
-        return sum(one.env.counters.exchange_rounds for one in self.processes())
+        return sum(process.env.counters.exchange_rounds for process in self.processes())
 
     @property
     def at_rest(self) -> bool:
         """Whether every pair of nodes knows that its replicas are equal."""
         sessions = [
-            session for one in self.processes() for session in one.node.exchange.sessions.values()
+            session
+            for process in self.processes()
+            for session in process.node.exchange.sessions.values()
         ]
         return all(session.equal_since >= 0 and session.descent is None for session in sessions)
 
     def run_until_at_rest(self) -> None:
-        end = self.world.schedule.now + PATIENCE
+        end = self.world.schedule.now + TIMEOUT
         while not self.at_rest:
             assert self.world.schedule.now < end, "the replicas did not converge"
             self.run(STEP)
 
     def holders(self, key: bytes) -> int:
-        return sum(one.store.get(key) is not None for one in self.processes())
+        return sum(process.store.get(key) is not None for process in self.processes())
 
 
-def _nobody_judges(process: Process) -> None:
+def _skip_history_check(process: Process) -> None:
     """Replace the history checker, which would reject records that no client has written."""
 
 
@@ -225,15 +231,15 @@ def measure_equal(cluster: Cluster, meter: Meter, interval_ms: int) -> dict[str,
 
 def measure_difference(cluster: Cluster, meter: Meter, times: int) -> dict[str, Any]:
     """Write a record to only one owner, and measure until all nodes know that they are equal."""
-    took: list[int] = []
+    durations: list[int] = []
     meter.begin()
     for number in range(times):
         key = cluster.write(cluster.shape.keys + number, 1)
         began = cluster.world.schedule.now
         while cluster.holders(key) < N:
-            assert cluster.world.schedule.now < began + PATIENCE, "the record was not repaired"
+            assert cluster.world.schedule.now < began + TIMEOUT, "the record was not repaired"
             cluster.run(STEP)
-        took.append(cluster.world.schedule.now - began)
+        durations.append(cluster.world.schedule.now - began)
         cluster.run_until_at_rest()
     return {
         "figure": DIFFERS,
@@ -241,7 +247,7 @@ def measure_difference(cluster: Cluster, meter: Meter, times: int) -> dict[str, 
         "messages": meter.messages / times,
         "bytes": meter.bytes / times,
         "cpu_us": meter.nanoseconds / 1000 / times,
-        "seconds": sum(took) / times / SECOND,
+        "seconds": sum(durations) / times / SECOND,
     }
 
 

@@ -45,11 +45,11 @@ class Plan(NamedTuple):
     changes: int = 10  # per hour, half of them during the backup
 
 
-class NotWhole(RuntimeError):
+class WrongBackupContents(RuntimeError):
     """A backup is missing a key or contains a wrong value."""
 
 
-class Month:
+class BackupHistory:
     """Writes to a cluster, backs it up, and tracks the expected contents of each backup."""
 
     def __init__(self, plan: Plan, client: kvorum.Client, folder: Path) -> None:
@@ -62,7 +62,7 @@ class Month:
         }
         client.table("default").set_many(self.values)
         # The values at the start and at the end of each backup, by backup name.
-        self._moments: dict[str, tuple[Values, Values]] = {}
+        self._expected: dict[str, tuple[Values, Values]] = {}
 
     def _change(self, key: bytes) -> None:
         table = self._client.table("default")
@@ -73,7 +73,7 @@ class Month:
             self.values[key] = self._random.randbytes(self._plan.value_bytes)
             table.set(key, self.values[key])
 
-    def live_through(self, hour: int) -> float:
+    def run_hour(self, hour: int) -> float:
         """Change keys, back up, and remove old backups. Return the CPU time of the removal."""
         plan = self._plan
         keys = [b"%d" % number for number in self._random.sample(range(plan.keys), plan.changes)]
@@ -89,7 +89,7 @@ class Month:
             return BEGUN + hour * HOUR
 
         path, manifest = make_backup(self._client, self.folder, "bench", False, meanwhile, now)
-        self._moments[path.name] = before, dict(self.values)
+        self._expected[path.name] = before, dict(self.values)
         while keys:
             self._change(keys.pop())
         began = time.process_time()
@@ -97,17 +97,17 @@ class Month:
             remove_older(target, plan.kept_hours * HOUR)
         return time.process_time() - began
 
-    def check(self, path: Path, found: Values) -> None:
+    def check(self, path: Path, contents: Values) -> None:
         """Raise ``WrongBackupContents`` unless ``contents`` is valid for the backup at ``path``."""
-        before, after = self._moments[path.name]
-        for key in {*before, *after, *found}:
-            if found.get(key) not in (before.get(key), after.get(key)):
-                raise NotWhole(f"{path.name} has a wrong value for key {key.decode()}")
+        before, after = self._expected[path.name]
+        for key in {*before, *after, *contents}:
+            if contents.get(key) not in (before.get(key), after.get(key)):
+                raise WrongBackupContents(f"{path.name} has a wrong value for key {key.decode()}")
 
     def read(self, is_all: bool) -> int:
         """Check all retained backups, or up to three of them, and return how many were checked."""
-        kept = backups_in(self.folder)
-        chosen = kept if is_all else {kept[0], kept[-1], self._random.choice(kept)}
+        retained = backups_in(self.folder)
+        chosen = retained if is_all else {retained[0], retained[-1], self._random.choice(retained)}
         for path in chosen:
             with closing(Backup(path)) as backup:
                 rows = [row for content in backup.contents for row in backup.rows(content)]
@@ -125,26 +125,26 @@ def measure(plan: Plan, console: Console) -> dict[str, Any]:
     read, ratio, removal = 0, 0.0, 0.0
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as temporary:
         with Cluster() as cluster:
-            month = Month(plan, cluster.client(), Path(temporary, "backups"))
+            history = BackupHistory(plan, cluster.client(), Path(temporary, "backups"))
             for hour in range(plan.hours):
-                removal = max(removal, month.live_through(hour))
-                read += month.read(hour + 1 == plan.hours or not (hour + 1) % ALL_READ_EVERY)
+                removal = max(removal, history.run_hour(hour))
+                read += history.read(hour + 1 == plan.hours or not (hour + 1) % ALL_READ_EVERY)
                 values = plan.keys + plan.changes * min(hour + 1, plan.kept_hours)
-                ratio = max(ratio, month.size() / (values * plan.value_bytes))
+                ratio = max(ratio, history.size() / (values * plan.value_bytes))
                 if not hour % 24:
                     console.log(f"day {hour // 24 + 1} of {-(-plan.hours // 24)}")
-        kept = backups_in(month.folder)
-        with Cluster() as cluster, closing(Backup(kept[0])) as oldest:
+        retained = backups_in(history.folder)
+        with Cluster() as cluster, closing(Backup(retained[0])) as oldest:
             client = cluster.client()
             Restore(client, oldest).run()
             items = client.table("default").items()
-            month.check(kept[0], {key: found.value for key, found in items})
+            history.check(retained[0], {key: record.value for key, record in items})
         return {
             "figure": FIGURE,
             "made": plan.hours,
-            "kept": len(kept),
+            "kept": len(retained),
             "read_whole": read,
-            "megabytes": month.size() / 1e6,
+            "megabytes": history.size() / 1e6,
             "times_data_and_changes": ratio,
             "longest_removal_s": removal,
         }

@@ -1,9 +1,9 @@
 """Measure the CPU time and traffic of an idle cluster, per node and second.
 
 The nodes are real processes whose replicas are known to be equal. Their remaining work is gossip,
-anti-entropy and other periodic tasks. ``gossip.py`` and ``exchange.py`` measure the first two
-separately, in simulation. The byte count covers all write system calls. Nearly all of those bytes
-go to peers, because an idle node does not write to its disk.
+anti-entropy and other periodic tasks. The ``gossip`` and ``exchange`` benchmarks measure the first
+two separately, in simulation. The byte count covers all write system calls. Nearly all of those
+bytes go to peers, because an idle node does not write to its disk.
 """
 
 import os

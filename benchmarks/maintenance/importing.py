@@ -82,8 +82,8 @@ def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
             seconds, command_cpu = _import(cluster, file, source)
             nodes_cpu = cpu_seconds(processes) - nodes_before
             settle(cluster.pids)
-            beside = load.run(Step(CONNECTIONS, DEPTH, 100, 0.5, plan.seconds))
-            rate, puts = plan.records / seconds, float(beside["ops_per_second"])
+            baseline = load.run(Step(CONNECTIONS, DEPTH, 100, 0.5, plan.seconds))
+            rate, puts = plan.records / seconds, float(baseline["ops_per_second"])
             rows.append(
                 {
                     "figure": FIGURE,

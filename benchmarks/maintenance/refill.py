@@ -25,8 +25,8 @@ from kvorum.wire.messages import StatusAnswer
 FILL: Final = "Refilling a node with an empty disk"
 NAMES: Final = "abc"
 LOST: Final = "c"
-AT_ONCE: Final = 500  # puts per batch
-LOOK_SECONDS: Final = 0.02
+BATCH_SIZE: Final = 500  # puts per batch
+POLL_SECONDS: Final = 0.02
 PARTITIONS: Final = 64
 
 
@@ -55,8 +55,8 @@ def _cpu_seconds(process: psutil.Process) -> float:
 def _put_all(client: kvorum.Client, plan: Plan) -> None:
     table = client.table("default")
     value = os.urandom(plan.value_bytes)
-    for first in range(0, plan.records, AT_ONCE):
-        keys = range(first, min(first + AT_ONCE, plan.records))
+    for first in range(0, plan.records, BATCH_SIZE):
+        keys = range(first, min(first + BATCH_SIZE, plan.records))
         table.put_many({f"key {key}": value for key in keys})
 
 
@@ -65,29 +65,33 @@ def measure(cluster: LocalCluster, plan: Plan) -> dict[str, Any]:
     node = cluster.processes[LOST]
     node.kill()
     shutil.rmtree(node.data, ignore_errors=True)
-    others = [psutil.Process(each.pid) for each in cluster.processes.values() if each is not node]
+    others = [psutil.Process(peer.pid) for peer in cluster.processes.values() if peer is not node]
     node.start()
     process = psutil.Process(node.pid)
     with kvorum.connect(cluster.addresses, timeout_seconds=5.0) as client:
         while (status := _status(client, LOST)) is None or not status.counters["replica_puts"]:
-            time.sleep(LOOK_SECONDS)
-        began, cpu, sent = time.monotonic(), _cpu_seconds(process), sum(map(_cpu_seconds, others))
+            time.sleep(POLL_SECONDS)
+        began, cpu, sender_cpu = (
+            time.monotonic(),
+            _cpu_seconds(process),
+            sum(map(_cpu_seconds, others)),
+        )
         before = status.counters["replica_puts"]
         while status is None or status.partitions_behind or status.partitions_not_ready:
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
             status = _status(client, LOST)
         seconds = time.monotonic() - began
-        taken = status.counters["replica_puts"]
-    count = max(taken - before, 1)
+        received = status.counters["replica_puts"]
+    count = max(received - before, 1)
     return {
         "figure": FILL,
         "engine": plan.engine,
         "records": plan.records,
-        "taken": taken,
+        "taken": received,
         "seconds": round(seconds, 2),
         "records_s": round(plan.records / seconds),
         "cpu_us": round((_cpu_seconds(process) - cpu) * 1e6 / count, 1),
-        "sender_cpu_us": round((sum(map(_cpu_seconds, others)) - sent) * 1e6 / count, 1),
+        "sender_cpu_us": round((sum(map(_cpu_seconds, others)) - sender_cpu) * 1e6 / count, 1),
     }
 
 

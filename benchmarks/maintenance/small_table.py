@@ -20,7 +20,7 @@ from benchmarks.harness.clusters import NAMES, NODES, Cluster, kvorum_cluster
 from benchmarks.harness.load import Load
 from benchmarks.harness.other_stores import wait_until
 from benchmarks.harness.results import append, show
-from benchmarks.requests.dynamodb import ask, create_table
+from benchmarks.requests.dynamodb import call_operation, create_table
 from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
@@ -28,8 +28,8 @@ FIGURE: Final = "A small table, alone and next to a large table"
 NO_DISK: Final = 0  # durability "none", for the records of the large table
 VALUE: Final = "v" * 100
 BATCH: Final = 25  # items in a BatchWriteItem
-LOOK_SECONDS: Final = 0.005
-TICK: Final = 0.01  # resolution of the operating system's CPU time, in seconds
+POLL_SECONDS: Final = 0.005
+CPU_TICK_SECONDS: Final = 0.01  # resolution of the operating system's CPU time, in seconds
 
 
 class Plan(NamedTuple):
@@ -55,7 +55,7 @@ class _Small:
                 {"PutRequest": {"Item": {"id": {"S": str(number)}, "value": {"S": VALUE}}}}
                 for number in range(first, min(first + BATCH, records))
             ]
-            ask(self._port, "BatchWriteItem", {"RequestItems": {"bench": items}})
+            call_operation(self._port, "BatchWriteItem", {"RequestItems": {"bench": items}})
         self._fill("small")
 
     def _fill(self, name: str) -> None:
@@ -68,7 +68,7 @@ class _Small:
         request: dict[str, Any] = {"TableName": "bench"}
         count = 0
         while True:
-            page = ask(self._port, "Scan", request)
+            page = call_operation(self._port, "Scan", request)
             count += page["Count"]
             if "LastEvaluatedKey" not in page:
                 return count
@@ -91,7 +91,7 @@ class _Small:
         """Drop the table, and wait until every node has deleted its records."""
         self._client.drop_table("gone")
         while self._count_dropped() < self._dropped + NODES * self._records:
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
         return self._records
 
     def _count_dropped(self) -> int:
@@ -107,25 +107,25 @@ def measure(plan: Plan, folder: Path) -> list[dict[str, Any]]:
             small = _Small(cluster, client, plan.records)
             alone = _times(plan, cluster, small)
             # Send the puts to a single node, so that each record is written only once.
-            one = Cluster(cluster.ports[:1], cluster.pids)
-            with Load(one, None, plan.others, len(VALUE), NO_DISK) as load:
+            first_node = Cluster(cluster.ports[:1], cluster.pids)
+            with Load(first_node, None, plan.others, len(VALUE), NO_DISK) as load:
                 load.fill()
             beside = _times(plan, cluster, small)
     return [
         {
             "figure": FIGURE,
             "build": "compiled" if plan.is_compiled else "pure",
-            "read by": way,
+            "read by": operation,
             "records": plan.records,
             "others": plan.others,
-            "ms alone": 1000 * alone[way][0],
-            "ms beside": 1000 * beside[way][0],
-            "ratio": beside[way][0] / alone[way][0],
-            "CPU ms alone": 1000 * alone[way][1],
-            "CPU ms beside": 1000 * beside[way][1],
-            "CPU ratio": beside[way][1] / max(alone[way][1], TICK),
+            "ms alone": 1000 * alone[operation][0],
+            "ms beside": 1000 * beside[operation][0],
+            "ratio": beside[operation][0] / alone[operation][0],
+            "CPU ms alone": 1000 * alone[operation][1],
+            "CPU ms beside": 1000 * beside[operation][1],
+            "CPU ratio": beside[operation][1] / max(alone[operation][1], CPU_TICK_SECONDS),
         }
-        for way in alone
+        for operation in alone
     ]
 
 
@@ -133,23 +133,23 @@ def _times(plan: Plan, cluster: Cluster, small: _Small) -> dict[str, tuple[float
     """Return the median elapsed time and node CPU time of each operation, in seconds."""
     processes = [psutil.Process(pid) for pid in cluster.pids]
     settle(cluster.pids)
-    ways: dict[str, tuple[Callable[[], int], Callable[[], None]]] = {
+    operations: dict[str, tuple[Callable[[], int], Callable[[], None]]] = {
         "Scan": (small.scan, lambda: None),
         "keys": (small.keys, lambda: None),
         "export": (small.export, lambda: None),
         "drop": (small.drop, small.prepare_drop),
     }
-    found: dict[str, list[tuple[float, float]]] = {way: [] for way in ways}
+    timings: dict[str, list[tuple[float, float]]] = {operation: [] for operation in operations}
     for _ in range(plan.rounds):
-        for way, (read, prepare) in ways.items():
+        for operation, (read, prepare) in operations.items():
             prepare()
             began, cpu = time.perf_counter(), cpu_seconds(processes)
             count = read()
-            found[way].append((time.perf_counter() - began, cpu_seconds(processes) - cpu))
-            assert count == plan.records, f"{way} found {count} records"
+            timings[operation].append((time.perf_counter() - began, cpu_seconds(processes) - cpu))
+            assert count == plan.records, f"{operation} found {count} records"
     return {
-        way: (statistics.median(all_times), statistics.median(all_cpu))
-        for way, samples in found.items()
+        operation: (statistics.median(all_times), statistics.median(all_cpu))
+        for operation, samples in timings.items()
         for all_times, all_cpu in [zip(*samples, strict=True)]
     }
 

@@ -32,8 +32,8 @@ JOIN: Final = "A join under client load"
 CLIENTS: Final = "Client latency during maintenance"
 NEW: Final = "d"
 LOST: Final = "c"  # the node that loses its disk
-AT_ONCE: Final = 500  # rows per write to the import process
-LOOK_SECONDS: Final = 0.5
+BATCH_SIZE: Final = 500  # rows per write to the import process
+POLL_SECONDS: Final = 0.5
 
 
 class Plan(NamedTuple):
@@ -51,7 +51,7 @@ class Plan(NamedTuple):
     is_compiled: bool = False
 
 
-class Visitor(Thread):
+class ClientThread(Thread):
     """A client that sends random gets and puts, and records the latency of each."""
 
     def __init__(self, addresses: list[str], keys: int, plan: Plan, seed: int) -> None:
@@ -106,7 +106,7 @@ def fill(addresses: list[str], plan: Plan) -> int:
         assert process.stdin is not None
         process.stdin.write("key,value\n")
         while done < wanted and time.monotonic() < end:
-            keys = range(done, min(done + AT_ONCE, wanted))
+            keys = range(done, min(done + BATCH_SIZE, wanted))
             process.stdin.writelines(f"key {key},{value}\n" for key in keys)
             done = keys.stop
     if process.returncode:
@@ -114,15 +114,15 @@ def fill(addresses: list[str], plan: Plan) -> int:
     return done
 
 
-def latencies(visitors: list[Visitor], when: str) -> dict[str, Any]:
+def latencies(threads: list[ClientThread], when: str) -> dict[str, Any]:
     """Return and reset the clients' statistics since the previous call."""
     seconds: list[float] = []
     failures = 0
-    for visitor in visitors:
-        taken, visitor.seconds = visitor.seconds, []
-        seconds += taken
-        failures += visitor.failures
-        visitor.failures = 0
+    for thread in threads:
+        samples, thread.seconds = thread.seconds, []
+        seconds += samples
+        failures += thread.failures
+        thread.failures = 0
     seconds.sort()
     return {
         "figure": CLIENTS,
@@ -136,7 +136,7 @@ def latencies(visitors: list[Visitor], when: str) -> dict[str, Any]:
 
 def has_joined(topology: Topology) -> bool:
     """Return whether the new node owns its share of the partitions and all moves have finished."""
-    new = next((each.id for each in topology.members if each.name == NEW), 0)
+    new = next((member.id for member in topology.members if member.name == NEW), 0)
     owned = [entry for entry in topology.partitions if new in entry.owners]
     share = len(topology.partitions) * DEFAULT_N // len(topology.members)
     return len(owned) >= share and not any(entry.others for entry in topology.partitions)
@@ -148,7 +148,7 @@ def back_up(cluster: LocalCluster, folder: Path) -> None:
     subprocess.run([*command, ",".join(cluster.addresses)], check=True, stdout=subprocess.DEVNULL)
 
 
-def fill_again(cluster: LocalCluster) -> None:
+def replace_disk(cluster: LocalCluster) -> None:
     """Delete one node's data directory, and wait until the node has caught up."""
     node = cluster.processes[LOST]
     node.kill()
@@ -163,39 +163,39 @@ def measure(cluster: LocalCluster, plan: Plan, folder: Path) -> list[dict[str, A
     records = fill(addresses, plan)
     with kvorum.connect(addresses, timeout_seconds=60.0) as client:
         cluster.wait_until_ready(whole=True)
-        visitors = [Visitor(addresses, records, plan, seed) for seed in range(plan.clients)]
-        for visitor in visitors:
-            visitor.start()
+        threads = [ClientThread(addresses, records, plan, seed) for seed in range(plan.clients)]
+        for thread in threads:
+            thread.start()
         time.sleep(plan.quiet_seconds)
-        noticed = [latencies(visitors, "before")]
+        latency_rows = [latencies(threads, "before")]
         back_up(cluster, folder / "backup")
-        noticed.append(latencies(visitors, "backup"))
-        fill_again(cluster)
-        noticed.append(latencies(visitors, "disk replacement"))
+        latency_rows.append(latencies(threads, "backup"))
+        replace_disk(cluster)
+        latency_rows.append(latencies(threads, "disk replacement"))
         cluster.add_node(NEW, Address("127.0.0.1", free_ports(1)[0]))
         began = time.monotonic()
         while not (done := has_joined(client.learn_topology())):
             if time.monotonic() > began + plan.join_seconds:
                 break
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
         seconds = time.monotonic() - began
-        noticed.append(latencies(visitors, "join"))
-        for visitor in visitors:
-            visitor.over.set()
-        for visitor in visitors:
-            visitor.join()
-        taken = client.status(NEW).records
+        latency_rows.append(latencies(threads, "join"))
+        for thread in threads:
+            thread.over.set()
+        for thread in threads:
+            thread.join()
+        received = client.status(NEW).records
     joined = {
         "figure": JOIN,
         "build": "compiled" if plan.is_compiled else "pure",
         "value_bytes": plan.value_bytes,
         "records": records,
-        "taken": taken,
+        "taken": received,
         "joined": done,
         "seconds": round(seconds, 1),
-        "records_s": round(taken / seconds),
+        "records_s": round(received / seconds),
     }
-    return [joined, *noticed]
+    return [joined, *latency_rows]
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

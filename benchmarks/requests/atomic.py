@@ -49,8 +49,8 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         source = compiled.folder() if plan.is_compiled else None
         cluster = stack.enter_context(kvorum_cluster("lmdb", cores[0], folder, source=source))
-        seats, topology = create_seats(cluster)
-        tables = {DEFAULT_TABLE_ID: Durability.QUORUM, seats: TABLE_DURABILITY}
+        atomic_table, topology = create_atomic_table(cluster)
+        tables = {DEFAULT_TABLE_ID: Durability.QUORUM, atomic_table: TABLE_DURABILITY}
         loads = [
             stack.enter_context(
                 Load(
@@ -71,18 +71,18 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
             console.log(f"round {number} of {plan.rounds}")
             for name, put_percent in LOADS.items():
                 step = Step(plan.connections, 1, put_percent, plan.warm_seconds, plan.seconds)
-                taken = {}
+                cost_by_load = {}
                 for load in loads if number % 2 else loads[::-1]:
                     settle(cluster.pids)
-                    taken[load] = load.run(step)["server_cpu_us_per_op"]
-                costs[name].append((taken[loads[0]], taken[loads[1]]))
-    rows = [_row(name, found) for name, found in costs.items()]
+                    cost_by_load[load] = load.run(step)["server_cpu_us_per_op"]
+                costs[name].append((cost_by_load[loads[0]], cost_by_load[loads[1]]))
+    rows = [_row(name, pairs) for name, pairs in costs.items()]
     show(FIGURE, rows, console)
     append("atomic", rows, results)
     return rows
 
 
-def create_seats(cluster: Cluster) -> tuple[bytes, Topology]:
+def create_atomic_table(cluster: Cluster) -> tuple[bytes, Topology]:
     """Create an atomic table, and return its id and the topology.
 
     The function writes to every partition so that each has elected a leader. This is necessary
@@ -97,11 +97,11 @@ def create_seats(cluster: Cluster) -> tuple[bytes, Topology]:
 def first_owners(topology: Topology, table: bytes, keys: int) -> bytes:
     """Return, for each key of the load generator, the index of the node that is its first owner."""
     shift = partition_shift(len(topology.partitions))
-    found = []
+    indexes = []
     for number in range(keys):
-        place = locate(topology.hash_key, table, b"k%015d" % number)
-        found.append(topology.partitions[partition_of(place, shift)].owners[0] - 1)
-    return bytes(found)
+        position = locate(topology.hash_key, table, b"k%015d" % number)
+        indexes.append(topology.partitions[partition_of(position, shift)].owners[0] - 1)
+    return bytes(indexes)
 
 
 def _row(load: str, costs: list[tuple[float, float]]) -> dict[str, Any]:

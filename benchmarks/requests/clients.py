@@ -19,7 +19,7 @@ from rich.console import Console
 
 from benchmarks.harness.client_loads import OURS
 from benchmarks.harness.clusters import kvorum_cluster, pinned
-from benchmarks.harness.other_stores import STORES, NotHere
+from benchmarks.harness.other_stores import STORES, NotInstalled
 from benchmarks.harness.results import ROOT, append, show
 from scripts import compiled
 
@@ -45,27 +45,27 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         port = 0
         try:
             if find_spec("redis") is None:
-                raise NotHere("redis-py is not installed")
+                raise NotInstalled("redis-py is not installed")
             port = stack.enter_context(STORES[OTHER].start(cores[0], folder)).ports[0]
-        except NotHere as error:
+        except NotInstalled as error:
             console.print(f"not measured: {OTHER}: {error}")
-        addresses = ",".join(f"127.0.0.1:{each}" for each in nodes)
+        addresses = ",".join(f"127.0.0.1:{node_port}" for node_port in nodes)
         arguments = [addresses, port, plan.rounds, plan.requests]
         with pinned(cores[-1]):
-            done = subprocess.run(
+            process = subprocess.run(
                 [sys.executable, "-m", "benchmarks.harness.client_loads", *map(str, arguments)],
                 env=os.environ | {"PYTHONPATH": f"{source}:{ROOT}"},
                 stdout=subprocess.PIPE,
                 text=True,
                 check=True,
             )
-    taken: dict[str, dict[str, list[float]]] = {}
-    for line in done.stdout.splitlines():
+    costs_by_request: dict[str, dict[str, list[float]]] = {}
+    for line in process.stdout.splitlines():
         client, request, cost = line.split("|")
-        taken.setdefault(request, {}).setdefault(client, []).append(float(cost))
-    clients = next(iter(taken.values()))
+        costs_by_request.setdefault(request, {}).setdefault(client, []).append(float(cost))
+    clients = next(iter(costs_by_request.values()))
     other = next((name for name in clients if name != OURS), "")
-    rows = [row_of(request, costs, other) for request, costs in taken.items()]
+    rows = [row_of(request, costs, other) for request, costs in costs_by_request.items()]
     show(f"{FIGURE}, compared with {other}" if other else FIGURE, rows, console)
     append("clients", rows, results)
     return rows

@@ -43,11 +43,11 @@ from kvorum.wire.framing import GET_OK, PUT_OK
 from kvorum.wire.messages import Message
 
 KEYS = [b"k%015d" % index for index in range(BATCH)]
-SEATS = TableSettings("seats", b"seats\0\0\0", 1, 1, Resolution.ATOMIC)
+ATOMIC_TABLE = TableSettings("seats", b"seats\0\0\0", 1, 1, Resolution.ATOMIC)
 WALL = 1_700_000_000_000_000
 
 
-class _StillWorld(Environment):
+class _StubEnvironment(Environment):
     """An environment without I/O, whose clock advances only when a loop iteration begins."""
 
     def __init__(self, members: list[int]) -> None:
@@ -114,7 +114,7 @@ class _Client(ClientPort):
             self.contexts[unpack_request_number(frame, 8)[0]] = frame[start:]
 
 
-class _Trio:
+class _ThreeNodes:
     """Three nodes, of which one coordinates and the others respond in the same loop iteration.
 
     In an ordinary table, each node has written every key once, as happens over time in real use.
@@ -122,18 +122,20 @@ class _Trio:
 
     def __init__(self, table: bytes = DEFAULT_TABLE_ID) -> None:
         self.table = table
-        self.durability = DEFAULT if table == SEATS.id else 0
+        self.durability = DEFAULT if table == ATOMIC_TABLE.id else 0
         members = tuple(Member(i, f"n{i}", "127.0.0.1", 7400 + i) for i in (1, 2, 3))
         ring = Ring(make_topology(members, 3, 64, bytes(range(24))))
         self.keys = KEYS
         # Use only keys whose Raft group the first node leads.
-        if table == SEATS.id:
-            drawn = (b"k%015d" % number for number in count())
-            self.keys = list(islice((key for key in drawn if _first_owner(ring, key) == 1), BATCH))
+        if table == ATOMIC_TABLE.id:
+            candidates = (b"k%015d" % number for number in count())
+            self.keys = list(
+                islice((key for key in candidates if _first_owner(ring, key) == 1), BATCH)
+            )
         self.nodes = [_node(ring, member.id) for member in members]
         self.servers = {  # keyed by (sender, receiver)
-            (asking.me, node.me): BatchServer(node.replica, False)
-            for asking in self.nodes
+            (sender.me, node.me): BatchServer(node.replica, False)
+            for sender in self.nodes
             for node in self.nodes
         }
         self.client = _Client()
@@ -150,7 +152,7 @@ class _Trio:
             for number in range(ring.partitions):
                 for other in self.nodes:
                     node.partitions.met(node.partitions.get(number), other.me)
-            node.tables.learn([SEATS])
+            node.tables.learn([ATOMIC_TABLE])
         self.coordinator = self.nodes[0]
         for node in reversed(self.nodes) if table == DEFAULT_TABLE_ID else self.nodes[:1]:
             self.put_all(node)
@@ -211,7 +213,7 @@ class _Trio:
                 link.on_answers(server.on_batch(frame[4:])[4:], environment.now)
                 busy = True
         for node in self.nodes:
-            assert isinstance(node.env, _StillWorld)
+            assert isinstance(node.env, _StubEnvironment)
             while node.env.sent:
                 target, message = node.env.sent.popleft()
                 answer = self.nodes[target - 1].on_control(node.me, message)
@@ -223,7 +225,7 @@ class _Trio:
 
 def _first_owner(ring: Ring, key: bytes) -> int:
     """Return the first owner of a key of the atomic table."""
-    return ring.owners(partition_of(locate(ring.hash_key, SEATS.id, key), ring.shift))[0]
+    return ring.owners(partition_of(locate(ring.hash_key, ATOMIC_TABLE.id, key), ring.shift))[0]
 
 
 def _node(ring: Ring, me: int) -> Node:
@@ -236,34 +238,34 @@ def _node(ring: Ring, me: int) -> Node:
         draw=os.urandom,
     )
     others = [member for member in ring.member_ids if member != me]
-    return Node(_StillWorld(others), store, ring, NodeConfig(), me, PARTS)
+    return Node(_StubEnvironment(others), store, ring, NodeConfig(), me, PARTS)
 
 
 @case("protocol", "put through three nodes", BATCH)
 def puts() -> Iterator[Repeat]:
-    trio = _Trio()
+    cluster = _ThreeNodes()
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
-            trio.put_all(trio.coordinator)
+            cluster.put_all(cluster.coordinator)
 
     yield repeat
 
 
 @case("protocol", "put into an atomic table", BATCH)
 def atomic_puts() -> Iterator[Repeat]:
-    trio = _Trio(SEATS.id)
+    cluster = _ThreeNodes(ATOMIC_TABLE.id)
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
-            trio.put_all(trio.coordinator)
+            cluster.put_all(cluster.coordinator)
 
     yield repeat
 
 
 @case("protocol", "get through two nodes", BATCH)
 def gets() -> Iterator[Repeat]:
-    trio = _Trio()
+    cluster = _ThreeNodes()
     payloads = [
         get_frame(index, 0, DEFAULT_TABLE_ID, key, b"", 0, DEFAULT)[4:]
         for index, key in enumerate(KEYS)
@@ -271,6 +273,6 @@ def gets() -> Iterator[Repeat]:
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
-            trio.get_all(trio.coordinator, payloads)
+            cluster.get_all(cluster.coordinator, payloads)
 
     yield repeat

@@ -58,13 +58,13 @@ def measure(engine: str, plan: Plan) -> list[dict[str, Any]]:
             "add to one set": lambda _, number: sets["all"].add(f"element {number}"),
             "add to one counter": lambda _, number: counters["all"].add(number),
         }
-        for at in range(plan.rounds):
+        for round_number in range(plan.rounds):
             sets["all"].clear()
             for name, load in loads.items():
                 settle(cluster.pids)
                 before = cpu_seconds(processes)
                 for number in range(plan.requests):
-                    load(f"{at} {number}", number)
+                    load(f"{round_number} {number}", number)
                 used.setdefault(name, []).append(cpu_seconds(processes) - before)
     return [
         {

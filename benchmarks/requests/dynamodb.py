@@ -21,7 +21,7 @@ from rich.console import Console
 
 from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
 from benchmarks.harness.load import LoadFailed
-from benchmarks.harness.other_stores import NotHere, started, wait_until
+from benchmarks.harness.other_stores import NotInstalled, started, wait_until
 from benchmarks.harness.results import append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.node.child_processes import free_ports
@@ -59,14 +59,14 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         targets: dict[str, Cluster] = {}
         for count, name in NODES.items():
-            own = folder / str(count)
-            own.mkdir()
+            cluster_folder = folder / str(count)
+            cluster_folder.mkdir()
             targets[name] = stack.enter_context(
-                kvorum_cluster("memory", None, own, count, "--dynamodb", source)
+                kvorum_cluster("memory", None, cluster_folder, count, "--dynamodb", source)
             )
         try:
             targets[EMULATOR] = stack.enter_context(_emulator(folder))
-        except NotHere as error:
+        except NotInstalled as error:
             console.print(f"not measured: {EMULATOR}: {error}")
         for cluster in targets.values():
             wait_until(partial(create_table, cluster.http_ports[0]), "the table")
@@ -74,8 +74,8 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
             for operation in OPERATIONS:
                 console.log(f"round {number} of {plan.rounds}: {operation}")
                 for name, cluster in targets.items():
-                    taken = _load(plan, cluster, operation)
-                    samples.setdefault((name, operation), []).append(taken)
+                    sample = _load(plan, cluster, operation)
+                    samples.setdefault((name, operation), []).append(sample)
     rows = [_row(samples, *measured) for measured in sorted(samples)]
     show(FIGURE, rows, console)
     append("dynamodb", rows, results)
@@ -87,11 +87,14 @@ def _row(
 ) -> dict[str, Any]:
     """Return the medians, and the median ratios to the emulator's result in the same round."""
     row: dict[str, Any] = {"figure": FIGURE, "store": name, "operation": operation}
-    found = samples[name, operation]
-    beside = samples.get((EMULATOR, operation), ())
+    own_samples = samples[name, operation]
+    emulator_samples = samples.get((EMULATOR, operation), ())
     for metric in METRICS:
-        row[metric] = statistics.median(one[metric] for one in found)
-        ratios = [one[metric] / other[metric] for one, other in zip(found, beside, strict=False)]
+        row[metric] = statistics.median(sample[metric] for sample in own_samples)
+        ratios = [
+            sample[metric] / other[metric]
+            for sample, other in zip(own_samples, emulator_samples, strict=False)
+        ]
         row[f"{metric}, ratio"] = statistics.median(ratios) if ratios else "not measured"
     return row
 
@@ -100,7 +103,7 @@ def _row(
 def _emulator(folder: Path) -> Iterator[Cluster]:
     program = shutil.which(EMULATOR)
     if program is None:
-        raise NotHere(f"{EMULATOR} is not on the PATH (npm install {EMULATOR})")
+        raise NotInstalled(f"{EMULATOR} is not on the PATH (npm install {EMULATOR})")
     (port,) = free_ports(1)
     command = [program, "--host", "127.0.0.1", "--port", port, "--createTableMs", 0]
     with started(None, [command], folder) as pids:
@@ -109,21 +112,21 @@ def _emulator(folder: Path) -> Iterator[Cluster]:
 
 def create_table(port: int) -> bool:
     """Create the benchmark's table. Return True if it exists now, or False after a server error."""
-    status, said = _request(port, "CreateTable", TABLE)
+    status, body = _request(port, "CreateTable", TABLE)
     if status >= 500:
         return False
-    if status >= 400 and b"ResourceInUse" not in said:
-        raise ClusterFailed(said.decode())
+    if status >= 400 and b"ResourceInUse" not in body:
+        raise ClusterFailed(body.decode())
     return True
 
 
-def ask(port: int, operation: str, document: dict[str, Any]) -> dict[str, Any]:
+def call_operation(port: int, operation: str, document: dict[str, Any]) -> dict[str, Any]:
     """Call a DynamoDB operation and return its response. Raise ``ClusterFailed`` on an error."""
-    status, said = _request(port, operation, document)
+    status, body = _request(port, operation, document)
     if status != 200:
-        raise ClusterFailed(said.decode())
-    answer: dict[str, Any] = json.loads(said)
-    return answer
+        raise ClusterFailed(body.decode())
+    response: dict[str, Any] = json.loads(body)
+    return response
 
 
 def _request(port: int, operation: str, document: dict[str, Any]) -> tuple[int, bytes]:
@@ -137,8 +140,8 @@ def _request(port: int, operation: str, document: dict[str, Any]) -> tuple[int, 
     }
     try:
         connection.request("POST", "/", json.dumps(document), headers)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     finally:
         connection.close()
 
@@ -148,7 +151,7 @@ def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
     processes = [psutil.Process(pid) for pid in cluster.pids]
     before = cpu_seconds(processes)
     ports = [str(port) for port in cluster.http_ports]
-    done = subprocess.run(
+    process = subprocess.run(
         [
             "wrk",
             "-t3",
@@ -167,7 +170,7 @@ def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
         check=True,
     )
     used = cpu_seconds(processes) - before
-    result = json.loads(done.stdout.strip().splitlines()[-1])
+    result = json.loads(process.stdout.strip().splitlines()[-1])
     if result["errors"] or not result["operations"]:
         raise LoadFailed(
             f"wrk reported {result['errors']} errors in {result['operations']} requests"

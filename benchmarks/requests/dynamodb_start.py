@@ -69,8 +69,8 @@ print(json.dumps([seconds, cpu]))
 def run(rounds: int, moto_server: str, console: Console, results: Path) -> list[dict[str, Any]]:
     """Measure both servers, print and save the medians and their ratios, and return them."""
     programs = {"kvorum_dynamodb": [KVORUM]}
-    if (found := shutil.which(moto_server)) is not None:
-        programs["moto"] = [MOTO, found]
+    if (moto_path := shutil.which(moto_server)) is not None:
+        programs["moto"] = [MOTO, moto_path]
     else:
         console.print(f"moto is not measured: {moto_server} not found (pip install 'moto[server]')")
     samples: dict[str, list[list[float]]] = {name: [] for name in programs}

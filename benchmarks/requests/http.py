@@ -75,20 +75,22 @@ def _compare(
             step = Step(CONNECTIONS, 1, put_percent, 0.2, plan.seconds)
             samples.setdefault(("native", load), []).append(native.run(step))
             settle(cluster.pids)
-            found = _run_wrk(cluster, core, load, plan, number)
-            samples.setdefault(("http", load), []).append(found)
+            wrk_sample = _run_wrk(cluster, core, load, plan, number)
+            samples.setdefault(("http", load), []).append(wrk_sample)
     rows = []
-    for (api, load), found_ones in samples.items():
+    for (api, load), load_samples in samples.items():
         row: dict[str, Any] = {"nodes": len(cluster.pids), "load": load, "api": api}
-        row["operations"] = sum(sample["operations"] for sample in found_ones)
+        row["operations"] = sum(sample["operations"] for sample in load_samples)
         for metric in ("ops_per_second", "server_cpu_us_per_op", "p50_us", "p99_us"):
-            row[metric] = round(statistics.median(sample[metric] for sample in found_ones), 3)
+            row[metric] = round(statistics.median(sample[metric] for sample in load_samples), 3)
         rows.append(row)
     by_name = {(row["api"], row["load"]): row for row in rows}
     for row in rows:
-        beside = by_name["native", row["load"]]
-        row["ratio"] = round(row["ops_per_second"] / beside["ops_per_second"], 3)
-        row["cpu_ratio"] = round(beside["server_cpu_us_per_op"] / row["server_cpu_us_per_op"], 3)
+        native_row = by_name["native", row["load"]]
+        row["ratio"] = round(row["ops_per_second"] / native_row["ops_per_second"], 3)
+        row["cpu_ratio"] = round(
+            native_row["server_cpu_us_per_op"] / row["server_cpu_us_per_op"], 3
+        )
     return rows
 
 
@@ -96,21 +98,21 @@ def _run_wrk(cluster: Cluster, core: int, load: str, plan: Plan, number: int) ->
     processes = [psutil.Process(pid) for pid in cluster.pids]
     threads = len(cluster.pids)
     connections = CONNECTIONS // threads * threads
-    word = str(plan.keys) if load == "get" else f"r{number}-{time.monotonic_ns()}"
+    argument = str(plan.keys) if load == "get" else f"r{number}-{time.monotonic_ns()}"
     # wrk accepts only whole seconds.
     duration = f"{max(1, round(plan.seconds))}s"
     command = ["wrk", f"-t{threads}", f"-c{connections}", f"-d{duration}", "-s", str(SCRIPT)]
     ports = [str(port) for port in cluster.http_ports]
     before = cpu_seconds(processes)
     with pinned(core):
-        done = subprocess.run(
-            [*command, f"http://127.0.0.1:{ports[0]}", "--", load, word, *ports],
+        process = subprocess.run(
+            [*command, f"http://127.0.0.1:{ports[0]}", "--", load, argument, *ports],
             capture_output=True,
             text=True,
             check=True,
         )
     used = cpu_seconds(processes) - before
-    result: dict[str, Any] = json.loads(done.stdout.strip().splitlines()[-1])
+    result: dict[str, Any] = json.loads(process.stdout.strip().splitlines()[-1])
     if result["errors"] or not result["operations"]:
         raise LoadFailed(
             f"wrk reported {result['errors']} errors in {result['operations']} requests"
@@ -173,25 +175,25 @@ def show(rows: list[dict[str, Any]], console: Console) -> None:
 
 def gate(rows: list[dict[str, Any]], console: Console) -> bool:
     """Print whether each result is within its limit, and return whether all of them are."""
-    holds = True
+    all_passed = True
     for row in rows:
         if row["load"] == "idle":
-            good = row["share"] <= GATE_IDLE_MAX
+            passed = row["share"] <= GATE_IDLE_MAX
             console.print(
                 f"check {row['nodes']} nodes, {IDLE_CONNECTIONS} idle connections: "
                 f"{row['share']:.2%} of a core more, at most {GATE_IDLE_MAX:.0%}: "
-                f"{'passed' if good else 'FAILED'}"
+                f"{'passed' if passed else 'FAILED'}"
             )
         elif row["api"] == "http" and row["nodes"] == SIZES[0]:
-            good = row["ratio"] >= GATE_RATIO_MIN
+            passed = row["ratio"] >= GATE_RATIO_MIN
             console.print(
                 f"check {row['nodes']} nodes, {row['load']}: {row['ratio']:.2f} of the native "
-                f"throughput, at least {GATE_RATIO_MIN}: {'passed' if good else 'FAILED'}"
+                f"throughput, at least {GATE_RATIO_MIN}: {'passed' if passed else 'FAILED'}"
             )
         else:
             continue
-        holds = holds and good
-    return holds
+        all_passed = all_passed and passed
+    return all_passed
 
 
 def run(plan: Plan, console: Console, results: Path | None) -> bool:

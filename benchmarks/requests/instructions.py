@@ -35,7 +35,7 @@ from kvorum.wire.framing import GET_OK, PUT_OK, WELCOME
 from scripts import compiled
 
 FIGURE: Final = "Instructions per request, summed over all nodes"
-ASKED: Final = "System calls and sleeps per request"
+SYSTEM_CALLS: Final = "System calls and sleeps per request"
 PERCENTS: Final = {"puts": 100, "gets": 0}
 CONNECTIONS: Final = 256
 KEYS: Final = 20_000
@@ -84,8 +84,8 @@ def _counted_node(case: str, turns: int, source: Path) -> int:
                     connection.sendall(_frame(case, b"k%d" % number, turn))
                 os.kill(cluster.pids[0], signal.SIGCONT)
                 for connection in connections:
-                    answer = connection.recv(65536)
-                    assert answer[4] in (PUT_OK, GET_OK), answer
+                    response = connection.recv(65536)
+                    assert response[4] in (PUT_OK, GET_OK), response
         return _collected(Path(folder, "a.log").read_text())
 
 
@@ -99,33 +99,34 @@ def measure_system_calls(source: Path, engine: str = "memory") -> list[dict[str,
         load = stack.enter_context(Load(cluster, cores[-1], KEYS, len(VALUE), durability))
         load.fill()
         for case, percent in PERCENTS.items():
-            before = _asked(cluster.pids)
-            done = load.run(Step(CONNECTIONS, 1, percent, 0.0, 1.0))["operations"]
+            before = _kernel_counters(cluster.pids)
+            operations = load.run(Step(CONNECTIONS, 1, percent, 0.0, 1.0))["operations"]
             counts = {
-                name: (now - before[name]) / done for name, now in _asked(cluster.pids).items()
+                name: (now - before[name]) / operations
+                for name, now in _kernel_counters(cluster.pids).items()
             }
-            rows.append({"figure": ASKED, "operation": case, "engine": engine, **counts})
+            rows.append({"figure": SYSTEM_CALLS, "operation": case, "engine": engine, **counts})
     return rows
 
 
-def _asked(pids: list[int]) -> dict[str, int]:
+def _kernel_counters(pids: list[int]) -> dict[str, int]:
     """Return the total reads, writes and sleeps of the processes so far, over all threads."""
     names = {"syscr": "reads", "syscw": "writes", "voluntary_ctxt_switches": "sleeps"}
-    asked = dict.fromkeys(names.values(), 0)
+    totals = dict.fromkeys(names.values(), 0)
     for pid in pids:
         files = [Path(f"/proc/{pid}/io"), *Path(f"/proc/{pid}/task").glob("*/status")]
         for line in "".join(file.read_text() for file in files).splitlines():
             name, _, value = line.partition(":")
             if name in names:
-                asked[names[name]] += int(value)
-    return asked
+                totals[names[name]] += int(value)
+    return totals
 
 
 def _connected(port: int) -> socket.socket:
-    made = socket.create_connection(("127.0.0.1", port))
-    made.sendall(HELLO)
-    assert made.recv(65536)[4] == WELCOME
-    return made
+    connection = socket.create_connection(("127.0.0.1", port))
+    connection.sendall(HELLO)
+    assert connection.recv(65536)[4] == WELCOME
+    return connection
 
 
 def _frame(case: str, key: bytes, turn: int) -> bytes:
@@ -162,14 +163,14 @@ def _counted(case: str, turns: int, source: Path) -> int:
         str(turns),
     ]
     environment = os.environ | {"PYTHONPATH": f"{source}:{ROOT}", "PYTHONHASHSEED": "0"}
-    done = subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
-    return _collected(done.stderr)
+    process = subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
+    return _collected(process.stderr)
 
 
-def _collected(said: str) -> int:
-    found = re.search(r"Collected : (\d+)", said)
-    assert found is not None, said
-    return int(found[1])
+def _collected(output: str) -> int:
+    match = re.search(r"Collected : (\d+)", output)
+    assert match is not None, output
+    return int(match[1])
 
 
 def run(console: Console, results: Path) -> list[dict[str, Any]]:
@@ -185,7 +186,9 @@ def run(console: Console, results: Path) -> list[dict[str, Any]]:
         if (cost := measure_node(case, source))
     ]
     show(FIGURE, rows, console)
-    asked = [row for engine in ("memory", "lmdb") for row in measure_system_calls(source, engine)]
-    show(ASKED, asked, console)
-    append("instructions", rows + asked, results)
-    return rows + asked
+    system_calls = [
+        row for engine in ("memory", "lmdb") for row in measure_system_calls(source, engine)
+    ]
+    show(SYSTEM_CALLS, system_calls, console)
+    append("instructions", rows + system_calls, results)
+    return rows + system_calls

@@ -60,8 +60,8 @@ class Plan(NamedTuple):
             if nodes != LIMIT
         ]
         wanted = [name for name in wanted if all(word in name for word in self.only)]
-        beside = dict.fromkeys((LIMIT, shape, load) for _, shape, load in wanted)
-        return sorted([*beside, *wanted], key=lambda name: (name[1:], name[0] != LIMIT))
+        baselines = dict.fromkeys((LIMIT, shape, load) for _, shape, load in wanted)
+        return sorted([*baselines, *wanted], key=lambda name: (name[1:], name[0] != LIMIT))
 
 
 def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
@@ -92,9 +92,9 @@ def _loaded(
     nodes: str, core: int, load_core: int, folder: Path, keys: int
 ) -> Iterator[tuple[Cluster, Load]]:
     """Run a cluster, write every key, and yield the cluster with its load generator."""
-    own = folder / nodes
-    own.mkdir()
-    started = limit_cluster(core) if nodes == LIMIT else kvorum_cluster(nodes, core, own)
+    cluster_folder = folder / nodes
+    cluster_folder.mkdir()
+    started = limit_cluster(core) if nodes == LIMIT else kvorum_cluster(nodes, core, cluster_folder)
     with (
         started as cluster,
         Load(cluster, load_core, keys, VALUE_BYTES, DURABILITIES[nodes]) as load,
@@ -122,14 +122,14 @@ def cpu_seconds(processes: list[psutil.Process]) -> float:
 def rows_of(samples: dict[tuple[str, str, str], list[dict[str, Any]]]) -> list[dict[str, Any]]:
     """Return a row of medians for each measurement, with its ratio to the matching C baseline."""
     rows: list[dict[str, Any]] = []
-    for (nodes, shape, load), found in samples.items():
-        row: dict[str, Any] = {"nodes": nodes, "shape": shape, "load": load, "rounds": len(found)}
-        row["operations"] = sum(sample["operations"] for sample in found)
+    for (nodes, shape, load), rounds in samples.items():
+        row: dict[str, Any] = {"nodes": nodes, "shape": shape, "load": load, "rounds": len(rounds)}
+        row["operations"] = sum(sample["operations"] for sample in rounds)
         for metric in METRICS:
-            row[metric] = round(statistics.median(sample[metric] for sample in found), 3)
+            row[metric] = round(statistics.median(sample[metric] for sample in rounds), 3)
         ratios = [
-            sample["server_cpu_us_per_op"] / beside["server_cpu_us_per_op"]
-            for sample, beside in zip(found, samples[LIMIT, shape, load], strict=True)
+            sample["server_cpu_us_per_op"] / baseline["server_cpu_us_per_op"]
+            for sample, baseline in zip(rounds, samples[LIMIT, shape, load], strict=True)
         ]
         row["ratio"] = round(statistics.median(ratios), 3)
         row["ratio_lowest"] = round(min(ratios), 3)
@@ -165,14 +165,14 @@ def gate(rows: list[dict[str, Any]], console: Console) -> bool:
     """Print whether the checked ratio is within its limit. Return False only if it exceeds it."""
     for row in rows:
         if (row["nodes"], row["shape"], row["load"]) == GATE:
-            holds = bool(row["ratio"] <= GATE_RATIO_MAX)
-            verdict = "passed" if holds else "FAILED"
+            passed = bool(row["ratio"] <= GATE_RATIO_MAX)
+            verdict = "passed" if passed else "FAILED"
             console.print(
                 f"check {' '.join(GATE)}: {row['ratio']:.2f} times the CPU of the same work in C "
                 f"({row['ratio_lowest']:.2f} to {row['ratio_highest']:.2f} in {row['rounds']} "
                 f"rounds), at most {GATE_RATIO_MAX}: {verdict}"
             )
-            return holds
+            return passed
     return True
 
 

@@ -29,9 +29,9 @@ from benchmarks.harness.clusters import (
     pinned,
 )
 from benchmarks.harness.load import TABLE_DURABILITY, Load, LoadFailed, Step
-from benchmarks.harness.other_stores import STORES, NotHere
+from benchmarks.harness.other_stores import STORES, NotInstalled
 from benchmarks.harness.results import append
-from benchmarks.requests.atomic import create_seats, first_owners
+from benchmarks.requests.atomic import create_atomic_table, first_owners
 from benchmarks.requests.macro import settle
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -81,7 +81,7 @@ class Loaded(NamedTuple):
 
 
 @contextmanager
-def _ours(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
+def _start_native(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
     engine, durability = OURS.get(name, ("", TABLE_DURABILITY))
     core, load_core = cores
     with ExitStack() as stack:
@@ -92,7 +92,7 @@ def _ours(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterat
         )
         table, nodes = DEFAULT_TABLE_ID, b""
         if name == ATOMIC:
-            table, topology = create_seats(cluster)
+            table, topology = create_atomic_table(cluster)
             nodes = first_owners(topology, table, plan.keys)
         if name == ONE_DEAD:
             os.kill(cluster.pids[-1], signal.SIGKILL)
@@ -101,8 +101,8 @@ def _ours(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterat
             Load(cluster, load_core, plan.keys, plan.value_bytes, int(durability), table, nodes)
         )
 
-        def run(what: str, rate: float) -> dict[str, Any]:
-            percent = 100 if what == "put" else 0
+        def run(operation: str, rate: float) -> dict[str, Any]:
+            percent = 100 if operation == "put" else 0
             times = (plan.warm_seconds, plan.seconds, rate)
             return load.run(Step(plan.connections, 1, percent, *times))
 
@@ -110,13 +110,13 @@ def _ours(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterat
 
 
 @contextmanager
-def _theirs(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
+def _start_other(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
     store = STORES[name]
     core, load_core = cores
     with ExitStack() as stack:
         cluster = stack.enter_context(store.start(core, folder))
         frames = (store.hello, store.put(b"v" * plan.value_bytes), store.get)
-        numbers = [",".join(map(str, each)) for each in (cluster.ports, cluster.pids)]
+        numbers = [",".join(map(str, values)) for values in (cluster.ports, cluster.pids)]
         command = [program("peerload"), store.framing, *numbers, str(plan.keys)]
         with pinned(load_core):
             process = subprocess.Popen(
@@ -128,20 +128,22 @@ def _theirs(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iter
         stack.enter_context(process)
         assert process.stdin is not None
         assert process.stdout is not None
-        asked, said = process.stdin, process.stdout
+        stdin, stdout = process.stdin, process.stdout
 
-        def ask(step: str) -> dict[str, Any]:
-            print(step, file=asked, flush=True)
-            answer = said.readline()
-            if not answer:
+        def run_step(step: str) -> dict[str, Any]:
+            print(step, file=stdin, flush=True)
+            output = stdout.readline()
+            if not output:
                 raise LoadFailed(f"the load generator for {name} exited at step {step!r}")
-            result: dict[str, Any] = json.loads(answer)
+            result: dict[str, Any] = json.loads(output)
             return result
 
-        def run(what: str, rate: float) -> dict[str, Any]:
-            return ask(f"{what} {plan.connections} {plan.warm_seconds} {plan.seconds} {rate}")
+        def run(operation: str, rate: float) -> dict[str, Any]:
+            return run_step(
+                f"{operation} {plan.connections} {plan.warm_seconds} {plan.seconds} {rate}"
+            )
 
-        yield Loaded(cluster.pids, run, _filled(cluster, lambda: ask("fill"), plan.keys))
+        yield Loaded(cluster.pids, run, _filled(cluster, lambda: run_step("fill"), plan.keys))
 
 
 def _filled(cluster: Cluster, fill: Callable[[], object], keys: int) -> float:
@@ -157,33 +159,37 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
     """Return a result row for each measured store, and the reason for each skipped store."""
     cores = sorted(os.sched_getaffinity(0))
     missing: dict[str, str] = {}
-    found: dict[str, dict[str, list[dict[str, Any]]]] = {}
+    samples: dict[str, dict[str, list[dict[str, Any]]]] = {}
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         running: dict[str, Loaded] = {}
         for number, name in enumerate(plan.chosen()):
             console.log(f"starting {name}")
-            own = folder / str(number)
-            own.mkdir()
-            start = _theirs if name in STORES else _ours
+            store_folder = folder / str(number)
+            store_folder.mkdir()
+            start = _start_other if name in STORES else _start_native
             try:
-                running[name] = stack.enter_context(start(name, plan, (cores[0], cores[-1]), own))
-            except (NotHere, ClusterFailed) as error:
+                running[name] = stack.enter_context(
+                    start(name, plan, (cores[0], cores[-1]), store_folder)
+                )
+            except (NotInstalled, ClusterFailed) as error:
                 missing[name] = str(error)
         for number in range(1, plan.rounds + 1):
             for name, loaded in running.items():
                 console.log(f"round {number} of {plan.rounds}: {name}")
-                taken = found.setdefault(name, {"put": [], "get": [], "paced": []})
-                for what, (operation, rate) in {
+                store_samples = samples.setdefault(name, {"put": [], "get": [], "paced": []})
+                for load_name, (operation, rate) in {
                     "put": ("put", 0.0),
                     "get": ("get", 0.0),
                     "paced": ("put", plan.rate),
                 }.items():
-                    taken[what].append(loaded.run(operation, rate))
+                    store_samples[load_name].append(loaded.run(operation, rate))
                     settle(loaded.pids)
     if REFERENCE in missing:
         raise ClusterFailed(f"cannot start the reference ({REFERENCE}): {missing[REFERENCE]}")
-    return [_row(name, found[name], found[REFERENCE], running[name]) for name in running], missing
+    return [
+        _row(name, samples[name], samples[REFERENCE], running[name]) for name in running
+    ], missing
 
 
 def _row(
@@ -194,21 +200,26 @@ def _row(
 ) -> dict[str, Any]:
     cost = "server_cpu_us_per_op"
     row: dict[str, Any] = {"store": name, "rounds": len(own["put"])}
-    for what in ("put", "get"):
-        pairs = zip(own[what], reference[what], strict=True)
+    for operation in ("put", "get"):
+        pairs = zip(own[operation], reference[operation], strict=True)
         ratios = [ours[cost] / theirs[cost] for ours, theirs in pairs]
-        row[f"{what}_us"] = statistics.median(each[cost] for each in own[what])
-        row[f"{what}_ratio"] = statistics.median(ratios)
-        row[f"{what}_ratio_lowest"], row[f"{what}_ratio_highest"] = min(ratios), max(ratios)
-        row[f"{what}s_per_second"] = statistics.median(each["ops_per_second"] for each in own[what])
-    for share in ("p50_us", "p99_us", "p999_us"):
-        row[share] = statistics.median(each[share] for each in own["paced"])
+        row[f"{operation}_us"] = statistics.median(sample[cost] for sample in own[operation])
+        row[f"{operation}_ratio"] = statistics.median(ratios)
+        row[f"{operation}_ratio_lowest"], row[f"{operation}_ratio_highest"] = (
+            min(ratios),
+            max(ratios),
+        )
+        row[f"{operation}s_per_second"] = statistics.median(
+            sample["ops_per_second"] for sample in own[operation]
+        )
+    for percentile in ("p50_us", "p99_us", "p999_us"):
+        row[percentile] = statistics.median(sample[percentile] for sample in own["paced"])
     return row | {"bytes_per_key": loaded.bytes_per_key}
 
 
 def table(rows: list[dict[str, Any]], plan: Plan) -> str:
     """Return the rows as a Markdown table for ``README.md``."""
-    heads = (
+    headings = (
         "",
         "put, CPU",
         "range",
@@ -218,7 +229,7 @@ def table(rows: list[dict[str, Any]], plan: Plan) -> str:
         f"p50, p99, p99.9 at {plan.rate:.0f} puts/s",
         "memory per key",
     )
-    lines = [heads, ("---", *("---:" for _ in heads[1:]))]
+    lines = [headings, ("---", *("---:" for _ in headings[1:]))]
     for row in sorted(rows, key=lambda row: float(row["put_ratio"])):
         lines.append(
             (
@@ -228,7 +239,10 @@ def table(rows: list[dict[str, Any]], plan: Plan) -> str:
                 f"{row['puts_per_second']:,.0f}",
                 f"{row['get_ratio']:.2f}",
                 f"{row['gets_per_second']:,.0f}",
-                ", ".join(f"{row[each] / 1000:.1f}" for each in ("p50_us", "p99_us", "p999_us"))
+                ", ".join(
+                    f"{row[percentile] / 1000:.1f}"
+                    for percentile in ("p50_us", "p99_us", "p999_us")
+                )
                 + " ms",
                 f"{row['bytes_per_key']:,.0f} B",
             )
@@ -245,7 +259,7 @@ def run(
     console.print(table(rows, plan), soft_wrap=True, highlight=False)
     if picture is not None:
         picture.write_text(bars({row["store"]: row["put_ratio"] for row in rows}, BARS))
-    for name, why in missing.items():
-        console.print(f"not measured: {name}: {why}")
+    for name, reason in missing.items():
+        console.print(f"not measured: {name}: {reason}")
     append("peers", rows, results)
     return rows

@@ -132,9 +132,9 @@ async def _load(target: Target, load: str, seconds: float) -> float:
 
     before = cpu_seconds(target.processes)
     await asyncio.gather(*(work(client, key) for key, client in enumerate(target.clients)))
-    taken = cpu_seconds(target.processes) - before
+    used = cpu_seconds(target.processes) - before
     await asyncio.to_thread(settle, [process.pid for process in target.processes])
-    return taken / count * 1_000_000
+    return used / count * 1_000_000
 
 
 def _rows(costs: dict[tuple[str, str], list[float]], kinds: list[str]) -> list[dict[str, Any]]:
@@ -142,15 +142,15 @@ def _rows(costs: dict[tuple[str, str], list[float]], kinds: list[str]) -> list[d
     rows = []
     for load in LOADS:
         for kind in kinds:
-            found, plain = costs[load, kind], costs[load, PLAIN]
-            ratios = [one / other for one, other in zip(found, plain, strict=True)]
+            samples, plain = costs[load, kind], costs[load, PLAIN]
+            ratios = [cost / plain_cost for cost, plain_cost in zip(samples, plain, strict=True)]
             rows.append(
                 {
                     "figure": FIGURE,
                     "load": load,
                     "nodes": kind,
-                    "rounds": len(found),
-                    "cpu_us": statistics.median(found),
+                    "rounds": len(samples),
+                    "cpu_us": statistics.median(samples),
                     "ratio": statistics.median(ratios),
                     "lowest": min(ratios),
                     "highest": max(ratios),

@@ -31,19 +31,19 @@ EVERYTHING = (
 
 
 @pytest.fixture
-def _unsettled(monkeypatch: pytest.MonkeyPatch) -> None:
+def _skip_settling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the wait for idle nodes between loads, because these tests do not need accuracy."""
     monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
 
 
 @pytest.mark.parametrize("case", micro.CASES, ids=lambda case: f"{case.component}, {case.name}")
-def test_micro_benchmarks_give_a_figure(case: Case):
+def test_micro_benchmark_case_reports_a_time(case: Case):
     row = micro.measure(case, 0.01)
 
     assert row["ns_per_call"] > 0
 
 
-def test_the_micro_benchmark_keeps_json_lines(tmp_path: Path):
+def test_micro_benchmark_saves_results_with_commit_and_machine(tmp_path: Path):
     micro.run(0.01, ("model", "context"), Console(quiet=True), tmp_path)
 
     rows = [json.loads(line) for line in (tmp_path / "micro.jsonl").read_text().splitlines()]
@@ -52,7 +52,7 @@ def test_the_micro_benchmark_keeps_json_lines(tmp_path: Path):
 
 
 @pytest.mark.parametrize("command", [["macro", "--check"], ["micro"], ["compare", "HEAD", "HEAD"]])
-def test_a_word_that_names_no_measurement_is_refused(command: list[str]):
+def test_only_option_that_matches_nothing_is_rejected(command: list[str]):
     refused = CliRunner().invoke(app, [*command, "--only", "mxi"])
 
     assert refused.exit_code == 2
@@ -60,8 +60,8 @@ def test_a_word_that_names_no_measurement_is_refused(command: list[str]):
 
 
 @pytest.mark.parametrize("shape", ["1x1", "64x1", "256x1", "16x16"])
-def test_the_limit_answers_every_put_and_get_as_promised(shape: str):
-    """The load generator itself checks every value that it reads, and that there are no siblings."""
+def test_c_baseline_serves_puts_and_gets_correctly(shape: str):
+    """The load generator checks every value that it reads, and that there are no siblings."""
     core = min(os.sched_getaffinity(0))
     connections, depth = map(int, shape.split("x"))
     with limit_cluster(core) as cluster, Load(cluster, core, KEYS, 100, 255) as load:
@@ -76,8 +76,8 @@ def test_the_limit_answers_every_put_and_get_as_promised(shape: str):
     assert mixed["server_cpu_us_per_op"] > 0
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_the_macro_benchmark_measures_kvorum_beside_the_limit(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_macro_benchmark_measures_every_engine_shape_and_load(tmp_path: Path):
     plan = macro.Plan(seconds=0.15, warm_seconds=0.02, rounds=1, keys=KEYS)
 
     macro.run(plan, Console(quiet=True), tmp_path)
@@ -89,14 +89,16 @@ def test_the_macro_benchmark_measures_kvorum_beside_the_limit(tmp_path: Path):
     assert all(row["ratio"] > 0 for row in rows)
 
 
-def test_two_commits_are_measured_in_turn(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+def test_compare_reports_the_cost_ratio_of_two_commits(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+):
     """The working tree stands in for both commits, so the test does not need git history."""
 
     @contextmanager
-    def here(commit: str, checkout: Path) -> Iterator[Path]:
+    def working_tree(commit: str, checkout: Path) -> Iterator[Path]:
         yield ROOT
 
-    monkeypatch.setattr(compare, "_checked_out", here)
+    monkeypatch.setattr(compare, "_checked_out", working_tree)
     monkeypatch.setattr(compare, "_git", lambda arguments, commit: commit)
     only = ("memory", "256x1", "mix")
     comparison = compare.Comparison("old", "new", rounds=1, seconds=0.3, keys=KEYS, only=only)
@@ -109,13 +111,15 @@ def test_two_commits_are_measured_in_turn(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert row["new_to_old"] == pytest.approx(row["new_us_per_op"] / row["old_us_per_op"], abs=0.01)
 
 
-def test_a_commit_that_is_not_there_is_named(capsys: pytest.CaptureFixture[str], tmp_path: Path):
+def test_compare_names_an_unknown_commit_in_its_error(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+):
     assert compare.main(compare.Comparison("no-such-commit", "HEAD"), False, tmp_path) == 1
     assert "no-such-commit" in capsys.readouterr().err
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_idle_nodes_are_measured_too(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_idle_benchmark_reports_cpu_time_and_traffic(tmp_path: Path):
     plan = idle.Plan(counts=(3,), keys=KEYS, warm_seconds=1.0, seconds=2.0)
 
     idle.run(plan, Console(quiet=True), tmp_path)
@@ -126,8 +130,8 @@ def test_idle_nodes_are_measured_too(tmp_path: Path):
     assert all(row["bytes"] > 0 for row in rows)
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_backups_are_made_and_removed_on_a_shifted_clock(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_backups_benchmark_removes_expired_backups(tmp_path: Path):
     plan = backups.Plan(hours=6, kept_hours=3, keys=100)
     (row,) = backups.run(plan, Console(quiet=True), tmp_path)
 
@@ -135,7 +139,7 @@ def test_backups_are_made_and_removed_on_a_shifted_clock(tmp_path: Path):
     assert 0 < row["times_data_and_changes"] < 2
 
 
-def test_a_small_table_is_measured_alone_and_beside_others(tmp_path: Path):
+def test_beside_benchmark_measures_each_operation_on_a_small_table(tmp_path: Path):
     beside.run(beside.Plan(records=50, others=KEYS, rounds=1), Console(quiet=True), tmp_path)
 
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
@@ -143,8 +147,8 @@ def test_a_small_table_is_measured_alone_and_beside_others(tmp_path: Path):
     assert all(row["ratio"] > 0 for row in rows)
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_adds_are_measured_beside_puts(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_merges_benchmark_reports_cpu_time_for_each_request_kind(tmp_path: Path):
     plan = crdts.Plan(engines=("memory",), requests=100, rounds=1)
 
     rows = crdts.run(plan, Console(quiet=True), tmp_path)
@@ -153,14 +157,14 @@ def test_adds_are_measured_beside_puts(tmp_path: Path):
     assert all(row["cpu_ms"] > 0 for row in rows)
 
 
-def test_tests_are_measured_that_have_a_cluster_each(tmp_path: Path):
+def test_testing_benchmark_reports_cpu_time(tmp_path: Path):
     (row,) = testing.run(2, 1, Console(quiet=True), tmp_path)
 
     assert row["cpu_seconds"] > 0
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_growth_is_drawn_as_curves(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_growth_benchmark_draws_its_curves(tmp_path: Path):
     amounts = {"keys": (1_000,), growth.SORT_KEYS: (1,)}
     plan = growth.Plan(amounts, "memory", seconds=0.05, rounds=1, is_compiled=False)
 
@@ -172,23 +176,23 @@ def test_growth_is_drawn_as_curves(tmp_path: Path):
 
 
 @requires("wrk")
-def test_http_is_measured_beside_the_native_protocol(tmp_path: Path):
+def test_http_benchmark_measures_both_protocols(tmp_path: Path):
     http.run(
         http.Plan(seconds=1.0, rounds=1, keys=KEYS, idle_seconds=0.5), Console(quiet=True), tmp_path
     )
 
     rows = [json.loads(line) for line in (tmp_path / "http.jsonl").read_text().splitlines()]
     measured = [(row["nodes"], row["load"], row["api"]) for row in rows]
-    of_each = [("get", "native"), ("get", "http"), ("put", "native"), ("put", "http")]
-    of_each.append(("idle", "http"))
-    assert measured == [(nodes, *each) for nodes in (3, 1) for each in of_each]
+    per_cluster = [("get", "native"), ("get", "http"), ("put", "native"), ("put", "http")]
+    per_cluster.append(("idle", "http"))
+    assert measured == [(nodes, *measurement) for nodes in (3, 1) for measurement in per_cluster]
     assert all(row["operations"] > 0 for row in rows if row["load"] != "idle")
     assert all(row["share"] < 0.2 for row in rows if row["load"] == "idle")
 
 
 @requires("wrk")
-@pytest.mark.usefixtures("_unsettled")
-def test_the_api_of_dynamodb_is_measured(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_dynamodb_benchmark_measures_one_and_three_nodes(tmp_path: Path):
     rows = dynamodb.run(dynamodb.Plan(1, 1, KEYS), Console(quiet=True), tmp_path)
 
     stores = [(row["store"], row["operation"]) for row in rows if "kvorum" in row["store"]]
@@ -196,7 +200,7 @@ def test_the_api_of_dynamodb_is_measured(tmp_path: Path):
     assert all(row["a second"] > 0 for row in rows)
 
 
-def test_a_node_that_lost_its_disk_is_filled_by_the_others(tmp_path: Path):
+def test_fill_benchmark_restores_a_node_with_an_empty_disk(tmp_path: Path):
     rows = refill.run(refill.Plan(records=500, rounds=1), Console(quiet=True), tmp_path)
 
     (row,) = rows
@@ -205,8 +209,8 @@ def test_a_node_that_lost_its_disk_is_filled_by_the_others(tmp_path: Path):
     assert row["cpu_us"] > 0
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_a_file_is_imported_beside_the_load_generator(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_import_benchmark_reports_rates_and_cpu_time(tmp_path: Path):
     plan = importing.Plan(records=500, rounds=1, seconds=0.1, keys=2048)
     (row,) = importing.run(plan, Console(quiet=True), tmp_path)
 
@@ -214,29 +218,29 @@ def test_a_file_is_imported_beside_the_load_generator(tmp_path: Path):
     assert row["command_cpu_us"] > 0 < row["nodes_cpu_us"]
 
 
-def test_a_cluster_is_looked_after_while_clients_work(tmp_path: Path):
+def test_upkeep_benchmark_has_no_failed_requests_during_backup_and_join(tmp_path: Path):
     plan = upkeep.Plan(records=300, quiet_seconds=0.5, clients=1, partitions=32)
 
-    joined, *noticed = upkeep.run(plan, Console(quiet=True), tmp_path)
+    joined, *latency_rows = upkeep.run(plan, Console(quiet=True), tmp_path)
 
     assert joined["joined"]
     assert 240 < joined["taken"] < 360  # three quarters of 400 keys, depending on their hashes
-    assert all(each["operations"] > 0 for each in noticed)
-    failures = {each["when"]: each["failures"] for each in noticed}
+    assert all(row["operations"] > 0 for row in latency_rows)
+    failures = {row["when"]: row["failures"] for row in latency_rows}
     # Requests in flight on the killed node may fail.
     del failures["disk replacement"]
     assert not any(failures.values())
 
 
-def test_the_python_client_is_measured(tmp_path: Path):
+def test_clients_benchmark_reports_cpu_time_per_request(tmp_path: Path):
     rows = clients.run(clients.Plan(1, 20), Console(quiet=True), tmp_path)
 
     assert [row["request"] for row in rows[:2]] == ["put", "get"]
     assert all(row["kvorum"] > 0 for row in rows)
 
 
-@pytest.mark.usefixtures("_unsettled")
-def test_an_atomic_table_is_measured_beside_an_ordinary_one(tmp_path: Path):
+@pytest.mark.usefixtures("_skip_settling")
+def test_atomic_benchmark_measures_atomic_and_default_tables(tmp_path: Path):
     rows = atomic.run(atomic.Plan(1, 0.2, KEYS), Console(quiet=True), tmp_path)
 
     assert [row["load"] for row in rows] == ["put", "get"]

@@ -10,16 +10,18 @@ from kvorum.cli.main import run
 from kvorum.cli.tools.bench_engine import MEASURES
 
 
-def test_every_measure_has_a_figure_and_a_panel(
+def test_bench_engine_reports_and_plots_every_metric(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     plot = tmp_path / "plot.svg"
     options = ["--records", "1000", "--value-bytes", "100", "--seconds", "0.01", "--json"]
     options += ["--data", str(tmp_path), "--plot", str(plot)]
     assert run(["bench-engine", "lmdb,sqlite", *options]) == 0
-    found = json.loads(capsys.readouterr().out)["engines"]
+    engines = json.loads(capsys.readouterr().out)["engines"]
     for name in ("lmdb", "sqlite"):
-        assert all(found[name][measure] > 0 for measure in MEASURES)
-    texts = {each.text for each in ElementTree.parse(plot).iter() if each.tag.endswith("text")}
+        assert all(engines[name][measure] > 0 for measure in MEASURES)
+    texts = {
+        element.text for element in ElementTree.parse(plot).iter() if element.tag.endswith("text")
+    }
     assert {title for title, _ in MEASURES.values()} <= texts
     assert list(tmp_path.iterdir()) == [plot]

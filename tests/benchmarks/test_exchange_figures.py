@@ -9,13 +9,13 @@ from rich.console import Console
 from benchmarks.maintenance.anti_entropy import DIFFERS, EQUAL, SECOND, Cluster, Plan, Shape, run
 
 
-def test_the_exchange_benchmark_gives_figures_within_reason(tmp_path: Path):
+def test_anti_entropy_traffic_of_equal_replicas_is_independent_of_data_size(tmp_path: Path):
     shapes = (Shape(3, 8, 20), Shape(3, 64, 600), Shape(3, 8, 20, tables=9), Shape(5, 8, 20))
 
     rows = run(Plan(shapes, differences=1), Console(quiet=True), tmp_path)
 
-    kept = [json.loads(line) for line in (tmp_path / "exchange.jsonl").read_text().splitlines()]
-    assert [row["figure"] for row in kept] == [row["figure"] for row in rows]
+    saved = [json.loads(line) for line in (tmp_path / "exchange.jsonl").read_text().splitlines()]
+    assert [row["figure"] for row in saved] == [row["figure"] for row in rows]
     equal = [row for row in rows if row["figure"] == EQUAL]
     assert [row["messages"] for row in equal] == [1] * len(shapes), "one digest per pair and round"
     assert [row["bytes_ratio"] for row in equal] == pytest.approx([1] * len(shapes), abs=0.1)
@@ -27,7 +27,7 @@ def test_the_exchange_benchmark_gives_figures_within_reason(tmp_path: Path):
             assert 0 < row["seconds"] < 30
 
 
-def test_an_empty_node_may_take_twenty_thousand_records_a_second() -> None:
+def test_empty_node_catches_up_at_over_20_000_records_per_second() -> None:
     """On virtual time, the rate is limited only by the background work budget of an idle node."""
     records = 8_000
     cluster = Cluster(Shape(3, 64, records), interval_ms=30_000)

@@ -1,4 +1,4 @@
-"""Run the failure detection benchmark on small clusters, and check that its results are plausible."""
+"""Run the failure detection benchmark on small clusters, and check its results."""
 
 import json
 from pathlib import Path
@@ -11,13 +11,13 @@ SUSPECTED_MAX = 5.0  # seconds
 KNOWN_MAX = 15.0
 
 
-def test_the_gossip_benchmark_gives_figures_within_reason(tmp_path: Path):
+def test_gossip_detects_crashes_in_time_and_has_no_false_alarms_without_loss(tmp_path: Path):
     plan = Plan(counts=(10, 40), losses_percent=(0, 20), node_hours=0.1, crashes=2, rumours=2)
 
     rows = run(plan, Console(quiet=True), tmp_path)
 
-    kept = [json.loads(line) for line in (tmp_path / "gossip.jsonl").read_text().splitlines()]
-    assert [row["figure"] for row in kept] == [row["figure"] for row in rows]
+    saved = [json.loads(line) for line in (tmp_path / "gossip.jsonl").read_text().splitlines()]
+    assert [row["figure"] for row in saved] == [row["figure"] for row in rows]
     quiet = [row for row in rows if row["figure"] == "quiet"]
     lossless = [row for row in quiet if row["loss_percent"] == 0]
     assert [row["false_suspicions_per_node_hour"] for row in lossless] == [0, 0]

@@ -13,7 +13,7 @@ def samples(*costs: float) -> list[dict[str, Any]]:
     return [dict.fromkeys(METRICS, cost) | {"operations": 10} for cost in costs]
 
 
-def test_a_ratio_is_that_of_two_measurements_in_one_round() -> None:
+def test_ratio_compares_measurements_from_the_same_round() -> None:
     """The machine runs at half speed in the last two rounds, which must not distort the ratio."""
     limit, measured = rows_of(
         {
@@ -27,8 +27,8 @@ def test_a_ratio_is_that_of_two_measurements_in_one_round() -> None:
     assert measured["operations"] == 30
 
 
-def test_the_gate_is_the_median_and_says_how_far_the_rounds_were_apart() -> None:
-    for cost, holds in ((GATE_RATIO_MAX, True), (GATE_RATIO_MAX + 0.01, False)):
+def test_check_uses_the_median_ratio_and_prints_the_range() -> None:
+    for cost, passes in ((GATE_RATIO_MAX, True), (GATE_RATIO_MAX + 0.01, False)):
         rows = rows_of(
             {
                 ("limit", SHAPE, LOAD): samples(1, 1, 1),
@@ -37,6 +37,6 @@ def test_the_gate_is_the_median_and_says_how_far_the_rounds_were_apart() -> None
         )
         console = Console(width=200)
         with console.capture() as printed:
-            assert gate(rows, console) is holds
+            assert gate(rows, console) is passes
         assert "(3.00 to 9.00 in 3 rounds)" in printed.get()
-        assert ("passed" if holds else "FAILED") in printed.get()
+        assert ("passed" if passes else "FAILED") in printed.get()

@@ -17,8 +17,8 @@ SETTINGS, DATA = bytes(3) + b"\4\0" + bytes(4), b"\0\0\5\0\0\0\0\0\1" + bytes(5)
 TRAILERS = b"\0\0\1\1\5\0\0\0\1\x88"
 
 
-def load(store: Store, answers: bytes) -> subprocess.CompletedProcess[str]:
-    """Run a store's put load against a fake server that sends the same response to every request."""
+def load(store: Store, response_bytes: bytes) -> subprocess.CompletedProcess[str]:
+    """Run a store's put load against a fake server that always sends the same response."""
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:
@@ -28,13 +28,13 @@ def load(store: Store, answers: bytes) -> subprocess.CompletedProcess[str]:
                     connection.recv(4096)
                     connection.sendall(SETTINGS if store.framing == "http2" else CQL_RESULT)
                 while connection.recv(4096):
-                    connection.sendall(answers)
+                    connection.sendall(response_bytes)
 
         thread = Thread(target=serve, daemon=True)
         thread.start()
         numbers = [str(server.getsockname()[1]), "", "10"]
-        frames = [each.hex() or "-" for each in (store.hello, store.put(b"value"), store.get)]
-        done = subprocess.run(
+        frames = [frame.hex() or "-" for frame in (store.hello, store.put(b"value"), store.get)]
+        process = subprocess.run(
             [program("peerload"), store.framing, *numbers, *frames],
             input="put 1 0 0.05 0\n",
             capture_output=True,
@@ -43,29 +43,29 @@ def load(store: Store, answers: bytes) -> subprocess.CompletedProcess[str]:
             check=False,
         )
         thread.join(10)
-    return done
+    return process
 
 
 @pytest.mark.parametrize(
-    ("name", "answer"),
+    ("name", "response"),
     [(REDIS, b"+OK\r\n:2\r\n"), (ETCD, DATA + TRAILERS), (CASSANDRA, CQL_RESULT)],
 )
-def test_an_answer_lets_the_next_request_go(name: str, answer: bytes):
-    taken = json.loads(load(STORES[name], answer).stdout)
+def test_peerload_sends_the_next_request_after_a_response(name: str, response: bytes):
+    result = json.loads(load(STORES[name], response).stdout)
 
-    assert taken["operations"] > 1
+    assert result["operations"] > 1
 
 
 @pytest.mark.parametrize(
-    ("name", "answer", "said"),
+    ("name", "response", "message"),
     [
         (REDIS, b"-READONLY\r\n:0\r\n", "READONLY"),
         (ETCD, TRAILERS, "answered"),  # trailers without a data frame
         (CASSANDRA, CQL_ERROR, "full"),
     ],
 )
-def test_an_error_ends_the_load(name: str, answer: bytes, said: str):
-    done = load(STORES[name], answer)
+def test_peerload_exits_on_an_error_response(name: str, response: bytes, message: str):
+    process = load(STORES[name], response)
 
-    assert done.returncode == 1
-    assert said in done.stderr
+    assert process.returncode == 1
+    assert message in process.stderr

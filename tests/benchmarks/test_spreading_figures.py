@@ -7,12 +7,12 @@ from rich.console import Console
 from benchmarks.spreading import KNOWN, Plan, run
 
 
-def test_the_spreading_benchmark_gives_figures_within_reason(tmp_path: Path):
+def test_topology_change_reaches_all_members_as_a_small_delta(tmp_path: Path):
     rows = run(Plan(members=30, partitions=256, epochs=2), Console(quiet=True), tmp_path)
 
-    planned, told, gossip = rows
+    planned, direct, gossip = rows
     assert planned["change_bytes"] < planned["document_bytes"] / 5
-    assert [told["figure"], gossip["figure"]] == [KNOWN, KNOWN]
-    assert 0 < told["known_to_all_p50_seconds"] < gossip["known_to_all_p50_seconds"] < 15
-    for row in (told, gossip):
+    assert [direct["figure"], gossip["figure"]] == [KNOWN, KNOWN]
+    assert 0 < direct["known_to_all_p50_seconds"] < gossip["known_to_all_p50_seconds"] < 15
+    for row in (direct, gossip):
         assert 0 < row["bytes_per_node"] < planned["document_bytes"] / 5

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
 from kvorum.evaluate.report import SEED, Section, percent
-from kvorum.evaluate.workload import Crowd, Tally, Visitor
+from kvorum.evaluate.workload import SimulatedCluster, SimulatedUser, WorkloadStats
 
 NODES: Final = 3
 CLIENTS: Final = 4
@@ -27,30 +27,32 @@ def count_versions(
     seed: int, pause: float, seconds: float, robots: int = ROBOTS, carts: int = 1
 ) -> Mapping[int, int]:
     """Return the number of gets by how many versions they returned. The robots share ``carts``."""
-    crowd, tally = Crowd(NODES, seed), Tally()
-    clients = [crowd.client() for _ in range(CLIENTS)]
+    cluster, stats = SimulatedCluster(NODES, seed), WorkloadStats()
+    clients = [cluster.client() for _ in range(CLIENTS)]
     for number in range(PEOPLE):
-        Visitor(crowd, clients[number % CLIENTS], tally, [f"person {number}"], PERSON_PAUSE)
+        SimulatedUser(cluster, clients[number % CLIENTS], stats, [f"person {number}"], PERSON_PAUSE)
     for number in range(robots):
-        Visitor(crowd, clients[number % CLIENTS], tally, [f"robots {number % carts}"], pause)
-    crowd.run(seconds)
-    return tally.versions
+        SimulatedUser(
+            cluster, clients[number % CLIENTS], stats, [f"robots {number % carts}"], pause
+        )
+    cluster.run(seconds)
+    return stats.versions
 
 
 def evaluate_versions(seed: int, effort: float) -> Section:
-    found = [
+    counts_by_pause = [
         count_versions(seed, pause, seconds * effort)
         for pause, seconds in zip(ROBOT_PAUSES, SECONDS, strict=True)
     ]
-    apart = count_versions(seed, ROBOT_PAUSES[0], SECONDS[0] * effort, carts=ROBOTS)
-    shown = (found[0], found[-1], apart)
+    separate_carts = count_versions(seed, ROBOT_PAUSES[0], SECONDS[0] * effort, carts=ROBOTS)
+    shown = (counts_by_pause[0], counts_by_pause[-1], separate_carts)
     rows = [
         (
             f"{WORDS[count] if count < len(WORDS) else count} version{'s' if count > 1 else ''}",
             *(percent(counts.get(count, 0), sum(counts.values())) for counts in shown),
             PAPER.get(count, ""),
         )
-        for count in range(1, max(4, *found[0]) + 1)
+        for count in range(1, max(4, *counts_by_pause[0]) + 1)
     ]
     return Section(
         "6.3",
@@ -60,7 +62,7 @@ def evaluate_versions(seed: int, effort: float) -> Section:
         f"{ROBOTS} robots change one shared cart. The table shows the share of gets that return "
         "each number of versions. The paper also found that robots cause most divergent versions.",
         rows,
-        _picture(found),
+        _picture(counts_by_pause),
         (
             "",
             f"Robots every {1000 * ROBOT_PAUSES[0]:.0f} ms",
@@ -71,10 +73,10 @@ def evaluate_versions(seed: int, effort: float) -> Section:
     )
 
 
-def _picture(found: Sequence[Mapping[int, int]]) -> str:
+def _picture(counts_by_pause: Sequence[Mapping[int, int]]) -> str:
     points = [
         (1000 * pause, 100 - 100 * counts.get(1, 0) / max(1, sum(counts.values())))
-        for pause, counts in zip(ROBOT_PAUSES, found, strict=True)
+        for pause, counts in zip(ROBOT_PAUSES, counts_by_pause, strict=True)
     ]
     panel = Panel("", {"gets that see several versions": points})
     x_axis = log_axis("Mean pause of a robot, in ms", [pause for pause, _ in points])

@@ -29,7 +29,7 @@ def run_experiments(
     effort: float = 1.0,
     nodes: int = USUAL_MOST,
     regions: int = 1,
-    tell: Callable[[str], None] = lambda _: None,
+    on_progress: Callable[[str], None] = lambda _: None,
 ) -> Iterator[Section]:
     """Run the named experiments, and yield each result as soon as it is ready.
 
@@ -37,14 +37,19 @@ def run_experiments(
     cluster has ``nodes`` nodes in each of ``regions`` regions, and ``on_progress`` receives
     progress messages.
     """
-    wanted = [each for name, found in MEASURED.items() if name in names for each in found]
-    if wanted:
+    measured = [
+        experiment
+        for name, experiments in MEASURED.items()
+        if name in names
+        for experiment in experiments
+    ]
+    if measured:
         with running(LocalCluster, NODES, "lmdb") as cluster:
-            for measure in wanted:
+            for measure in measured:
                 yield measure(cluster.addresses, effort)
-    for name, found in SIMULATED.items():
+    for name, experiments in SIMULATED.items():
         if name in names:
-            for simulate in found:
+            for simulate in experiments:
                 yield simulate(seed, effort)
     if GROWTH in names:
-        yield from evaluate_growth(seed, effort, nodes, regions, tell)
+        yield from evaluate_growth(seed, effort, nodes, regions, on_progress)

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvorum.evaluate.workload import Crowd
+from kvorum.evaluate.workload import SimulatedCluster
 from kvorum.model.cluster.member_status import State
 from kvorum.simulator.faults.membership_changes import let_go, let_in
 from kvorum.simulator.plans.plan import SECOND
@@ -17,7 +17,7 @@ from kvorum.simulator.simulation import World
 SETTLING: Final = 12.0  # seconds for a new cluster to agree on its first topology
 IDLE_SECONDS: Final = 3.0
 STEP: Final = SECOND // 50  # polling interval
-PATIENCE: Final = 60 * SECOND
+TIMEOUT: Final = 60 * SECOND
 
 
 class Idle(NamedTuple):
@@ -28,7 +28,7 @@ class Idle(NamedTuple):
     connections: float  # outgoing and incoming
 
 
-class News(NamedTuple):
+class PropagationTimes(NamedTuple):
     """The time in seconds until the last member learns of a failure, a join and a leave."""
 
     death: float
@@ -36,31 +36,31 @@ class News(NamedTuple):
     leave: float
 
 
-def measure_idle(crowd: Crowd) -> Idle:
+def measure_idle(cluster: SimulatedCluster) -> Idle:
     """Measure a cluster that has just started and has not served any clients."""
-    network = crowd.world.network
-    crowd.run(SETTLING)
+    network = cluster.world.network
+    cluster.run(SETTLING)
     cpu, sent = time.process_time(), network.sent_bytes
-    crowd.run(IDLE_SECONDS)
+    cluster.run(IDLE_SECONDS)
     cpu, sent = time.process_time() - cpu, network.sent_bytes - sent
-    nodes = len(crowd.world.machines)
-    each = nodes * IDLE_SECONDS
-    return Idle(cpu / each, sent / each, 2 * len(network.connections) / nodes)
+    nodes = len(cluster.world.machines)
+    node_seconds = nodes * IDLE_SECONDS
+    return Idle(cpu / node_seconds, sent / node_seconds, 2 * len(network.connections) / nodes)
 
 
-def measure_news(crowd: Crowd) -> News:
+def measure_propagation(cluster: SimulatedCluster) -> PropagationTimes:
     """Crash and restart one member, then add and remove another, and time each change."""
-    world = crowd.world
+    world = cluster.world
     dead = world.machines[len(world.machines) // 2 + 1]
     dead.lose_power()
-    death = _until(crowd, lambda: _all_believe(crowd, dead.member))
+    death = _until(cluster, lambda: _all_believe(cluster, dead.member))
     dead.start()
-    crowd.run(1)
+    cluster.run(1)
     newcomer = let_in(world)
-    join = _until_named(crowd, newcomer, True)
-    _until(crowd, lambda: _has_share(world, newcomer))
-    (machine,) = [each for each in world.machines.values() if each.name == newcomer]
-    return News(death, join, _until_named(crowd, let_go(world, machine), False))
+    join = _until_named(cluster, newcomer, True)
+    _until(cluster, lambda: _has_share(world, newcomer))
+    (machine,) = [candidate for candidate in world.machines.values() if candidate.name == newcomer]
+    return PropagationTimes(death, join, _until_named(cluster, let_go(world, machine), False))
 
 
 def _has_share(world: World, name: str) -> bool:
@@ -72,28 +72,28 @@ def _has_share(world: World, name: str) -> bool:
     return is_still and any(member.id in entry.owners for entry in topology.partitions)
 
 
-def _all_believe(crowd: Crowd, dead: int) -> bool:
-    for process in crowd.world.running:
+def _all_believe(cluster: SimulatedCluster, dead: int) -> bool:
+    for process in cluster.world.running:
         belief = process.node.members.of(dead)
         if belief is None or belief.state < State.DEAD:
             return False
     return True
 
 
-def _until_named(crowd: Crowd, name: str, is_named: bool) -> float:
+def _until_named(cluster: SimulatedCluster, name: str, is_named: bool) -> float:
     """Return the seconds until every node's topology contains the member, or until none does."""
 
     def all_know() -> bool:
-        topologies = [each.node.ring.topology for each in crowd.world.running]
-        return all((each.named(name) is not None) == is_named for each in topologies)
+        topologies = [process.node.ring.topology for process in cluster.world.running]
+        return all((topology.named(name) is not None) == is_named for topology in topologies)
 
-    return _until(crowd, all_know)
+    return _until(cluster, all_know)
 
 
-def _until(crowd: Crowd, is_done: Callable[[], bool]) -> float:
-    schedule = crowd.world.schedule
+def _until(cluster: SimulatedCluster, is_done: Callable[[], bool]) -> float:
+    schedule = cluster.world.schedule
     began = schedule.now
     while not is_done():
-        assert schedule.now < began + PATIENCE, "a membership change did not reach all nodes"
+        assert schedule.now < began + TIMEOUT, "a membership change did not reach all nodes"
         schedule.run_until(schedule.now + STEP)
     return (schedule.now - began) / SECOND

@@ -27,7 +27,7 @@ LEAST_SECONDS: Final = 0.2
 
 def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
     """Run a load against the nodes. Half of the requests are reads, unless ``options`` differ."""
-    given: dict[str, Any] = {"read_share": 0.5, "durability": None, **options}
+    settings: dict[str, Any] = {"read_share": 0.5, "durability": None, **options}
     load = Load(
         addresses=addresses,
         table=DEFAULT_TABLE,
@@ -38,7 +38,7 @@ def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
         pipeline=PIPELINE,
         processes=1,
         seconds=max(seconds, LEAST_SECONDS),
-        **given,
+        **settings,
     )
     (measured,) = run_load(load)
     return measured
@@ -87,7 +87,7 @@ def evaluate_day(addresses: list[str], effort: float) -> Section:
 
 
 def evaluate_buffer(addresses: list[str], effort: float) -> Section:
-    found = {
+    latencies = {
         name: measure(
             addresses, SECONDS * effort, read_share=0.0, durability=name, levels=(CALM,)
         ).puts
@@ -95,9 +95,9 @@ def evaluate_buffer(addresses: list[str], effort: float) -> Section:
     }
     rows = [
         (f"99.9th percentile of writes, durability {name}", milliseconds(puts.percentile(99.9)), "")
-        for name, puts in found.items()
+        for name, puts in latencies.items()
     ]
-    gain = found["all"].percentile(99.9) / max(1, found["none"].percentile(99.9))
+    gain = latencies["all"].percentile(99.9) / max(1, latencies["none"].percentile(99.9))
     rows.append(("improvement factor from buffering", f"{gain:.1f}", "5, at the peak"))
     return Section(
         "6.1",
@@ -111,16 +111,19 @@ def evaluate_buffer(addresses: list[str], effort: float) -> Section:
 
 
 def evaluate_coordination(addresses: list[str], effort: float) -> Section:
-    found = [
+    measurements = [
         measure(addresses, SECONDS * effort, levels=(CALM,), through_one=through_one)
         for through_one in (True, False)
     ]
     (through_any, by_clients) = [
         [
-            *(milliseconds(each.percentile(99.9)) for each in (measured.gets, measured.puts)),
-            *(milliseconds(each.mean) for each in (measured.gets, measured.puts)),
+            *(
+                milliseconds(histogram.percentile(99.9))
+                for histogram in (measured.gets, measured.puts)
+            ),
+            *(milliseconds(histogram.mean) for histogram in (measured.gets, measured.puts)),
         ]
-        for measured in found
+        for measured in measurements
     ]
     return Section(
         "6.4",

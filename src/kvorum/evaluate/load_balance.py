@@ -33,21 +33,21 @@ def count_unbalanced(random: Random, load: float, windows: int) -> float:
     placed = rebalance(members, partitioning_strategies.N, [Placed(())] * PARTITIONS)
     owners = [placed[random.randrange(PARTITIONS)].owners for _ in range(KEYS)]
     weights = list(accumulate((rank + 1) ** -EXPONENT for rank in range(KEYS)))
-    off = 0
+    unbalanced = 0
     for _ in range(windows):
         loads = [0] * NODES
         for _ in range(round(PEAK * load)):
             key = bisect(weights, random.random() * weights[-1], hi=KEYS - 1)
             loads[random.choice(owners[key]) - 1] += 1
         mean = sum(loads) / NODES
-        off += sum(abs(each - mean) > TOLERANCE * mean for each in loads)
-    return off / windows / NODES
+        unbalanced += sum(abs(node_load - mean) > TOLERANCE * mean for node_load in loads)
+    return unbalanced / windows / NODES
 
 
 def evaluate_load_balance(seed: int, effort: float) -> Section:
     windows = max(1, round(WINDOWS * effort))
-    off = [count_unbalanced(Random(seed), load, windows) for load in LOADS]
-    points = [(100 * load, 100 * share) for load, share in zip(LOADS, off, strict=True)]
+    unbalanced = [count_unbalanced(Random(seed), load, windows) for load in LOADS]
+    points = [(100 * load, 100 * share) for load, share in zip(LOADS, unbalanced, strict=True)]
     panel = Panel("", {"kvorum": points}, {"paper, low load": 20, "paper, high load": 10})
     x_axis = Axis("Load, in % of the peak", [0, 25, 50, 75, 100])
     return Section(
@@ -57,10 +57,10 @@ def evaluate_load_balance(seed: int, effort: float) -> Section:
         f"{NODES} nodes, with key popularity following Zipf's law (exponent {EXPONENT}). A node "
         "is out of balance when its load deviates from the mean by more than 15 %.",
         [
-            ("nodes out of balance at an eighth of the peak", percent(off[0]), "up to 20 %"),
-            ("nodes out of balance at the peak", percent(off[-1]), "about 10 %"),
+            ("nodes out of balance at an eighth of the peak", percent(unbalanced[0]), "up to 20 %"),
+            ("nodes out of balance at the peak", percent(unbalanced[-1]), "about 10 %"),
         ],
-        draw([panel], x_axis, low_axis("Nodes out of balance, in %", [20, 100 * max(off)])),
+        draw([panel], x_axis, low_axis("Nodes out of balance, in %", [20, 100 * max(unbalanced)])),
     )
 
 
@@ -68,7 +68,7 @@ def evaluate_strategies(seed: int, effort: float) -> Section:
     plan = partitioning_strategies.Plan((10, 30, 100), (4, 16, 64), max(1, round(5 * effort)), seed)
     rows = partitioning_strategies.measure(plan)
     largest = [row for row in rows if row["members"] == NODES][-1]
-    places = ("", "the worst", "the best", "")
+    paper_ranks = ("", "the worst", "the best", "")
     return Section(
         "6.2",
         "Partitioning strategies",
@@ -77,8 +77,8 @@ def evaluate_strategies(seed: int, effort: float) -> Section:
         "partitions, like the third strategy, but a planner chooses the owners of each partition. "
         "The first two strategies get the same tokens here, so their results are nearly equal.",
         [
-            (f"efficiency with {NODES} nodes, {way}", f"{largest[way]:.2f}", place)
-            for way, place in zip(partitioning_strategies.WAYS, places, strict=True)
+            (f"efficiency with {NODES} nodes, {strategy}", f"{largest[strategy]:.2f}", rank)
+            for strategy, rank in zip(partitioning_strategies.WAYS, paper_ranks, strict=True)
         ],
         partitioning_strategies.picture(rows),
     )

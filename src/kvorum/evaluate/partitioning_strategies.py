@@ -48,15 +48,15 @@ class Plan(NamedTuple):
     seed: int = 1
 
 
-def followers(ring: Sequence[int], at: int) -> Iterator[int]:
+def followers(ring: Sequence[int], position: int) -> Iterator[int]:
     """Yield the first ``N`` distinct members on the ring, starting at ``position``."""
-    found: dict[int, None] = {}
-    while len(found) < N:
-        member = ring[at % len(ring)]
-        if member not in found:
-            found[member] = None
+    seen: dict[int, None] = {}
+    while len(seen) < N:
+        member = ring[position % len(ring)]
+        if member not in seen:
+            seen[member] = None
             yield member
-        at += 1
+        position += 1
 
 
 def efficiency(loads: Sequence[float]) -> float:
@@ -65,17 +65,24 @@ def efficiency(loads: Sequence[float]) -> float:
 
 def by_tokens(members: int, tokens: int, equal: bool, random: Random) -> float:
     """Return the efficiency of the first strategy, or of the second if ``equal`` is true."""
-    drawn = sorted((random.random(), member) for member in range(members) for _ in range(tokens))
-    places, ring = [place for place, _ in drawn], [member for _, member in drawn]
+    sorted_tokens = sorted(
+        (random.random(), member) for member in range(members) for _ in range(tokens)
+    )
+    positions, ring = (
+        [position for position, _ in sorted_tokens],
+        [member for _, member in sorted_tokens],
+    )
     loads = [0.0] * members
     if equal:
         partitions = FINER * len(ring)
-        owned = [(bisect_left(places, end / partitions), 1.0) for end in range(1, partitions + 1)]
+        owned = [
+            (bisect_left(positions, end / partitions), 1.0) for end in range(1, partitions + 1)
+        ]
     else:
-        before = [places[-1] - 1, *places]
-        owned = [(at, end - begin) for at, (begin, end) in enumerate(pairwise(before))]
-    for at, size in owned:
-        for member in followers(ring, at):
+        before = [positions[-1] - 1, *positions]
+        owned = [(index, end - begin) for index, (begin, end) in enumerate(pairwise(before))]
+    for index, size in owned:
+        for member in followers(ring, index):
             loads[member] += size
     return efficiency(loads)
 
@@ -85,17 +92,17 @@ def by_shares(members: int, partitions: int, random: Random) -> float:
     ring = [number % members for number in range(partitions)]
     random.shuffle(ring)
     loads = [0.0] * members
-    for at in range(partitions):
-        for member in followers(ring, at):
+    for index in range(partitions):
+        for member in followers(ring, index):
             loads[member] += 1
     return efficiency(loads)
 
 
 def by_plan(members: int, partitions: int) -> float:
     """Return the efficiency of kvorum's placement."""
-    some = [Member(number + 1, f"m{number}", "", number) for number in range(members)]
+    member_list = [Member(number + 1, f"m{number}", "", number) for number in range(members)]
     loads = [0.0] * members
-    for placed in rebalance(some, N, [Placed(())] * partitions):
+    for placed in rebalance(member_list, N, [Placed(())] * partitions):
         for owner in placed.owners:
             loads[owner - 1] += 1
     return efficiency(loads)
@@ -110,7 +117,7 @@ def measure(plan: Plan) -> list[dict[str, Any]]:
         for pieces in plan.pieces:
             # for the third strategy and kvorum
             partitions = 1 << (members * pieces - 1).bit_length()
-            even = (
+            efficiencies = (
                 mean([by_tokens(members, pieces, False, Random(draw)) for draw in draws]),
                 mean([by_tokens(members, pieces, True, Random(draw)) for draw in draws]),
                 mean([by_shares(members, partitions, Random(draw)) for draw in draws]),
@@ -122,7 +129,7 @@ def measure(plan: Plan) -> list[dict[str, Any]]:
                     "members": members,
                     "tokens": members * pieces,
                     "partitions": partitions,
-                    **dict(zip(WAYS, even, strict=True)),
+                    **dict(zip(WAYS, efficiencies, strict=True)),
                 }
             )
     return rows
@@ -137,8 +144,10 @@ def picture(rows: Sequence[dict[str, Any]]) -> str:
         Panel(
             f"{members} members",
             {
-                way: [(row[unit] * size, row[way]) for row in rows if row["members"] == members]
-                for way, (unit, size) in zip(WAYS, SIZES, strict=True)
+                strategy: [
+                    (row[unit] * size, row[strategy]) for row in rows if row["members"] == members
+                ]
+                for strategy, (unit, size) in zip(WAYS, SIZES, strict=True)
             },
         )
         for members in dict.fromkeys(row["members"] for row in rows)

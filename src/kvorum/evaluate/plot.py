@@ -53,17 +53,19 @@ def share_axis(label: str) -> Axis:
 
 def low_axis(label: str, values: Iterable[float]) -> Axis:
     """Return a linear axis from 0 to a round number that is at least the largest value."""
-    most = max(values)
-    step = 10.0 ** floor(log10(most or 1))
-    step = next(each for each in (step / 5, step / 2, step, 2 * step) if 6 * each >= most)
-    count = ceil(most / step) or 1
-    return Axis(label, [step * at for at in range(count + 1)])
+    largest = max(values)
+    step = 10.0 ** floor(log10(largest or 1))
+    step = next(
+        candidate for candidate in (step / 5, step / 2, step, 2 * step) if 6 * candidate >= largest
+    )
+    count = ceil(largest / step) or 1
+    return Axis(label, [step * index for index in range(count + 1)])
 
 
 def log_axis(label: str, values: Iterable[float]) -> Axis:
     """Return a logarithmic axis between the powers of ten that enclose all values."""
-    found = list(values)
-    low, high = floor(log10(min(found))), ceil(log10(max(found)))
+    numbers = list(values)
+    low, high = floor(log10(min(numbers))), ceil(log10(max(numbers)))
     return Axis(label, [10.0**power for power in range(low, max(high, low + 1) + 1)], True)
 
 
@@ -83,9 +85,9 @@ def draw(panels: Sequence[Panel], x_axis: Axis, y_axis: Axis) -> str:
         _text(width / 2, height - 8, x_axis.label),
         _text(-TOP - HEIGHT / 2, 14, y_axis.label, more=' transform="rotate(-90)"'),
     ]
-    for at, name in enumerate(panels[0].lines):
-        x = LEFT + at * (width - LEFT) / len(panels[0].lines)
-        parts.append(f'<path d="M{x:.1f} 14h20" stroke="{COLOURS[at]}" stroke-width="3"/>')
+    for index, name in enumerate(panels[0].lines):
+        x = LEFT + index * (width - LEFT) / len(panels[0].lines)
+        parts.append(f'<path d="M{x:.1f} 14h20" stroke="{COLOURS[index]}" stroke-width="3"/>')
         parts.append(_text(x + 26, 18, name, "start"))
     for number, panel in enumerate(panels):
         left = LEFT + number * (panel_width + GAP)
@@ -105,12 +107,12 @@ def _panel(
     for tick in x_axis.ticks:
         parts.append(_text(left + width * x_axis.place(tick), TOP + HEIGHT + 16, x_axis.text(tick)))
     for colour, line in zip(COLOURS, panel.lines.values(), strict=False):
-        places = [
+        points = [
             (left + width * x_axis.place(x), TOP + HEIGHT * (1 - y_axis.place(y))) for x, y in line
         ]
-        path = "L".join(f"{x:.1f} {y:.1f}" for x, y in places)
+        path = "L".join(f"{x:.1f} {y:.1f}" for x, y in points)
         parts.append(f'<path d="M{path}" fill="none" stroke="{colour}" stroke-width="2"/>')
-        parts += [f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="{colour}"/>' for x, y in places]
+        parts += [f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="{colour}"/>' for x, y in points]
     for name, value in panel.marks.items():
         y = TOP + HEIGHT * (1 - y_axis.place(value))
         parts.append(f'<path d="M{left} {y:.1f}h{width}" stroke="#333" stroke-dasharray="5 4"/>')

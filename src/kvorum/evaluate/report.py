@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final, NamedTuple
 
+# The values of "origin" in the output of ``kvorum evaluate --json``, so programs may compare them.
 MACHINE: Final = "measured on this machine"
 SEED: Final = "equal everywhere, by the seed"
-BESIDE: Final = ("", "kvorum", "Dynamo paper")
+DEFAULT_COLUMNS: Final = ("", "kvorum", "Dynamo paper")
 
 
 class Section(NamedTuple):
@@ -18,7 +19,7 @@ class Section(NamedTuple):
     text: str
     rows: Sequence[Sequence[str]]
     picture: str = ""  # as SVG
-    columns: Sequence[str] = BESIDE
+    columns: Sequence[str] = DEFAULT_COLUMNS
 
 
 def percent(part: float, whole: float = 1.0) -> str:

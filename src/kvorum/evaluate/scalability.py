@@ -17,11 +17,11 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvorum.evaluate.divergent_versions import ROBOT_PAUSES, ROBOTS
-from kvorum.evaluate.idle_cost import Idle, News, measure_idle, measure_news
+from kvorum.evaluate.idle_cost import Idle, PropagationTimes, measure_idle, measure_propagation
 from kvorum.evaluate.partitioning_strategies import efficiency
 from kvorum.evaluate.plot import Axis, Panel, draw, low_axis
 from kvorum.evaluate.report import MACHINE, SEED, Section, milliseconds, percent
-from kvorum.evaluate.workload import SEA, Crowd, Tally, Visitor
+from kvorum.evaluate.workload import REGION_DELAY_US, SimulatedCluster, SimulatedUser, WorkloadStats
 from kvorum.operating_system import resident_memory_bytes, usable_cores
 from kvorum.simulator.runtime.client_io import SimulatedShell
 from kvorum.simulator.worker_pool import share_out
@@ -30,30 +30,30 @@ COUNTS: Final = (3, 10, 30, 100, 300, 1000)
 USUAL_MOST: Final = 100
 MOST: Final = 2000
 MESSAGE_COST: Final = 50  # microseconds that a node needs to handle one message
-VISITORS_EACH: Final = 2  # per node
+USERS_PER_NODE: Final = 2
 PAUSE: Final = 1.0  # mean pause of a user, in seconds
-KEYS_EACH: Final = 2  # per user
+KEYS_PER_USER: Final = 2
 WARM_SECONDS: Final = 10.0  # time for clients and nodes to connect
 SECONDS: Final = 20.0  # minimum duration of each of the two user workloads
 # The minimum product of duration and cluster size, so that small clusters run long enough.
 NODE_SECONDS: Final = 1000.0
 ROBOT_SECONDS: Final = 0.5
-AT_ONCE: Final = 2  # cluster sizes that run in parallel
+PARALLEL_SIZES: Final = 2  # cluster sizes that run in parallel
 # The approximate cost of simulating one node of a large cluster, for the warning in ``expense``.
-SECONDS_EACH: Final = 0.7
-MEGABYTES_EACH: Final = 11
+CPU_SECONDS_PER_NODE: Final = 0.7
+MEGABYTES_PER_NODE: Final = 11
 
 
 class Size(NamedTuple):
     """The results for one cluster size."""
 
     nodes: int
-    by_owners: Tally
-    by_one_node: Tally
-    robots: Tally
+    by_owners: WorkloadStats
+    by_one_node: WorkloadStats
+    robots: WorkloadStats
     efficiency: float  # placement efficiency: mean load divided by the highest load
     idle: Idle
-    news: News
+    propagation: PropagationTimes
     request_cpu: float  # CPU seconds per request sent to an owner, including background work
     memory: float  # bytes per node
 
@@ -67,7 +67,7 @@ def expense(most: int) -> str:
     """Return a warning about the time and memory that ``most`` nodes need, or "" for few nodes."""
     if most <= USUAL_MOST:
         return ""
-    minutes, gigabytes = SECONDS_EACH * most / 60, MEGABYTES_EACH * most / 1000
+    minutes, gigabytes = CPU_SECONDS_PER_NODE * most / 60, MEGABYTES_PER_NODE * most / 1000
     return (
         f"{most} nodes take about {minutes:.0f} minutes of CPU time and {gigabytes:.0f} GB of RAM"
     )
@@ -77,23 +77,25 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
     """Measure one cluster: while idle, under each workload, and during membership changes."""
     # Each collection would traverse the objects of all nodes.
     gc.disable()
-    used = resident_memory_bytes()
-    crowd = Crowd(nodes, seed, MESSAGE_COST, regions)
-    used = resident_memory_bytes() - used
-    ring = crowd.world.ring
-    loads = Counter(owner for each in range(ring.partitions) for owner in ring.owners(each))
-    idle = measure_idle(crowd)
-    clients = [crowd.client() for _ in range(nodes)]
-    robots, by_owners, by_one_node = Tally(), Tally(), Tally()
+    memory_bytes = resident_memory_bytes()
+    cluster = SimulatedCluster(nodes, seed, MESSAGE_COST, regions)
+    memory_bytes = resident_memory_bytes() - memory_bytes
+    ring = cluster.world.ring
+    loads = Counter(
+        owner for partition in range(ring.partitions) for owner in ring.owners(partition)
+    )
+    idle = measure_idle(cluster)
+    clients = [cluster.client() for _ in range(nodes)]
+    robots, by_owners, by_one_node = WorkloadStats(), WorkloadStats(), WorkloadStats()
     for number in range(nodes // ROBOTS * ROBOTS):
-        Visitor(crowd, clients[number], robots, [f"{number // ROBOTS}"], ROBOT_PAUSES[0])
-    _count_visits(crowd, robots, 0, max(ROBOT_SECONDS, NODE_SECONDS / nodes / 40) * effort)
+        SimulatedUser(cluster, clients[number], robots, [f"{number // ROBOTS}"], ROBOT_PAUSES[0])
+    _measure_workload(cluster, robots, 0, max(ROBOT_SECONDS, NODE_SECONDS / nodes / 40) * effort)
     seconds = max(SECONDS, NODE_SECONDS / nodes) * effort
-    _add_visitors(crowd, by_owners, clients)
-    cpu = _count_visits(crowd, by_owners, WARM_SECONDS * effort, seconds)
-    _add_visitors(crowd, by_one_node, [crowd.client(node) for node in range(1, nodes + 1)])
-    _count_visits(crowd, by_one_node, WARM_SECONDS * effort, seconds)
-    crowd.go()
+    _add_users(cluster, by_owners, clients)
+    cpu = _measure_workload(cluster, by_owners, WARM_SECONDS * effort, seconds)
+    _add_users(cluster, by_one_node, [cluster.client(node) for node in range(1, nodes + 1)])
+    _measure_workload(cluster, by_one_node, WARM_SECONDS * effort, seconds)
+    cluster.close_clients()
     return Size(
         nodes,
         by_owners,
@@ -101,41 +103,45 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
         robots,
         efficiency(list(loads.values())),
         idle,
-        measure_news(crowd),
+        measure_propagation(cluster),
         cpu,
-        used / nodes,
+        memory_bytes / nodes,
     )
 
 
-def _add_visitors(crowd: Crowd, tally: Tally, clients: Sequence[SimulatedShell]) -> None:
+def _add_users(
+    cluster: SimulatedCluster, stats: WorkloadStats, clients: Sequence[SimulatedShell]
+) -> None:
     """Start simulated users on the given clients, each with its own keys."""
-    for place, client in enumerate(clients):
-        for number in range(VISITORS_EACH):
-            keys = [f"{place} {number} {key}" for key in range(KEYS_EACH)]
-            Visitor(crowd, client, tally, keys, PAUSE)
+    for client_index, client in enumerate(clients):
+        for number in range(USERS_PER_NODE):
+            keys = [f"{client_index} {number} {key}" for key in range(KEYS_PER_USER)]
+            SimulatedUser(cluster, client, stats, keys, PAUSE)
 
 
-def _count_visits(crowd: Crowd, tally: Tally, warm: float, seconds: float) -> float:
-    """Warm up for ``warm`` seconds, measure for ``seconds``, and return the CPU time per request."""
-    crowd.run(warm)
-    tally.gets.clear()
-    tally.puts.clear()
+def _measure_workload(
+    cluster: SimulatedCluster, stats: WorkloadStats, warm: float, seconds: float
+) -> float:
+    """Run a warm-up and a measured period, and return the CPU time per request in the latter."""
+    cluster.run(warm)
+    stats.gets.clear()
+    stats.puts.clear()
     began = time.process_time()
-    crowd.run(seconds)
-    tally.is_closed = True
-    return (time.process_time() - began) / max(1, tally.gets.total() + tally.puts.total())
+    cluster.run(seconds)
+    stats.is_closed = True
+    return (time.process_time() - began) / max(1, stats.gets.total() + stats.puts.total())
 
 
 def measure_sizes(
-    most: int, regions: int, seed: int, effort: float, tell: Callable[[str], None]
+    most: int, regions: int, seed: int, effort: float, on_progress: Callable[[str], None]
 ) -> Iterable[Size]:
     """Start the cluster sizes from the largest down, and yield their results."""
     counts = [nodes * regions for nodes in reversed(sizes_up_to(most))]
     measure = partial(measure_size, seed=seed, effort=effort, regions=regions)
-    processes = min(AT_ONCE, usable_cores())
+    processes = min(PARALLEL_SIZES, usable_cores())
     with closing(share_out(measure, counts, processes, "{} nodes", fresh=True)) as sizes:
         for size in sizes:
-            tell(f"finished the cluster of {size.nodes} nodes")
+            on_progress(f"finished the cluster of {size.nodes} nodes")
             yield size
 
 
@@ -144,7 +150,7 @@ def evaluate_growth(
     effort: float,
     most: int = USUAL_MOST,
     regions: int = 1,
-    tell: Callable[[str], None] = lambda _: None,
+    on_progress: Callable[[str], None] = lambda _: None,
 ) -> list[Section]:
     """Return the report sections on latency and cost. After Ctrl-C, they cover the finished sizes.
 
@@ -152,11 +158,11 @@ def evaluate_growth(
     """
     sizes: list[Size] = []
     try:
-        for size in measure_sizes(most, regions, seed, effort, tell):
+        for size in measure_sizes(most, regions, seed, effort, on_progress):
             # Append one by one, so that an interrupt keeps the finished sizes.
             sizes.append(size)
     except KeyboardInterrupt:
-        tell("interrupted")
+        on_progress("interrupted")
     sizes.sort(key=lambda size: size.nodes)
     if not sizes:
         return []
@@ -174,7 +180,7 @@ def _latencies_of(sizes: Sequence[Size], title: str) -> Section:
         "The paper reports on one cluster size. These clusters are simulated, with the same load "
         f"per node. A node needs {MESSAGE_COST} µs to handle a message, the network adds 0.1 to "
         "0.3 ms, a disk sync takes 0.25 to 0.75 ms, and another region is "
-        f"{SEA // 1000} ms away. Each latency cell shows reads first and writes second.",
+        f"{REGION_DELAY_US // 1000} ms away. Each latency cell shows reads, then writes.",
         [_row(size) for size in sizes],
         _picture(sizes),
         (
@@ -200,18 +206,18 @@ def _row(size: Size) -> Sequence[str]:
     )
 
 
-def _latencies(tally: Tally) -> tuple[str, str]:
-    both = (tally.gets, tally.puts)
+def _latencies(stats: WorkloadStats) -> tuple[str, str]:
+    histograms = (stats.gets, stats.puts)
     return (
-        ", ".join(f"{each.mean / 1000:.1f}" for each in both) + " ms",
-        ", ".join(f"{each.percentile(99) / 1000:.1f}" for each in both) + " ms",
+        ", ".join(f"{histogram.mean / 1000:.1f}" for histogram in histograms) + " ms",
+        ", ".join(f"{histogram.percentile(99) / 1000:.1f}" for histogram in histograms) + " ms",
     )
 
 
 def _picture(sizes: Sequence[Size]) -> str:
-    def line(way: str, kind: str) -> list[tuple[float, float]]:
-        tallies = [(size.nodes, getattr(getattr(size, way), kind)) for size in sizes]
-        return [(nodes, histogram.percentile(99) / 1000) for nodes, histogram in tallies]
+    def line(workload: str, kind: str) -> list[tuple[float, float]]:
+        histograms = [(size.nodes, getattr(getattr(size, workload), kind)) for size in sizes]
+        return [(nodes, histogram.percentile(99) / 1000) for nodes, histogram in histograms]
 
     lines = {
         "reads, by owners": line("by_owners", "gets"),
@@ -219,10 +225,10 @@ def _picture(sizes: Sequence[Size]) -> str:
         "writes, by owners": line("by_owners", "puts"),
         "writes, any node": line("by_one_node", "puts"),
     }
-    return _drawn(lines, "99th percentile, in ms")
+    return _chart(lines, "99th percentile, in ms")
 
 
-def _drawn(lines: dict[str, list[tuple[float, float]]], label: str) -> str:
+def _chart(lines: dict[str, list[tuple[float, float]]], label: str) -> str:
     """Return an SVG chart of the given lines over the cluster size."""
     nodes = [nodes for nodes, _ in next(iter(lines.values()))]
     if len(nodes) == 1:
@@ -251,9 +257,9 @@ def _costs_of(sizes: Sequence[Size], title: str) -> Section:
                 milliseconds(size.request_cpu * 1e6),
                 f"{size.memory / 1e6:.1f} MB",
                 f"{size.idle.connections:.0f}",
-                f"{size.news.death:.1f} s",
-                f"{size.news.join:.2f} s",
-                f"{size.news.leave:.1f} s",
+                f"{size.propagation.death:.1f} s",
+                f"{size.propagation.join:.2f} s",
+                f"{size.propagation.leave:.1f} s",
             )
             for size in sizes
         ],
@@ -282,6 +288,6 @@ def _cost_picture(sizes: Sequence[Size]) -> str:
     lines = {
         "write, 99th percentile": line(lambda size: size.by_owners.puts.percentile(99)),
         "traffic of an idle node": line(lambda size: size.idle.sent_bytes),
-        "time to detect a failure": line(lambda size: size.news.death),
+        "time to detect a failure": line(lambda size: size.propagation.death),
     }
-    return _drawn(lines, f"Relative to {first.nodes} nodes")
+    return _chart(lines, f"Relative to {first.nodes} nodes")

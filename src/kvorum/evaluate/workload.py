@@ -21,14 +21,14 @@ from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 
 VALUE: Final = b"x" * 100
-MEETING: Final = SECOND // 2  # time for the nodes to connect
-PARTITIONS_EACH: Final = 4
+CONNECT_TIME: Final = SECOND // 2  # time for the nodes to connect
+PARTITIONS_PER_NODE: Final = 4
 CLIENT_TIMEOUT: Final = 10 * SECOND
-GIVEN: Final = 3  # initial addresses per client, which discovers the other nodes
-SEA: Final = 40_000  # extra one-way delay between regions, in microseconds
+INITIAL_ADDRESSES: Final = 3  # initial addresses per client, which discovers the other nodes
+REGION_DELAY_US: Final = 40_000  # extra one-way delay between regions, in microseconds
 
 
-class Tally:
+class WorkloadStats:
     """The latencies and version counts that a group of simulated users has observed."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class Tally:
         self.is_closed = False  # once set, the users stop and nothing more is counted
 
 
-class Crowd:
+class SimulatedCluster:
     """A simulated cluster and its clients."""
 
     def __init__(self, nodes: int, seed: int, message_cost: int = 0, regions: int = 1) -> None:
@@ -53,18 +53,18 @@ class Crowd:
             seed=seed,
             members=nodes,
             n=3,
-            partitions=1 << (PARTITIONS_EACH * nodes // regions - 1).bit_length(),
+            partitions=1 << (PARTITIONS_PER_NODE * nodes // regions - 1).bit_length(),
             tables=(TablePlan(DEFAULT_TABLE, 2, 2, Durability.ONE),),
             delay=100,
             jitter=200,
             regions=names,
-            distances=tuple([Distance(*two, SEA) for two in combinations(names, 2)]),
+            distances=tuple([Distance(*pair, REGION_DELAY_US) for pair in combinations(names, 2)]),
             disk_delay=500,
             message_cost=message_cost,
         )
         self.world = World(plan, Trace(), is_judged=False)
         self.world.start()
-        self.world.schedule.run_until(MEETING)
+        self.world.schedule.run_until(CONNECT_TIME)
         self.random = self.world.schedule.random_for("crowd")
         # Client host numbers start high enough to leave room for members that join later.
         self._next_host = max(FIRST_CLIENT, 2 * nodes)
@@ -74,17 +74,17 @@ class Crowd:
         """Return a new client. If ``member`` is given, it uses only that node, from its region."""
         world = self.world
         region_of, members = world.plan.region_of, world.ring.topology.members
-        given = [one for one in members if one.id == member]
-        while given and region_of(self._next_host) != given[0].region:
+        known_nodes = [node for node in members if node.id == member]
+        while known_nodes and region_of(self._next_host) != known_nodes[0].region:
             self._next_host += 1
-        if not given:
-            near = [one for one in members if one.region == region_of(self._next_host)]
-            first = self._next_host % max(1, len(near) - GIVEN + 1)
-            given = near[first : first + GIVEN]
+        if not known_nodes:
+            local_nodes = [node for node in members if node.region == region_of(self._next_host)]
+            first = self._next_host % max(1, len(local_nodes) - INITIAL_ADDRESSES + 1)
+            known_nodes = local_nodes[first : first + INITIAL_ADDRESSES]
         shell = SimulatedShell(
             world,
             self._next_host,
-            [Address(one.host, one.port) for one in given],
+            [Address(node.host, node.port) for node in known_nodes],
             self.random.randbytes(8),
             CLIENT_TIMEOUT,
         )
@@ -94,7 +94,7 @@ class Crowd:
         self._clients.append(shell)
         return shell
 
-    def go(self) -> None:
+    def close_clients(self) -> None:
         """Close all clients. Their users must have stopped."""
         for client in self._clients:
             client.call_session(lambda session: session.close())
@@ -106,64 +106,64 @@ class Crowd:
         schedule.run_until(schedule.now + round(seconds * SECOND))
 
 
-class Visitor:
+class SimulatedUser:
     """A simulated user who repeatedly reads a key, writes it back, and pauses for a random time."""
 
-    __slots__ = ("_at", "_client", "_crowd", "_keys", "_pause", "_request", "_tally")
+    __slots__ = ("_client", "_cluster", "_keys", "_pause", "_request", "_sent_at", "_stats")
 
     def __init__(
         self,
-        crowd: Crowd,
+        cluster: SimulatedCluster,
         client: SimulatedShell,
-        tally: Tally,
+        stats: WorkloadStats,
         keys: Sequence[str],
         pause_seconds: float,
     ) -> None:
         """Start the user. Keys are chosen from ``keys``; pauses are exponentially distributed."""
-        self._crowd = crowd
+        self._cluster = cluster
         self._client = client
-        self._tally = tally
+        self._stats = stats
         self._keys = keys
         self._pause = pause_seconds * SECOND
         self._request: Get | Put | None = None
-        self._at = 0
-        self._rest()
+        self._sent_at = 0
+        self._pause_then_read()
 
-    def _rest(self) -> None:
-        pause = int(self._crowd.random.expovariate(1) * self._pause)
-        self._crowd.world.schedule.after(pause, self._read)
+    def _pause_then_read(self) -> None:
+        pause = int(self._cluster.random.expovariate(1) * self._pause)
+        self._cluster.world.schedule.after(pause, self._read)
 
     def _read(self) -> None:
-        if self._tally.is_closed:
+        if self._stats.is_closed:
             return
-        key = self._crowd.random.choice(self._keys)
+        key = self._cluster.random.choice(self._keys)
         self._submit(make_get(DEFAULT_TABLE, key, b"", None, None))
 
     def _submit(self, request: Get | Put) -> None:
         self._request = request
-        self._at = self._crowd.world.schedule.now
+        self._sent_at = self._cluster.world.schedule.now
         # Defer the callback, because the session calls ``on_done`` while it is still handling the
         # response.
-        request.on_done = partial(self._crowd.world.schedule.after, 0, self._go_on)
+        request.on_done = partial(self._cluster.world.schedule.after, 0, self._on_response)
         self._client.call_session(lambda session: session.submit(request))
 
-    def _go_on(self) -> None:
+    def _on_response(self) -> None:
         """Record the result. After a get, write the key back. After a put, pause."""
-        request, tally = self._request, self._tally
-        if tally.is_closed:
+        request, stats = self._request, self._stats
+        if stats.is_closed:
             return
         assert request is not None
-        took = self._crowd.world.schedule.now - self._at
+        latency = self._cluster.world.schedule.now - self._sent_at
         if isinstance(request, Put):
             # No faults are injected, so an error raised here is a bug in kvorum.
             request.outcome()
-            tally.puts[took] += 1
-            self._rest()
+            stats.puts[latency] += 1
+            self._pause_then_read()
             return
-        found = request.outcome()
-        tally.gets[took] += 1
+        result = request.outcome()
+        stats.gets[latency] += 1
         # The first get of a key finds no record, and is not counted.
-        if found.known:
-            tally.versions[len(found.values)] += 1
+        if result.known:
+            stats.versions[len(result.values)] += 1
         key = request.partition_key
-        self._submit(make_put(DEFAULT_TABLE, key, VALUE, found.context if found.known else None))
+        self._submit(make_put(DEFAULT_TABLE, key, VALUE, result.context if result.known else None))
