@@ -1,6 +1,6 @@
-"""Write the pages of the reference that are made from the code: commands, settings, metrics.
+"""Generate the reference pages for commands, settings and metrics from the source code.
 
-``python -m scripts.reference`` writes them; a test sees to it that they are fresh.
+``python -m scripts.reference`` writes the pages. A test checks that they are up to date.
 """
 
 from pathlib import Path
@@ -15,16 +15,16 @@ from kvorum.cli.framework.registry import NAMES, Command
 from kvorum.counters import MEANINGS
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"
-MADE: Final = "<!-- Made by scripts/reference.py; do not edit. -->\n"
-# The head of the page says which commands take these.
-EVERYWHERE: Final = (
+GENERATED_NOTICE: Final = "<!-- Made by scripts/reference.py; do not edit. -->\n"
+# Options that the page's introduction describes once, instead of listing them for each command.
+COMMON_OPTIONS: Final = (
     ["--json"], ["--nodes", "-N"], ["--table", "-t"], ["--sort-key"], ["--hex-key"], ["--timeout"],
 )  # fmt: skip
 
-# Whose options only their help lists: they measure or test kvorum itself.
+# Commands that measure or test kvorum itself. Their options are listed only in their help.
 TOOLS: Final = ("simulate", "evaluate", "bench", "bench-engine")
 
-# What a person would type, where the heading does not say it.
+# Examples for the commands whose usage is not obvious from their heading.
 EXAMPLES: Final = {
     "kvorum up": "kvorum up --nodes 5 --engine rocksdb",
     "kvorum init": "kvorum init topology.json --node a=10.0.0.1:7401 --node b=10.0.0.2:7401",
@@ -46,7 +46,7 @@ EXAMPLES: Final = {
     "kvorum migrate-engine": "kvorum migrate-engine data/a --to rocksdb",
 }
 
-# What people type every day comes first; commands that are not named here come last.
+# The order of commands on the page, with the most common first. Unlisted commands come last.
 ORDER: Final = (
     "up", "get", "put", "touch", "delete", "add", "keys", "range", "table", "import", "export",
     "backup", "restore", "status", "explain", "trace", "init", "serve", "leave", "remove", "plan",
@@ -100,50 +100,55 @@ bound the node refuses requests at once. Defaults stand in brackets.
 
 
 def pages() -> dict[str, str]:
-    """The text of every page, by file name."""
+    """Return the text of every generated page, by file name."""
     return {"cli.md": cli_page(), "settings.md": settings_page(), "metrics.md": metrics_page()}
 
 
 def cli_page() -> str:
-    """Return every command with its options; what these mean is in the help.
+    """Return the command reference.
 
-    Of a help text the first paragraph is here, which says what the command does.
+    Each command is shown with the first paragraph of its help and the names of its options. The
+    options are explained only in the help.
     """
-    parts = [MADE, CLI_HEAD]
-    for name, found in sorted(NAMES.items(), key=_place):
-        if not isinstance(found, Command):
+    parts = [GENERATED_NOTICE, CLI_HEAD]
+    for name, registered in sorted(NAMES.items(), key=_sort_position):
+        if not isinstance(registered, Command):
             continue
-        path, command = f"kvorum {name}", found.load()
+        path, command = f"kvorum {name}", registered.load()
         parameters = parameters_of(command)
-        arguments = [argument_text(one) for one in parameters if not one.options]
+        arguments = [argument_text(parameter) for parameter in parameters if not parameter.options]
         parts.append(f"## {' '.join([path, *arguments])}\n")
         parts.append(paragraphs_of(command)[0] + "\n")
         if path in EXAMPLES:
             parts.append(f"```sh\n{EXAMPLES[path]}\n```\n")
-        options = [_typed(one) for one in parameters if one.options and _is_shown(one)]
+        options = [
+            _option_syntax(parameter)
+            for parameter in parameters
+            if parameter.options and _is_shown(parameter)
+        ]
         if options and name not in TOOLS:
             parts.append(f"Options: {', '.join(options)}\n")
     parts.append(EXIT_CODES)
     return "\n".join(parts)
 
 
-def _place(command: tuple[str, object]) -> int:
+def _sort_position(command: tuple[str, object]) -> int:
     word = command[0].split()[0]
     return ORDER.index(word) if word in ORDER else len(ORDER)
 
 
 def _is_shown(option: Parameter) -> bool:
-    return not option.hidden and [*option.options] not in EVERYWHERE
+    return not option.hidden and [*option.options] not in COMMON_OPTIONS
 
 
-def _typed(option: Parameter) -> str:
-    """What is typed: the names of an option, and what stands behind them."""
+def _option_syntax(option: Parameter) -> str:
+    """Return an option as it is typed: its names, followed by the placeholder for its value."""
     return "`" + f"{'/'.join(option.options)} {option.placeholder}".strip() + "`"
 
 
 def settings_page() -> str:
     defaults = config.NodeConfig()
-    parts = [MADE, SETTINGS_HEAD]
+    parts = [GENERATED_NOTICE, SETTINGS_HEAD]
     for heading, section in config.SECTIONS.items():
         parts.append(f"## {heading}\n")
         for name, meaning in section.items():
@@ -175,13 +180,13 @@ COUNTED: Final = """\
 
 
 def metrics_page() -> str:
-    parts = [MADE, METRICS_HEAD]
+    parts = [GENERATED_NOTICE, METRICS_HEAD]
     counted = {f"{metrics.PREFIX}{name}_total" for name in MEANINGS}
     for kind, heading in KINDS_OF_METRICS.items():
         rows = [
-            f"- `{one.name}{{{','.join(one.labels)}}}`: {one.meaning}".replace("{}", "")
-            for one in metrics.describe()
-            if one.kind == kind and one.name not in counted
+            f"- `{metric.name}{{{','.join(metric.labels)}}}`: {metric.meaning}".replace("{}", "")
+            for metric in metrics.describe()
+            if metric.kind == kind and metric.name not in counted
         ]
         parts += [f"## {heading}\n", "\n".join(rows) + "\n"]
     names = ", ".join(f"`{name}`" for name in MEANINGS)

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
 from kvorum.evaluate.report import SEED, Section, percent
-from kvorum.evaluate.workload import SimulatedCluster, SimulatedUser, WorkloadStats
+from kvorum.evaluate.workload import ExperimentCluster, SimulatedUser, WorkloadStats
 
 NODES: Final = 3
 CLIENTS: Final = 4
@@ -27,7 +27,7 @@ def count_versions(
     seed: int, pause: float, seconds: float, robots: int = ROBOTS, carts: int = 1
 ) -> Mapping[int, int]:
     """Return the number of gets by how many versions they returned. The robots share ``carts``."""
-    cluster, stats = SimulatedCluster(NODES, seed), WorkloadStats()
+    cluster, stats = ExperimentCluster(NODES, seed), WorkloadStats()
     clients = [cluster.client() for _ in range(CLIENTS)]
     for number in range(PEOPLE):
         SimulatedUser(cluster, clients[number % CLIENTS], stats, [f"person {number}"], PERSON_PAUSE)

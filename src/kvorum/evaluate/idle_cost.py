@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvorum.evaluate.workload import SimulatedCluster
+from kvorum.evaluate.workload import ExperimentCluster
 from kvorum.model.cluster.member_status import State
 from kvorum.simulator.faults.membership_changes import let_go, let_in
 from kvorum.simulator.plans.plan import SECOND
@@ -36,7 +36,7 @@ class PropagationTimes(NamedTuple):
     leave: float
 
 
-def measure_idle(cluster: SimulatedCluster) -> Idle:
+def measure_idle(cluster: ExperimentCluster) -> Idle:
     """Measure a cluster that has just started and has not served any clients."""
     network = cluster.world.network
     cluster.run(SETTLING)
@@ -48,7 +48,7 @@ def measure_idle(cluster: SimulatedCluster) -> Idle:
     return Idle(cpu / node_seconds, sent / node_seconds, 2 * len(network.connections) / nodes)
 
 
-def measure_propagation(cluster: SimulatedCluster) -> PropagationTimes:
+def measure_propagation(cluster: ExperimentCluster) -> PropagationTimes:
     """Crash and restart one member, then add and remove another, and time each change."""
     world = cluster.world
     dead = world.machines[len(world.machines) // 2 + 1]
@@ -72,7 +72,7 @@ def _has_share(world: World, name: str) -> bool:
     return is_still and any(member.id in entry.owners for entry in topology.partitions)
 
 
-def _all_believe(cluster: SimulatedCluster, dead: int) -> bool:
+def _all_believe(cluster: ExperimentCluster, dead: int) -> bool:
     for process in cluster.world.running:
         belief = process.node.members.of(dead)
         if belief is None or belief.state < State.DEAD:
@@ -80,7 +80,7 @@ def _all_believe(cluster: SimulatedCluster, dead: int) -> bool:
     return True
 
 
-def _until_named(cluster: SimulatedCluster, name: str, is_named: bool) -> float:
+def _until_named(cluster: ExperimentCluster, name: str, is_named: bool) -> float:
     """Return the seconds until every node's topology contains the member, or until none does."""
 
     def all_know() -> bool:
@@ -90,7 +90,7 @@ def _until_named(cluster: SimulatedCluster, name: str, is_named: bool) -> float:
     return _until(cluster, all_know)
 
 
-def _until(cluster: SimulatedCluster, is_done: Callable[[], bool]) -> float:
+def _until(cluster: ExperimentCluster, is_done: Callable[[], bool]) -> float:
     schedule = cluster.world.schedule
     began = schedule.now
     while not is_done():

@@ -21,7 +21,12 @@ from kvorum.evaluate.idle_cost import Idle, PropagationTimes, measure_idle, meas
 from kvorum.evaluate.partitioning_strategies import efficiency
 from kvorum.evaluate.plot import Axis, Panel, draw, low_axis
 from kvorum.evaluate.report import MACHINE, SEED, Section, milliseconds, percent
-from kvorum.evaluate.workload import REGION_DELAY_US, SimulatedCluster, SimulatedUser, WorkloadStats
+from kvorum.evaluate.workload import (
+    REGION_DELAY_US,
+    ExperimentCluster,
+    SimulatedUser,
+    WorkloadStats,
+)
 from kvorum.operating_system import resident_memory_bytes, usable_cores
 from kvorum.simulator.runtime.client_io import SimulatedShell
 from kvorum.simulator.worker_pool import share_out
@@ -78,7 +83,7 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
     # Each collection would traverse the objects of all nodes.
     gc.disable()
     memory_bytes = resident_memory_bytes()
-    cluster = SimulatedCluster(nodes, seed, MESSAGE_COST, regions)
+    cluster = ExperimentCluster(nodes, seed, MESSAGE_COST, regions)
     memory_bytes = resident_memory_bytes() - memory_bytes
     ring = cluster.world.ring
     loads = Counter(
@@ -110,7 +115,7 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
 
 
 def _add_users(
-    cluster: SimulatedCluster, stats: WorkloadStats, clients: Sequence[SimulatedShell]
+    cluster: ExperimentCluster, stats: WorkloadStats, clients: Sequence[SimulatedShell]
 ) -> None:
     """Start simulated users on the given clients, each with its own keys."""
     for client_index, client in enumerate(clients):
@@ -120,7 +125,7 @@ def _add_users(
 
 
 def _measure_workload(
-    cluster: SimulatedCluster, stats: WorkloadStats, warm: float, seconds: float
+    cluster: ExperimentCluster, stats: WorkloadStats, warm: float, seconds: float
 ) -> float:
     """Run a warm-up and a measured period, and return the CPU time per request in the latter."""
     cluster.run(warm)

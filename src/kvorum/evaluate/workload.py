@@ -39,7 +39,7 @@ class WorkloadStats:
         self.is_closed = False  # once set, the users stop and nothing more is counted
 
 
-class SimulatedCluster:
+class ExperimentCluster:
     """A simulated cluster and its clients."""
 
     def __init__(self, nodes: int, seed: int, message_cost: int = 0, regions: int = 1) -> None:
@@ -113,7 +113,7 @@ class SimulatedUser:
 
     def __init__(
         self,
-        cluster: SimulatedCluster,
+        cluster: ExperimentCluster,
         client: SimulatedShell,
         stats: WorkloadStats,
         keys: Sequence[str],

@@ -1,4 +1,4 @@
-"""The experiments that a seed decides: equal everywhere, and as the paper would have it."""
+"""Test the simulated experiments, whose results depend only on the seed."""
 
 import gc
 from collections.abc import Iterator
@@ -15,12 +15,14 @@ from kvorum.evaluate.report import draw_page
 from tests.support.command_line import kvorum
 
 
-def test_robots_that_share_a_cart_make_versions() -> None:
+def test_robots_create_siblings_only_when_they_share_a_cart() -> None:
     assert count_versions(1, pause=0.02, seconds=1) == {1: 128, 2: 14}
-    assert set(count_versions(1, pause=0.02, seconds=1, carts=3)) == {1}, "each has its own"
+    assert set(count_versions(1, pause=0.02, seconds=1, carts=3)) == {1}, (
+        "each robot has its own cart"
+    )
 
 
-def test_the_strategies_are_as_even_as_in_figure_8() -> None:
+def test_partitioning_strategies_have_the_expected_efficiency() -> None:
     (row,) = partitioning_strategies.measure(
         partitioning_strategies.Plan((30,), (4,), draws=2, seed=1)
     )
@@ -37,7 +39,7 @@ def test_fewer_nodes_are_out_of_balance_at_high_load() -> None:
     assert 0 < high < low / 2 < 0.2
 
 
-def test_the_page_stands_alone() -> None:
+def test_report_is_a_self_contained_html_page() -> None:
     sections = list(run_experiments(("6.2", "6.3", "growth"), effort=0.02, nodes=4, regions=2))
     assert [section.number for section in sections] == ["6.2", "6.2", "6.3", "", ""]
     assert sections[-2].title == "From 6 to 8 nodes in 2 regions"
@@ -52,12 +54,12 @@ def test_the_page_stands_alone() -> None:
         assert len(ElementTree.fromstring(section.picture).findall("{*}circle")) > 1
 
 
-def test_a_page_that_cannot_be_written_is_told_before_anything_is_measured() -> None:
-    code, _, said = kvorum("evaluate", "--only", "6.3", "--output", "/nonexistent/page.html")
-    assert (code, "No such file" in said) == (1, True)
+def test_unwritable_output_file_is_reported_before_experiments_run() -> None:
+    code, _, stderr = kvorum("evaluate", "--only", "6.3", "--output", "/nonexistent/page.html")
+    assert (code, "No such file" in stderr) == (1, True)
 
 
-def test_an_interrupted_curve_keeps_the_sizes_that_are_done(
+def test_interrupted_growth_experiment_keeps_finished_sizes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     done = scalability.measure_size(3, seed=1, effort=0.02)
@@ -72,7 +74,7 @@ def test_an_interrupted_curve_keeps_the_sizes_that_are_done(
     assert [[row[0] for row in section.rows] for section in sections] == [["3"], ["3"]]
 
 
-def test_large_clusters_are_announced() -> None:
+def test_large_clusters_get_a_time_and_memory_warning() -> None:
     assert not scalability.expense(scalability.USUAL_MOST)
     assert "1000 nodes take about" in scalability.expense(1000)
     assert scalability.sizes_up_to(500) == [3, 10, 30, 100, 300, 500]
