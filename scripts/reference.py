@@ -56,46 +56,53 @@ ORDER: Final = (
 CLI_HEAD: Final = """\
 # Command line
 
-`kvorum COMMAND --help` says what the options mean. All commands take `--json`. Those that talk to a
-cluster take `--nodes HOST:PORT,...`, also from `KVORUM_NODES`; one node is enough. They use the
-region that `KVORUM_REGION` names, or else that of the first address. Those about one
-table take `--table/-t NAME`, and those about one key also `--sort-key KEY`, `--hex-key` and
-`--timeout SECONDS`.
+This page lists every command with the names of its options. `kvorum COMMAND --help` explains each
+option. The following options are shared, and are not repeated below:
+
+- All commands accept `--json`.
+- Commands that connect to a cluster accept `--nodes HOST:PORT,...`, or read the addresses from
+  `KVORUM_NODES`. The address of one node is enough. They use the region named in `KVORUM_REGION`,
+  or else the region of the first address.
+- Commands that work on one table accept `--table/-t NAME`.
+- Commands that work on one key also accept `--sort-key KEY`, `--hex-key` and `--timeout SECONDS`.
 """
 
 EXIT_CODES: Final = """\
 ## Exit codes
 
-- `0`: success; also of `kvorum up` and `kvorum serve` when Ctrl-C or SIGTERM stops them
-- `1`: refused, nothing was written; or the command failed, and says why
-- `2`: wrong usage or settings
-- `3`: not found
-- `4`: outcome unknown: the write may or may not have been made
-- `5`: several siblings where one value was wanted
-- `6`: port or directory in use
-- `7`: the output could not be written; a write that was made stays made
-- `70`: a node found its own state to be wrong and ended at once; please report its log
-- `130`: interrupted
+- `0`: Success. `kvorum up` and `kvorum serve` also exit with 0 when Ctrl-C or SIGTERM stops them.
+- `1`: The request was refused and nothing was written, or the command failed for the reason
+  that it prints.
+- `2`: The arguments or settings are invalid.
+- `3`: Not found.
+- `4`: The outcome is unknown: the write may or may not have been applied.
+- `5`: The key has several siblings, but the command needs a single value.
+- `6`: A port or directory is already in use.
+- `7`: The output could not be written. Any write to the cluster that succeeded remains in effect.
+- `70`: A node detected an internal inconsistency and stopped immediately. Please report this
+  with the node's log.
+- `130`: The command was interrupted.
 
 ## Output
 
-In a pipe, cells of a table are separated by tabs, and the names of the columns come first. With
-`--json`, bytes are `{"text": ...}` if they are UTF-8 and `{"base64": ...}` otherwise. Errors go to
-standard error; with `--json` as a document with `error`, `kind`, `message` and `exit_code`.
+When the output is piped, table cells are separated by tabs, and the first line contains the column
+names. With `--json`, byte strings are written as `{"text": ...}` if they are valid UTF-8, and as
+`{"base64": ...}` otherwise. Errors go to standard error. With `--json`, an error is a JSON object
+with the keys `error`, `kind`, `message` and `exit_code`.
 """
 
 SETTINGS_HEAD: Final = """\
 # Settings of a node
 
 A node reads its settings when it starts, from the TOML file given with `--config FILE`.
-Environment variables override the file: `KVORUM_` and the name in capitals, as in
-`KVORUM_REQUEST_TIMEOUT_MS=2000`.
+Environment variables override the file. A variable's name is `KVORUM_` followed by the setting's
+name in capitals, for example `KVORUM_REQUEST_TIMEOUT_MS=2000`.
 
-`kvorum settings --config FILE` shows the values that a node would use. It refuses what is wrong or
-unknown, as the node does, and names the bounds.
+`kvorum settings --config FILE` shows the values that a node would use. Like the node itself, it
+rejects unknown settings and invalid values, and reports the allowed range.
 
-Sizes are in bytes, durations in milliseconds, or in seconds where the name ends in `_s`. Past a
-bound the node refuses requests at once. Defaults stand in brackets.
+Sizes are in bytes. Durations are in milliseconds, or in seconds if the name ends in `_s`. When a
+limit is reached, the node refuses requests immediately. Defaults are shown in parentheses.
 """
 
 
@@ -161,21 +168,21 @@ def settings_page() -> str:
 METRICS_HEAD: Final = """\
 # Metrics
 
-`GET /metrics` on a node's administration port (`kvorum serve --admin`) answers in the formats of
-Prometheus. [Monitoring](../operate/monitor.md) says what to look at first.
+Each node serves Prometheus metrics at `GET /metrics` on its administration port
+(`kvorum serve --admin`). [Monitoring](../operate/monitor.md) explains which ones to watch first.
 
-Each node counts its own work from its start on, so the sum over all nodes is that of the cluster. A
-request is counted by the node that coordinates it. Labels stand in braces.
+A node counts only its own work since it started, so sum a counter over all nodes to get the total
+for the cluster. A request is counted by the node that coordinates it. Labels are shown in braces.
 
-There are also `process_*` (CPU, memory, open files) and `python_gc_*` from the Python client of
-Prometheus.
+Nodes also export the standard `process_*` (CPU, memory, open files) and `python_gc_*` metrics of
+the Prometheus client library.
 """
 
 KINDS_OF_METRICS: Final = {"histogram": "Histograms", "gauge": "Gauges", "counter": "Counters"}
 
 COUNTED: Final = """\
-`kvorum status --counters` shows and explains these. So does `/metrics`, where `puts` is
-`kvorum_puts_total`:
+`kvorum status --counters` shows and explains the following counters. They also appear in `/metrics`
+with a prefix and a suffix: for example, `puts` is exported as `kvorum_puts_total`.
 """
 
 
