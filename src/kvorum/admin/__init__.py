@@ -1,1 +1,1 @@
-"""The administration port: health, metrics, and the page for people who run a cluster."""
+"""The admin port (health checks, metrics, admin page) and the logic behind ``kvorum status``."""

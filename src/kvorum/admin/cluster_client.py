@@ -1,8 +1,8 @@
-"""The whole cluster, asked over the native protocol by way of this node.
+"""The admin port's client for the whole cluster, which uses the native protocol.
 
-The page and the command line see the same answers because they come the same way. Connections
-are made when somebody asks first; a node that asks nothing of others on behalf of people keeps
-none. However many pages are open, the cluster is asked for its status once in a while only.
+The admin page and the command line show the same information because they query the cluster in the
+same way. Connections are opened on first use, so a node whose admin page is not used has none.
+Statuses are cached briefly, so that many open pages do not multiply the load on the cluster.
 """
 
 import asyncio
@@ -17,33 +17,35 @@ from kvorum.model.cluster.topology import Topology
 if TYPE_CHECKING:
     from kvorum.server.tls.node_identity import Security
 
-STATUS_TIMEOUT_SECONDS: Final = 1.5  # a node that is there but mute must not hide the others
+# Short, so that a node that hangs does not delay the status of the others.
+STATUS_TIMEOUT_SECONDS: Final = 1.5
 TIMEOUT_SECONDS: Final = 10.0
 FRESH_SECONDS: Final = 0.5
 
 
 class Cluster:
-    """Clients of the cluster, connected when they are first wanted."""
+    """Lazily connected clients for the cluster that this node belongs to."""
 
     def __init__(self, address: str, software: str, security: "Security | None" = None) -> None:
-        """Without ``security`` there is no TLS."""
+        """The clients use TLS if ``security`` is given."""
         self._address = address
         self._software = software
         self._security = security
-        # By how long their answers may take, and the number of the cluster's file: with a new one
-        # there are new connections, and what is under way ends on the old ones.
+        # The key is the timeout and the number of times that the cluster file has been reloaded.
+        # After a reload, new requests use new connections, while requests in flight finish on the
+        # old ones.
         self._clients: dict[tuple[float, int], AsyncClient] = {}
         self._connecting = asyncio.Lock()
         self._asking: asyncio.Task[tuple[Topology, Statuses]] | None = None
         self._asked_at = 0.0
 
     async def statuses(self) -> tuple[Topology, Statuses]:
-        """Return the status of each node, from now or a moment ago."""
+        """Return the topology and the status of each node, possibly from the cache."""
         now = asyncio.get_running_loop().time()
         if self._asking is None or (self._asking.done() and now - self._asked_at > FRESH_SECONDS):
             self._asked_at = now
             self._asking = asyncio.create_task(self._ask())
-        # Whoever gives up waiting must not end it for the others.
+        # The task is shared, so a caller that is canceled must not cancel it for the others.
         return await asyncio.shield(self._asking)
 
     async def _ask(self) -> tuple[Topology, Statuses]:
@@ -51,13 +53,13 @@ class Cluster:
         statuses = await client.statuses()
         plain_too = self._security is not None and self._security.plain_too
         if plain_too and any(isinstance(each, NotAllowed) for each in statuses.values()):
-            # Other nodes may yet be without TLS, as while a cluster changes over.
+            # While a cluster is being converted to TLS, some nodes accept only plaintext.
             async with self._new_client(STATUS_TIMEOUT_SECONDS, "") as plain:
                 statuses |= answers_in(await plain.statuses())
         return client.topology, statuses
 
     async def samples(self, after: int) -> Statuses:
-        """Return the status of each node, with its samples of the intervals after this one."""
+        """Return each node's status with its request samples for the intervals after ``after``."""
         client = await self._connected(STATUS_TIMEOUT_SECONDS)
         members = client.topology.members
         asks = [ask_status(member.id, after) for member in members]
@@ -65,7 +67,9 @@ class Cluster:
         return {member.name: answer for member, answer in zip(members, answers, strict=True)}
 
     async def client(self) -> AsyncClient:
-        """Return a client for everything else. Raises ``KvorumError`` if no node can be reached."""
+        """Return a client with the normal timeout. Raises ``KvorumError`` if no
+        node is reachable.
+        """
         return await self._connected(TIMEOUT_SECONDS)
 
     async def _connected(self, timeout_seconds: float) -> AsyncClient:
@@ -75,7 +79,8 @@ class Cluster:
             if place not in self._clients:
                 secure = "" if security is None else str(security.file)
                 self._clients[place] = await self._new_client(timeout_seconds, secure).connect()
-                # Files are seen 10 s apart at least, so nothing is under way on those before.
+                # Reloads are at least 10 s apart, so clients from two reloads ago have no requests
+                # in flight.
                 for older in [each for each in self._clients if each[1] < place[1] - 1]:
                     await self._clients.pop(older).close()
             return self._clients[place]

@@ -1,7 +1,7 @@
-"""What the page with the data asks: keys, the records of a key, and deletes.
+"""Request handlers for the data browser: list keys and records, delete, and change elements.
 
-Keys come in pages, and a cursor says where the next one begins. Values are cut, as
-the page shows them and does not fetch files.
+Keys are returned in pages, with a cursor for the next page. Long values are truncated, because the
+browser is meant for inspecting data and not for downloading it.
 """
 
 from collections import Counter
@@ -41,24 +41,24 @@ VALUE_SHOWN_BYTES: Final = 4096
 
 
 class ListedKey(msgspec.Struct, forbid_unknown_fields=True):
-    """A key, and how many records of it were seen."""
+    """A partition key, and the number of its records that this page of the listing covers."""
 
     key: Bytes
     records: int
 
 
 class Keys(msgspec.Struct, forbid_unknown_fields=True):
-    """Some keys of a table."""
+    """One page of a table's keys."""
 
     keys: list[ListedKey]
-    after: str | None  # where the next page begins
+    after: str | None  # The cursor for the next page, or None on the last page.
 
 
 class BrowsedValue(msgspec.Struct, forbid_unknown_fields=True):
-    """The beginning of a value."""
+    """A value, truncated if it is long."""
 
     value: Bytes
-    bytes: int  # that the whole has
+    bytes: int  # The size of the complete value.
     content_type: str
     written_at: str
     expires_at: str
@@ -70,21 +70,23 @@ class BrowsedRecord(msgspec.Struct, forbid_unknown_fields=True):
     sort_key: Bytes
     context: str
     values: list[BrowsedValue]
-    merges: bool  # the one value shows a set or map, which is changed by its elements
-    read_only: bool = False  # it belongs to a DynamoDB table, which only that API may change
+    # True for a set, map or counter, which is shown as one value and edited by element.
+    merges: bool
+    # True for records of a DynamoDB table, which only the DynamoDB API may change.
+    read_only: bool = False
     attributes: list[Attribute] = []  # For a DynamoDB item: its attributes, the key first.
     attributes_left_out: int = 0  # How many more attributes the item has.
 
 
 class Records(msgspec.Struct, forbid_unknown_fields=True):
-    """Some records of a key."""
+    """One page of the records of a partition key."""
 
     records: list[BrowsedRecord]
     more: bool
 
 
 class DeleteWish(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of ``POST /api/delete``: what to delete, as its reader has seen it."""
+    """The body of ``POST /api/delete``: a key, and the context of the versions to delete."""
 
     table: TableName
     key: Key
@@ -94,9 +96,9 @@ class DeleteWish(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of ``POST /api/elements``: a map, set or counter as its reader saw it, and wants it.
+    """The body of ``POST /api/elements``: a map, set or counter before and after an edit.
 
-    Only what differs is changed, so that what others write meanwhile stays.
+    Only the differences are written, so concurrent changes by other clients are preserved.
     """
 
     table: TableName
@@ -108,7 +110,7 @@ class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
 
 
 async def show_keys(api: "Api", request: Request) -> Answer:
-    """Return some keys of a table, each once, with how many records of it were seen."""
+    """Return one page of a table's partition keys with their record counts."""
     query = request.query
     prefix = decoded(query.get("prefix", ""), query.get("encoding", "text"), "prefix")
     start = _position(query["after"]) if query.get("after") else b""
@@ -128,7 +130,7 @@ async def show_keys(api: "Api", request: Request) -> Answer:
 
 
 async def show_records(api: "Api", request: Request) -> Answer:
-    """Return some records of a key, in the order of their sort keys."""
+    """Return one page of a partition key's records, ordered by sort key."""
     query = request.query
     encoding = query.get("encoding", "text")
     limit = whole_number("limit", query, 1, RECORDS_MAX, RECORDS_DEFAULT)
@@ -156,7 +158,7 @@ async def show_records(api: "Api", request: Request) -> Answer:
 
 
 async def delete(api: "Api", request: Request) -> Answer:
-    """Delete what a reader has seen; what others have written since stays."""
+    """Delete the versions that the context covers. Concurrent writes are preserved."""
     wish: DeleteWish = request.body
     client = await api.cluster.client()
     stored = await client.table(wish.table).delete(
@@ -168,7 +170,7 @@ async def delete(api: "Api", request: Request) -> Answer:
 
 
 async def change(api: "Api", request: Request) -> Answer:
-    """Change the elements in which two documents differ."""
+    """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
     wish: ChangeWish = request.body
     client = await api.cluster.client()
     place = (
@@ -201,8 +203,9 @@ async def change(api: "Api", request: Request) -> Answer:
 
 
 def _without(elements: list[Any], others: list[Any]) -> list[Any]:
-    """Return the elements that are not among the others, as JSON tells them apart."""
-    known = dict.fromkeys(map(msgspec.json.encode, others))  # To Python, 1 is True.
+    """Return the elements that are not in ``others``, comparing their JSON encodings."""
+    # Comparing Python values would treat 1 and True as equal.
+    known = dict.fromkeys(map(msgspec.json.encode, others))
     return [each for each in elements if msgspec.json.encode(each) not in known]
 
 

@@ -1,4 +1,4 @@
-"""What the owners of a key hold of it, judged against what all their copies say together."""
+"""Compares the replicas of a key with their merged result, for ``kvorum explain``."""
 
 from typing import Final, Literal
 
@@ -15,7 +15,7 @@ from kvorum.model.records.record import LWW, Value, check_record, split_values
 from kvorum.wire.messages import ExplainAnswer, LocalRecord
 
 Durable = Literal["yes", "not yet", "never", "unknown"]
-# What several values under one key are, by the table's resolution.
+# The name for several values under one key, by the table's conflict resolution.
 SEVERAL: Final = {
     Resolution.SET: "elements",
     Resolution.MAP: "fields",
@@ -24,27 +24,29 @@ SEVERAL: Final = {
 
 
 class ShownValue(Version, kw_only=True):
-    """One version of a value with its bytes; a delete has none."""
+    """One version of a value with its content. A tombstone has no content."""
 
-    field: str | UnsetType = UNSET  # its name, in a map
+    field: str | UnsetType = UNSET  # The name of the field, if the table holds maps.
     text: str | UnsetType = UNSET
     base64: Base64 | UnsetType = UNSET
 
 
 class ShownReplica(msgspec.Struct, forbid_unknown_fields=True):
-    """One owner's copy of a key."""
+    """One owner's replica of a key."""
 
     node: str
-    state: str  # "current", "behind", "nothing", "damaged", "no answer"
+    # One of "current", "behind", "behind, holds nothing", "nothing", "damaged" and "no answer".
+    state: str
     on_disk: bool
-    durability: Durable  # "never": it keeps all in memory
-    own_dot: str  # the last one that the node has created for the key; empty: none
+    # Whether the record is on disk. "never" means that the node has only memory.
+    durability: Durable
+    own_dot: str  # The last dot that this node created for the key, or empty if there is none.
     values: list[ShownValue]
-    text: str  # why there is no answer
+    text: str  # The error message, if the node did not respond.
 
 
 class ShownHint(msgspec.Struct, forbid_unknown_fields=True, rename={"owners": "for"}):
-    """One fallback's hint for absent owners."""
+    """A hinted write that a fallback node holds for unavailable owners."""
 
     node: str
     owners: list[str]
@@ -53,10 +55,10 @@ class ShownHint(msgspec.Struct, forbid_unknown_fields=True, rename={"owners": "f
 
 
 class Explained(msgspec.Struct, forbid_unknown_fields=True):
-    """The owners of a key, and the copy of each."""
+    """The owners of a key, and each owner's replica."""
 
     key: str | Bytes
-    position: str  # on the ring
+    position: str  # The key's position on the ring.
     partition: int
     epoch: int
     owners: list[str]
@@ -66,7 +68,7 @@ class Explained(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def explain_document(key: str, topology: Topology, answer: ExplainAnswer) -> Explained:
-    """Return who owns a key, and what each of them holds, as JSON has it."""
+    """Return the JSON view of a key's owners, replicas and hints."""
     kind = answer.resolution
     merged = _merged_of([*answer.replicas, *answer.fallbacks])
     replicas = [judge(topology, replica, merged, kind) for replica in answer.replicas]
@@ -92,7 +94,7 @@ def explain_document(key: str, topology: Topology, answer: ExplainAnswer) -> Exp
 
 
 def _merged_of(replicas: list[LocalRecord]) -> bytes | None:
-    """Return the record merged from all copies; None if nobody has one."""
+    """Merge all replicas and hints of a record. Return None if no node has the record."""
     merged: bytes | None = None
     for replica in replicas:
         for record in (replica.record, replica.hint):
@@ -105,7 +107,7 @@ def _merged_of(replicas: list[LocalRecord]) -> bytes | None:
 def judge(
     topology: Topology, replica: LocalRecord, merged: bytes | None, resolution: int
 ) -> ShownReplica:
-    """Return one owner's copy, judged against what all copies say together."""
+    """Compare one owner's replica with the merged record."""
     record = replica.record
     durability: Durable = "unknown"
     values: list[ShownValue] = []
@@ -135,7 +137,7 @@ def _values_of(record: bytes, resolution: int) -> list[ShownValue]:
 
 
 def verdict(replicas: list[ShownReplica], merged: bytes | None, resolution: int) -> str:
-    """Return a sentence that says how the replicas of a record stand to each other."""
+    """Return a summary of the merged record and of the replicas that differ from it."""
     absent = [replica.node for replica in replicas if replica.state == "no answer"]
     behind = [replica.node for replica in replicas if replica.state.startswith("behind")]
     damaged = [replica.node for replica in replicas if replica.state == "damaged"]
@@ -161,7 +163,7 @@ def verdict(replicas: list[ShownReplica], merged: bytes | None, resolution: int)
 
 
 def _value_document(value: Value, resolution: int) -> ShownValue:
-    """Return one version as JSON has it, and of a field of a map its name."""
+    """Return the JSON view of one version, with the field's name if it belongs to a map."""
     field, data = b"", value.data
     if resolution == Resolution.MAP and not value.tombstone:
         field, data = unpack_field(data)

@@ -1,7 +1,8 @@
-"""Tells people how many more failures their cluster survives, before they come.
+"""Describes which tables are unavailable now, or would be after one more failure.
 
-A table goes on while enough owners of each partition answer: a majority for an atomic one, the
-larger of ``r`` and ``w`` for the others, for which fallbacks may stand in if the table is sloppy.
+A table is available while enough owners of each partition respond. An atomic table needs a
+majority. Other tables need the larger of ``r`` and ``w``, and with a sloppy quorum, fallback nodes
+count toward that number.
 """
 
 from collections import Counter
@@ -18,17 +19,18 @@ from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 
-FALLBACKS_MAX: Final = 3  # of one partition
+FALLBACKS_MAX: Final = 3  # The most fallback nodes that a partition has.
 NAMES_MAX: Final = 3
 
 Tables = Iterable[TableDescription | TableSettings]
 
 
 class Margin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The failures that a cluster survives, for people."""
+    """The cluster's fault tolerance."""
 
-    text: str  # in sentences; empty: everything works, and would go on
-    lacking: int  # nodes that have to join, or records have fewer copies than they should
+    # A warning for operators. Empty if all is available and a failure would be tolerated.
+    text: str
+    lacking: int  # The number of nodes that must be added to reach the replication factor.
 
 
 def is_atomic(table: TableDescription | TableSettings) -> bool:
@@ -36,9 +38,10 @@ def is_atomic(table: TableDescription | TableSettings) -> bool:
 
 
 def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
-    """Return how the cluster stands if the members ``up`` answer and take writes.
+    """Return the fault tolerance, given that the members in ``up`` respond and accept writes.
 
-    Each region stands by itself. One of which nobody is up may only be cut off, and is left out.
+    Each region is evaluated separately. A region without any such member is left out, because it
+    may still be working behind a network partition.
     """
     tables = list(tables)
     # Atomic tables depend on the nodes of the primary region only.
@@ -58,10 +61,10 @@ def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
 def _margin_within(
     topology: Topology, tables: list[TableDescription | TableSettings], up: Container[int]
 ) -> Margin:
-    """Return how a cluster stands that has one region."""
+    """Return the fault tolerance of a topology with a single region."""
     members = topology.members
     copies, owners, nodes = _available_counts(topology, up)
-    everywhere = len(members) <= copies  # Each node has a copy of everything.
+    everywhere = len(members) <= copies  # Every node has a replica of every partition.
     lacking = max(topology.n - len(topology.staying), 0)
     if now := _stopped(tables, copies, owners, nodes, everywhere):
         return Margin(f"{now[0].upper()}{now[1:]}.", lacking)
@@ -71,7 +74,8 @@ def _margin_within(
     if len(members) == 1:
         one = "the node"
     if lacking:
-        left = min(copies, len(topology.staying))  # when who is lost or leaves has gone
+        # The number of replicas once leaving and lost nodes are gone.
+        left = min(copies, len(topology.staying))
         few = counted(left, "replica")
         risk = f" If {one} fails, {after}." if after else ""
         wanted = "a node" if lacking == 1 else f"{lacking} nodes"
@@ -126,7 +130,7 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
 
 
 def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
-    """Return how its region will stand without a member, when all copies have their places."""
+    """Return the fault tolerance of a member's region after its removal and rebalancing."""
     for view in views_of(topology):
         if view.named(name) is not None:
             topology = view
@@ -146,7 +150,10 @@ def _stopped(
     nodes: int,
     everywhere: bool,
 ) -> str:
-    """Return what fails if so many ``owners`` of a partition and ``nodes`` in all answer."""
+    """Describe the requests that fail if only ``owners`` owners and ``nodes`` nodes are up.
+
+    ``owners`` is the count for the worst partition. The result is empty if no request fails.
+    """
     names = _lacking_quorum(tables, copies, owners, nodes)
     if not names:
         return ""
@@ -167,12 +174,12 @@ def _stopped(
 def _zones_text(
     topology: Topology, tables: list[TableDescription | TableSettings], copies: int
 ) -> str:
-    """Return what the loss of a zone would stop, if it has several copies of a record."""
+    """Describe the effect of losing a zone, if a zone holds several replicas of a record."""
     zones = Counter(member.zone for member in topology.staying)
     if not 1 < len(zones) < copies:
         return ""
     zone, nodes = zones.most_common(1)[0]
-    owners = copies - -(-copies // len(zones))  # Copies are spread evenly over the zones.
+    owners = copies - -(-copies // len(zones))  # Replicas are spread evenly over the zones.
     after = _stopped(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
     if not after:
         return ""

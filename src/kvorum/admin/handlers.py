@@ -1,4 +1,4 @@
-"""What the administration port answers: health, metrics, JSON for people's tools."""
+"""The request handlers of the admin port: health checks, metrics and the JSON API."""
 
 from typing import Final, NamedTuple
 
@@ -39,11 +39,12 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.server.process import RunningNode
 
-SHOWN_BYTES_MAX: Final = 256 << 10  # of one value; the page is not for fetching files
+# The largest value that is returned. The admin port is not meant for downloads.
+SHOWN_BYTES_MAX: Final = 256 << 10
 
 
 class Api:
-    """Answers requests from the node's state, or by way of the cluster's clients."""
+    """Handles requests from the node's own state, or by querying the cluster."""
 
     def __init__(self, node: RunningNode, cluster: Cluster) -> None:
         self._node = node
@@ -51,10 +52,10 @@ class Api:
         self.software = node.turns.node.software
         self._registry = make_registry(node)
 
-    # Health.
+    # Health checks and metrics.
 
     async def live(self, request: Request) -> Answer:
-        """Answer at all, which shows that the node's loop turns."""
+        """Always succeed. Any response proves that the node's event loop is running."""
         return json_response(Live(True))
 
     async def ready(self, request: Request) -> Answer:
@@ -67,7 +68,7 @@ class Api:
         return json_response(document, 503 if problem_text else 200)
 
     def _why_not_ready(self) -> str:
-        """Return why clients should ask another node; empty if there is no reason."""
+        """Return the reason why clients should use another node, or "" if this node is ready."""
         if self._node.stopping:
             return "the node is stopping"
         status = self._node.status()
@@ -82,7 +83,7 @@ class Api:
         encode, content_type = choose_encoder(accepted)
         return answer_of(content_type, encode(self._registry))
 
-    # What the node itself knows.
+    # Requests about this node.
 
     async def about(self, request: Request) -> Answer:
         node = self._node.turns.node
@@ -93,7 +94,7 @@ class Api:
         found = [event for event in self._node.turns.env.events if event.number > after]
         return json_response([event_document(event) for event in found])
 
-    # What the cluster says.
+    # Requests about the cluster.
 
     async def status(self, request: Request) -> Answer:
         return json_response(status_document(*await self.cluster.statuses()))
@@ -117,12 +118,14 @@ class Api:
         return json_response(topology_document(self._node.turns.node.ring.topology))
 
     def resolution_of(self, table: str) -> Resolution:
-        """Return what becomes of concurrent writes to a table; siblings if it is not there."""
+        """Return a table's conflict resolution, or ``SIBLINGS`` if the table does not exist."""
         settings = self._node.turns.node.registry.by_name(table)
         return Resolution.SIBLINGS if settings is None else settings.resolution
 
     def means_dynamodb_table(self, name: str) -> bool:
-        """Return whether a name is like ``dynamodb.carts``, and no native table has it."""
+        """Return whether a name has the form ``dynamodb.carts`` and is not a native
+        table's name.
+        """
         return name.startswith(PREFIX) and self._node.turns.node.registry.by_name(name) is None
 
     async def tables(self, request: Request) -> Answer:
@@ -172,12 +175,12 @@ def _context_of(wish: PutWish) -> bytes | None:
 
 
 class _Wanted(NamedTuple):
-    """The key that a query names."""
+    """The key that a request's query parameters specify."""
 
     table: str
     key: bytes
     sort_key: bytes
-    shown: str  # the key as it was given
+    shown: str  # The key as it appeared in the query.
 
 
 def _wanted(request: Request) -> _Wanted:

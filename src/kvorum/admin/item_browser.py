@@ -12,7 +12,7 @@ from kvorum.client.inspection_results import TableDescription
 from kvorum.errors import BadRequest
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 
-ITEMS_SCANNED: Final = 1000  # for one page of keys
+ITEMS_SCANNED: Final = 1000  # The number of items that are scanned for one page of keys.
 
 
 async def _run(client: AsyncClient, operation: str, request: dict[str, Any]) -> bytes:
@@ -21,7 +21,7 @@ async def _run(client: AsyncClient, operation: str, request: dict[str, Any]) -> 
 
 
 def under_own_names(tables: list[TableDescription]) -> list[TableDescription]:
-    """Return the storage tables that have items once more, named as ``dynamodb.carts``."""
+    """Return an entry named like ``dynamodb.carts`` for each storage table that holds items."""
     taken = {table.name for table in tables}
     found: dict[str, TableDescription] = {}
     for table in tables:
@@ -62,7 +62,7 @@ async def read_items(
     reverse: bool,
     limit: int,
 ) -> list[Item]:
-    """Return up to ``limit`` items of a key, from the first bound up to but without the second."""
+    """Return up to ``limit`` items of a key. The first bound is included, the second is not."""
     start, end = bounds
     after = None
     if start and start.endswith(b"\0") and table.keys[-1][1] == "N":

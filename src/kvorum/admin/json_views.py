@@ -1,6 +1,7 @@
-"""Keys and tables as ``--json`` and the administration port show them.
+"""JSON views and text formats that the command line and the admin port share.
 
-Times are text in UTC; bytes are ``text`` where they are UTF-8, else ``base64``.
+Times are formatted in UTC. Bytes appear as ``text`` if they are valid UTF-8, and otherwise as
+``base64``.
 """
 
 from datetime import UTC, datetime
@@ -22,12 +23,12 @@ if TYPE_CHECKING:
 
 
 class Version(msgspec.Struct, forbid_unknown_fields=True):
-    """The properties of one version, besides the value."""
+    """The metadata of one version of a value."""
 
     deleted: bool
     dot: str
     written_at: str
-    expires_at: str  # empty: never
+    expires_at: str  # Empty if the value never expires.
     content_type: str
     put_id: str
 
@@ -40,15 +41,16 @@ class Found(msgspec.Struct, forbid_unknown_fields=True):
     values: list[Bytes]
     siblings: list[Version]
     coordinator: str
-    replicas: list[str]  # that were read
+    replicas: list[str]  # The nodes whose replicas were read.
     may_miss_acknowledged: bool
     fallback_read: bool
     context: str
-    elements: Any = msgspec.UNSET  # of a set or map, in place of values
+    # The content of a set, map or counter. ``values`` is empty in that case.
+    elements: Any = msgspec.UNSET
 
 
 class Stored(msgspec.Struct, forbid_unknown_fields=True):
-    """A write that is done."""
+    """The result of a successful write."""
 
     outcome: Literal["ok"]
     key: str | Bytes
@@ -60,24 +62,24 @@ class Stored(msgspec.Struct, forbid_unknown_fields=True):
     acks: list[Ack]
     put_id: str
     context: str
-    sum: str | msgspec.UnsetType = msgspec.UNSET  # after an addition
+    sum: str | msgspec.UnsetType = msgspec.UNSET  # The new value of a counter after an addition.
 
 
 Table: Any = table_type(int | None)
 
 
 def text_document(text: str) -> str | Bytes:
-    """Return a key or a file's name as it was typed; where that is not UTF-8, its bytes."""
+    """Return a command-line argument as text, or as bytes if it is not valid UTF-8."""
     try:
         text.encode()
     except UnicodeEncodeError:
-        # Bytes of the command line that are not UTF-8 reach us as surrogates.
+        # Python decodes such bytes in command-line arguments as surrogates.
         return bytes_document(text.encode("utf-8", "surrogateescape"))
     return text
 
 
 def context_text(context: bytes) -> str:
-    """Return a context as it is shown, and taken back by ``--context``."""
+    """Encode a context in the form that ``--context`` accepts."""
     return to_base64url(context).decode()
 
 
@@ -99,7 +101,7 @@ def counted(number: int, noun: str) -> str:
 
 
 def duration_text(microseconds: int) -> str:
-    """Return a duration for people, in the largest units that say enough."""
+    """Format a duration with at most two units, such as "3 min 5 s"."""
     seconds = microseconds // 1_000_000
     if seconds < 60:
         return f"{seconds} s"
@@ -111,12 +113,12 @@ def duration_text(microseconds: int) -> str:
 
 
 def written_text(clock: int, resolution: int) -> str:
-    """Return when a value was written, for people; in an atomic table that is a row of a log."""
+    """Format the time of a write. An atomic table records a Raft log index instead of a time."""
     return f"row {clock}" if resolution == Resolution.ATOMIC else instant_text(clock)
 
 
 def instant_text(microseconds: int) -> str:
-    """Return a time since the Unix epoch for people; empty for none."""
+    """Format a Unix time in microseconds as UTC. Return "" for 0."""
     if not microseconds:
         return ""
     try:
@@ -134,11 +136,12 @@ def member_name(topology: Topology, member_id: int) -> str:
 
 
 def found_document(key: str, found: results.Found[Any], topology: Topology) -> Found:
-    """Return what a get has found as JSON has it."""
+    """Return the JSON view of the result of a get."""
     siblings = oldest_first(found)
     elements: Any = msgspec.UNSET
     if found.resolution >= Resolution.SET:
-        from kvorum.client.api.crdt_types import document_of  # Here, as few commands show any.
+        # Imported here to keep the startup of other commands fast.
+        from kvorum.client.api.crdt_types import document_of
 
         elements = document_of(found)
     return Found(
@@ -170,7 +173,7 @@ def found_document(key: str, found: results.Found[Any], topology: Topology) -> F
 
 
 def stored_document(key: str, stored: results.Stored[Any], topology: Topology) -> Stored:
-    """Return a write that is done as JSON has it."""
+    """Return the JSON view of a successful write."""
     return Stored(
         outcome="ok",
         key=text_document(key),
@@ -188,5 +191,5 @@ def stored_document(key: str, stored: results.Stored[Any], topology: Topology) -
 
 
 def table_document(table: "TableDescription", topology: Topology) -> Any:
-    """Return a table as JSON has it."""
+    """Return the JSON view of a table."""
     return Table(**table_fields(table, partial(member_name, topology), None))

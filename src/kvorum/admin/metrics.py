@@ -1,8 +1,8 @@
-"""One node's metrics for Prometheus: read when they are asked for, so that nothing is kept twice.
+"""A node's Prometheus metrics, which are computed from its state at each scrape.
 
-Every counter of ``counters.py`` is a metric of the same name; so is every figure of the status
-that is a number, under the name and unit that ``GAUGES`` gives it. The page of the reference is
-made from what stands here, and a test compares it with what a node really answers.
+Every counter in ``counters.py`` is exported under its own name. Every numeric field of the node's
+status is exported under the name and unit that ``GAUGES`` gives it. The metrics reference is
+generated from the descriptions in this module, and a test compares it with a real scrape.
 """
 
 import os
@@ -38,7 +38,7 @@ FAMILIES: Final[dict[str, Any]] = {
 
 
 class Gauge(NamedTuple):
-    """A figure of the status as a metric: its name there and here, and what it is divided by."""
+    """Maps a field of the status to a metric. The divisor converts it to the metric's unit."""
 
     field: str
     metric: str
@@ -209,25 +209,27 @@ PEER_GAUGES: Final = (
     ),
 )
 
-# Half octaves are enough for a graph; the status has the fine buckets.
+# Two buckets per doubling are enough for graphs. The status response has all buckets.
 EXPORTED_BOUNDS: Final = tuple(
     bound for index, bound in enumerate(DURATION_BOUNDS) if index % 2 and bound >= 128
 )
 
 
 class Scrape(NamedTuple):
-    """The state of a node at one moment, for all metrics of an answer."""
+    """A snapshot of the node, from which all metrics of one scrape are read."""
 
     node: RunningNode
     status: StatusAnswer
-    engine: EngineStats | None  # None: it cannot be read, and all other figures say why
+    # None if the engine has failed. The other metrics are still exported.
+    engine: EngineStats | None
 
 
-Samples = Iterable[tuple[tuple[str, ...], Any]]  # labels and value; that of a histogram is a pair
+# Pairs of label values and a value. A histogram's value is a pair of buckets and sum.
+Samples = Iterable[tuple[tuple[str, ...], Any]]
 
 
 class Described(NamedTuple):
-    """A metric as the reference has it, and where its samples come from."""
+    """A metric's name, type, labels and help text, and the function that reads its samples."""
 
     name: str
     kind: str
@@ -237,7 +239,7 @@ class Described(NamedTuple):
 
 
 def _one(read: Callable[[Scrape], float | None]) -> Callable[[Scrape], Samples]:
-    """Return a reader of a metric without labels, which is absent where its figure is None."""
+    """Wrap a reader for a metric without labels. The metric is omitted if its value is None."""
     return lambda seen: [] if (value := read(seen)) is None else [((), value)]
 
 
@@ -279,7 +281,7 @@ def _members(seen: Scrape) -> Samples:
 
 
 def _copies_missing(seen: Scrape) -> float:
-    return seen.status.partitions_behind  # Those that are still to come are among them.
+    return seen.status.partitions_behind  # This includes partitions that the node is receiving.
 
 
 def _blocked(seen: Scrape) -> Samples:
@@ -538,7 +540,7 @@ def _counter(name: str, meaning: str) -> Described:
 
 
 def describe() -> list[Described]:
-    """Return every metric of kvorum, in the order of the reference."""
+    """Return all of kvorum's metrics in the order in which the reference lists them."""
     found = [*OWN, *DYNAMODB, *map(_described, GAUGES), *map(_described_of_peer, PEER_GAUGES)]
     found += [_counter(name, meaning) for name, meaning in MEANINGS.items()]
     return [one._replace(name=PREFIX + one.name) for one in found]
@@ -554,7 +556,7 @@ def make_registry(node: RunningNode) -> CollectorRegistry:
 
 
 class NodeCollector(Collector):
-    """Turns the state of a node into metrics, whenever somebody asks."""
+    """Converts the node's state to metrics at each scrape."""
 
     def __init__(self, node: RunningNode) -> None:
         self._node = node
@@ -574,9 +576,9 @@ class NodeCollector(Collector):
 
 
 def exported(durations: list[int]) -> tuple[list[tuple[str, float]], float]:
-    """Return cumulative buckets as Prometheus wants them, and the sum of all durations in seconds.
+    """Convert bucket counts to Prometheus's cumulative buckets and a sum in seconds.
 
-    Each duration counts with the middle of its narrow bucket.
+    The sum is an estimate that counts each duration as the midpoint of its bucket.
     """
     cumulated: list[tuple[str, float]] = []
     count = 0

@@ -1,15 +1,18 @@
-"""Who may talk to the administration port: a person's own browser, and programs, but no website.
+"""Access control for the admin port, including protection against cross-site requests.
 
-Without logins, what protects the port from a page elsewhere that the operator's browser shows is
-that browsers say whence a request comes. A request is refused if its ``Host`` is a name that this
-node does not go by (a foreign domain can be made to lead here; but proxies that check the health
-use names of their own, or none), if its ``Origin`` is another one than the port's own, or if the
-browser says that another site made it. Addresses in figures always pass as ``Host``: no domain can
-look like one.
+A cluster without TLS has no authentication, so a malicious web page in an operator's browser could
+otherwise use the port. Browsers reveal where a request comes from, and a request is refused in
+these cases:
 
-In a secure cluster a browser asks for name and key, and the user needs the right for each request.
+- Its ``Host`` is not a name of this node. This prevents DNS rebinding. IP addresses are always
+  accepted, because no domain can look like one. Health checks are exempt, because proxies send
+  their own names or none.
+- Its ``Origin`` is not the port's own origin.
+- Its ``Sec-Fetch-Site`` says that another site made the request.
 
-The answers forbid a browser to load anything from elsewhere, or to show the page in a frame.
+In a cluster with TLS, the browser also prompts for a user name and key, and the user needs the
+right for each request. Response headers forbid loading resources from other origins and showing the
+page in a frame.
 """
 
 import socket
@@ -22,7 +25,7 @@ from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import EVERYTHING, MONITOR, Level
 from kvorum.protocol.request_handlers import Need
 
-# Header lines of every answer: a browser may load what this port serves, and nothing inline.
+# Sent with every response. The page may load only resources from this port, and no inline code.
 SEAL: Final = (
     b"Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; "
     b"connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
@@ -34,9 +37,11 @@ SEAL: Final = (
     b"Cross-Origin-Opener-Policy: same-origin\r\n"
     b"Cache-Control: no-store\r\n"
 )
-FOREIGN_SITES: Final = (b"cross-site", b"same-site")  # another port of this host is foreign too
-HEALTH: Final = "/health"  # open to everybody: whoever restarts nodes has no login
-# What shows or changes the data of a table, which the right to monitor does not cover.
+# "same-site" includes other ports of the same host.
+FOREIGN_SITES: Final = (b"cross-site", b"same-site")
+# Needs no authentication, because orchestrators and load balancers have no credentials.
+HEALTH: Final = "/health"
+# Paths that read or change table data, for which the right to monitor is not enough.
 KEYED: Final = (
     "/api/key",
     "/api/explain",
@@ -48,7 +53,7 @@ KEYED: Final = (
 
 
 def refuse_other_sites(method: str, path: str, headers: Headers) -> None:
-    """Raise ``HttpProblem`` for a request that a page of another site has made."""
+    """Raise ``HttpProblem`` if a web page from another site made the request."""
     host = headers[b"host"].lower()
     origin = headers.get(b"origin", b"")
     if origin and origin.lower() not in (b"http://" + host, b"https://" + host):
@@ -65,15 +70,16 @@ def refuse_other_sites(method: str, path: str, headers: Headers) -> None:
 
 
 def known_names(names: Iterable[str]) -> frozenset[str]:
-    """Return the names of this node: those that it was told, and that of the machine."""
+    """Return the accepted values of ``Host``: the given names and the machine's host name."""
     machine = socket.gethostname()
     return frozenset(name.lower().rstrip(".") for name in (machine, *names) if name)
 
 
 def need_of(method: str, path: str, query: dict[str, str]) -> Need:
-    """Return what a request needs. The whole port is for monitoring, but for data."""
+    """Return the right that a request requires. All paths but those for data need "monitor"."""
     if path not in KEYED:
         return Need(Level.READ, MONITOR)
     if method != "GET":
-        return Need(Level.WRITE, EVERYTHING)  # The table stands in the body.
+        # The table is named in the body, which has not been read yet.
+        return Need(Level.WRITE, EVERYTHING)
     return Need(Level.READ, query.get("table", DEFAULT_TABLE))

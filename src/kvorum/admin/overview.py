@@ -1,4 +1,4 @@
-"""What the page is told, again and again: short, since a cluster may have a hundred nodes."""
+"""The summary that the admin page polls. It is compact, because a cluster can have 100 nodes."""
 
 from collections.abc import Sequence
 from typing import Annotated, Any, Final
@@ -36,8 +36,8 @@ class About(msgspec.Struct, forbid_unknown_fields=True):
 
     node: str
     software: str
-    counters: dict[str, str]  # what each of them counts
-    duration_bounds_us: Sequence[int]  # of the buckets in which durations are counted
+    counters: dict[str, str]  # The description of each counter, by name.
+    duration_bounds_us: Sequence[int]  # The upper bounds of the buckets of the latency histograms.
 
 
 class Place(msgspec.Struct, forbid_unknown_fields=True):
@@ -52,7 +52,7 @@ class Place(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Ring(msgspec.Struct, forbid_unknown_fields=True):
-    """Members, and who owns each partition, as ids in the order of preference."""
+    """The members, and the member ids of each partition's owners in order of preference."""
 
     cluster: str
     epoch: int
@@ -62,22 +62,22 @@ class Ring(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ShownMoves(Moves, frozen=True):
-    """The moves under way, and the same in a line."""
+    """The progress of rebalancing, with a one-line summary."""
 
     text: str
 
 
 class SilentOverview(msgspec.Struct, forbid_unknown_fields=True):
-    """A node that does not answer."""
+    """A node that did not respond."""
 
     answers: No
     state: NodeState
     problems: list[str]
-    command: str  # that starts it again; empty: nobody knows it
+    command: str  # The command that restarts the node, or empty if no other node knows it.
 
 
 class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
-    """The state of a node, in short."""
+    """A summary of a node's status."""
 
     answers: Yes
     state: NodeState
@@ -102,10 +102,11 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
     queued_bytes: int
     clock_offset_us: int
     counters: dict[str, int]
-    operations: list[tuple[str, str, int, int, list[int]]]  # as JSON has an ``OperationStatus``
+    # Each tuple has the fields of an ``OperationStatus``.
+    operations: list[tuple[str, str, int, int, list[int]]]
 
 
-# Fields that have the name of the status.
+# The fields that are copied from the node's status without a change of name.
 _SAME: Final = {*NodeOverview.__struct_fields__} & {*StatusAnswer.__struct_fields__}
 
 
@@ -119,24 +120,25 @@ class LastBackups(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Overview(msgspec.Struct, forbid_unknown_fields=True):
-    """The state of each node, by name, and its counters."""
+    """A summary of the cluster and of each node."""
 
     at_us: int
     topology_epoch: int
     margin: Margin
     moves: ShownMoves
-    regions: list[Region]  # none if there is only one
-    regions_text: str  # which of them do not hear each other; empty: all do
+    regions: list[Region]  # Empty if the cluster has only one region.
+    regions_text: str  # Describes network partitions between regions. Empty if there are none.
     outages: list[str]  # A sentence for each region in which atomic tables are unavailable.
     # By region, the tables that refuse reads or writes for at least some keys.
     unavailable_tables: dict[str, list[str]]
     backup: LastBackups
-    believes: dict[str, Belief]  # the node that tells this, of the others
+    # The state of the other nodes in the responding node's failure detector.
+    believes: dict[str, Belief]
     nodes: dict[str, Annotated[Any, either(SilentOverview, NodeOverview)]]
 
 
 def topology_document(topology: Topology) -> Ring:
-    """Return the members and owners as JSON has them."""
+    """Return the JSON view of the members and the partition owners."""
     return Ring(
         topology.cluster_id.hex(),
         topology.epoch,
@@ -159,9 +161,10 @@ def topology_document(topology: Topology) -> Ring:
 def overview_document(
     topology: Topology, statuses: Statuses, own: StatusAnswer, wall: int, tables: Tables
 ) -> Overview:
-    """Return how each node is. ``wall``: when, in microseconds.
+    """Return the summary of the cluster.
 
-    ``own``: of the node that tells this, for what it believes of the others.
+    ``own`` is the status of the responding node, and ``wall`` is the current Unix time in
+    microseconds.
     """
     tables = list(tables)
     moves = moves_of(topology, statuses)
@@ -239,7 +242,7 @@ class ShownEvent(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def event_document(event: Event) -> ShownEvent:
-    """Return an event as JSON has it."""
+    """Return the JSON view of a log event."""
     detail = {key: _shown(value) for key, value in event.detail.items()}
     return ShownEvent(event.number, event.wall, event.warning, event.name, detail)
 

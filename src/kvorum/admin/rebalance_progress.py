@@ -1,7 +1,7 @@
-"""What moves while members of a cluster come and go: copies, how fast, and for about how long.
+"""Estimates the amount, progress and duration of rebalancing when nodes join or leave.
 
-Copies move within a region. So placements and plans are those of one region, or of its view
-(``model/cluster/regions.py``).
+Replicas move only within a region, so placements and plans are computed on the view of one region
+(see ``model/cluster/regions.py``).
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,11 +19,12 @@ from kvorum.model.placement.rebalance import Placed, rebalance
 from kvorum.model.placement.report import PlacementReport, joined_report, judge_placement
 from kvorum.wire.messages import StatusAnswer
 
-USUAL_RATE: Final = 15_000  # records a second that come to a node: half of what its budget allows
+# The records per second that a node typically receives: half of what its budget allows.
+USUAL_RATE: Final = 15_000
 
 
 def present_placement(topology: Topology) -> list[Placed]:
-    """Return where each partition is, or is on its way to."""
+    """Return each partition's owners, or its future owners if it is being moved."""
     return [
         Placed(entry.next_owners or entry.owners, entry.fallbacks or ())
         for entry in written_down(topology)
@@ -31,7 +32,7 @@ def present_placement(topology: Topology) -> list[Placed]:
 
 
 def judge_topology(topology: Topology) -> PlacementReport:
-    """Return how good the present placement is, or that to which copies are on their way."""
+    """Evaluate the balance of the placement that results once current moves have finished."""
     reports = []
     for view in views_of(topology):
         placement = present_placement(view)
@@ -41,7 +42,7 @@ def judge_topology(topology: Topology) -> PlacementReport:
 
 
 def copies_to_move(topology: Topology, planned: Sequence[Placed]) -> dict[int, int]:
-    """Return for each member that gets copies how many it gets."""
+    """Return the number of replicas that each member receives under a planned placement."""
     found: dict[int, int] = {}
     for entry, placed in zip(topology.partitions, planned, strict=True):
         for member in placed.owners:
@@ -51,7 +52,7 @@ def copies_to_move(topology: Topology, planned: Sequence[Placed]) -> dict[int, i
 
 
 def planned_copies(topology: Topology) -> dict[int, int]:
-    """Return for each member that gets copies, with the members as they are now, how many."""
+    """Plan a rebalancing for the current members, and return the replicas that each receives."""
     found: dict[int, int] = {}
     for view in views_of(topology):
         leaving = [each.id for each in view.members if each.state]
@@ -61,40 +62,40 @@ def planned_copies(topology: Topology) -> dict[int, int]:
 
 
 def copies_on_their_way(topology: Topology) -> int:
-    """Return how many copies members have yet to get before they own them."""
+    """Return the number of replicas that are being transferred to future owners."""
     return sum(
         member not in entry.owners for entry in topology.partitions for member in entry.next_owners
     )
 
 
 def per_copy(statuses: Statuses, field: Literal["records", "used_bytes"]) -> float:
-    """Return about how many records, or bytes, one copy of a partition has."""
+    """Return the average number of records or bytes in one replica of a partition."""
     answers = answers_in(statuses).values()
     held = sum(answer.partitions_owned for answer in answers)
     return sum(getattr(answer, field) for answer in answers) / held if held else 0.0
 
 
 def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
-    """Return about how long it takes until members have so many copies more."""
+    """Estimate how long the members need to receive the given numbers of replicas."""
     return max(copies.values(), default=0) * per_copy(statuses, "records") / USUAL_RATE
 
 
 def lacking(answer: StatusAnswer) -> int:
-    """Return of how many partitions a node that owns them may lack acknowledged writes."""
+    """Return the number of owned partitions in which a node may lack acknowledged writes."""
     return max(
         answer.partitions_behind - answer.partitions_coming + answer.partitions_filled, 0
-    )  # Those that are still to come are behind, too.
+    )  # ``partitions_behind`` also counts incomplete partitions that the node does not own yet.
 
 
 def unheard_regions(topology: Topology, statuses: Statuses) -> list[str]:
-    """Return the regions of which no node answers, while others do: they are cut off, or lost."""
+    """Return the regions in which no node responds, provided that some other region responds."""
     answers = answers_in(statuses)
     heard = {member.region: None for member in topology.members if member.name in answers}
     return [region for region in topology.regions if region not in heard] if heard else []
 
 
 def _gone(topology: Topology, silent: list[int]) -> list[int]:
-    """Return the members that are to hold nothing; all of a region that leaves are among them."""
+    """Return the members that will hold no data, including all members of a leaving region."""
     views = views_of(topology)
     staying = [
         member.id
@@ -106,7 +107,7 @@ def _gone(topology: Topology, silent: list[int]) -> list[int]:
 
 
 def _is_new(topology: Topology, statuses: Statuses) -> bool:
-    """Return whether the nodes of a new cluster have yet to find out that nobody lacks anything."""
+    """Return whether the cluster is new, and its nodes are still confirming that it is empty."""
     answers = answers_in(statuses).values()
     return len(answers) == len(topology.members) and all(
         answer.start_count == 1 and lacking(answer) >= answer.partitions_owned for answer in answers
@@ -114,20 +115,21 @@ def _is_new(topology: Topology, statuses: Statuses) -> bool:
 
 
 class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The moves under way in a cluster, in copies of partitions. All figures go to 0."""
+    """The progress of rebalancing, counted in partition replicas. All counts end at 0."""
 
-    joining: tuple[str, ...]  # members that own nothing yet
+    joining: tuple[str, ...]  # Members that do not own a partition yet.
     leaving: tuple[str, ...]
-    awaited: tuple[str, ...]  # silent members: until they are back or lost, nobody can leave
-    coming: int  # copies that members get
-    filled: int  # of these, those that are whole
-    missing: int  # copies whose owners do not answer, or have yet to catch up
-    kept: int  # copies that former owners keep until the present ones have what they hold
-    seconds: int  # about how long the rest takes
+    # Unreachable members that must return or be removed before any node can leave.
+    awaited: tuple[str, ...]
+    coming: int  # Replicas that are being transferred.
+    filled: int  # How many of the replicas in ``coming`` are complete.
+    missing: int  # Replicas whose owners are unreachable or catching up.
+    kept: int  # Replicas that former owners keep until the new owners have all their data.
+    seconds: int  # The estimated remaining time.
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
-    """Return what moves, as the nodes say that answer."""
+    """Return the progress of rebalancing according to the nodes that responded."""
     answers = answers_in(statuses)
     owned: dict[int, int] = dict.fromkeys([member.id for member in topology.members], 0)
     for entry in topology.partitions:
@@ -164,7 +166,7 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
 
 
 def moves_text(moves: Moves) -> str:
-    """Return a line that tells of the moves; empty if nothing moves and nothing is missing."""
+    """Summarize rebalancing in one line. Return "" if nothing is moving or missing."""
     changes = [f"{name} is joining" for name in moves.joining]
     changes += [f"{name} is leaving" for name in moves.leaving]
     parts = [", ".join(changes)] if changes else []
@@ -189,7 +191,7 @@ def moves_text(moves: Moves) -> str:
 
 
 def about_text(seconds: float) -> str:
-    """Return a duration as it is told where nobody knows it well."""
+    """Format a rough estimate of a duration."""
     if seconds < 10:
         return "a few seconds"
     if seconds < 90:

@@ -1,4 +1,4 @@
-"""How the regions of a cluster stand: what each has, and whether they hear each other."""
+"""The state of each region: its completeness, replication lag and connectivity."""
 
 from typing import Final
 
@@ -13,8 +13,9 @@ from kvorum.model.cluster.regions import entries_of, home_of, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
-CONNECTS_WITHIN: Final = 5_000_000  # microseconds after the start of a node, as all here
-LONG: Final = 2_000_000  # from then on a region has missed writes, and not only yet to get them
+# A node is given this many microseconds after its start to connect to its peers.
+CONNECTS_WITHIN: Final = 5_000_000
+LONG: Final = 2_000_000  # A lag below this is shown in tenths of a second.
 HOUR: Final = 3_600_000_000
 DAY: Final = 24 * HOUR
 
@@ -23,21 +24,22 @@ class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One region of the cluster."""
 
     name: str
-    is_home: bool  # atomic tables live there
+    is_home: bool  # True for the primary region, which hosts the atomic tables.
     nodes: int
-    answering: int  # of the nodes
-    partitions_whole: int  # of which some node there has everything
-    unheard: tuple[str, ...]  # other regions that none of its nodes reaches
-    # The replication lag: the region has all writes that other regions acknowledged longer ago.
-    behind_us: int  # -1: unknown
-    kept_bytes: int  # of deletes that others keep until it has them, about
-    text: str  # how far it is behind, for people
-    # The lag at the last contact with the other regions, which stays when they stop answering.
+    answering: int  # The number of nodes that responded.
+    partitions_whole: int  # Partitions for which the region has at least one complete replica.
+    unheard: tuple[str, ...]  # Other regions that none of this region's nodes can reach.
+    # The replication lag: the region has all writes of other regions that are older than this.
+    behind_us: int  # -1 if the lag is unknown.
+    kept_bytes: int  # The approximate size of the tombstones that other regions keep for this one.
+    text: str  # The lag or the region's state, formatted for operators.
+    # The lag at the last contact with the other regions. It stops changing when they become
+    # unreachable.
     last_lag_us: int = LAG_UNKNOWN
 
 
 def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
-    """Return how each region stands; nothing if there is only one."""
+    """Return the state of each region, or an empty list if the cluster has only one."""
     if len(topology.regions) == 1:
         return []
     found = [_region(topology, statuses, name) for name in topology.regions]
@@ -53,9 +55,9 @@ def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
 
 
 def _given_up(topology: Topology, statuses: Statuses, name: str) -> str:
-    """Return when and by whom a region that answers was given up as lost; empty if it was not.
+    """Return when and by whom a responding region was declared lost, or "" if it was not.
 
-    They stand still, and the topology that they tell is the last one with both sides in it.
+    The nodes of such a region are fenced. They report the last topology that included both sides.
     """
     answers = answers_in(statuses)
     reasons = [
@@ -121,7 +123,10 @@ def _behind_text(behind: int) -> str:
 
 
 def _unheard_at(topology: Topology, name: str, there: dict[int, StatusAnswer]) -> list[str]:
-    """Return the regions that no answering node of this one reaches, and all have had the time."""
+    """Return the regions that no node of this region can reach.
+
+    The result is empty while a node has only just started and may not have connected yet.
+    """
     if not there or any(answer.uptime < CONNECTS_WITHIN for answer in there.values()):
         return []
     reached = {
@@ -135,7 +140,7 @@ def _unheard_at(topology: Topology, name: str, there: dict[int, StatusAnswer]) -
 
 
 def cut_text(regions: list[Region]) -> str:
-    """Return who does not hear whom, in a sentence; empty if all regions hear each other."""
+    """Describe unreachable regions and network partitions. Return "" if there are none."""
     silent = [region.name for region in regions if not region.answering]
     pairs = dict.fromkeys(
         tuple(sorted((region.name, other)))
@@ -154,7 +159,10 @@ def cut_text(regions: list[Region]) -> str:
 
 
 def kept_text(statuses: Statuses) -> str:
-    """Return how long the disks last if a region stays away; empty in its first hour."""
+    """Estimate when tombstones for a lagging region will fill a disk.
+
+    Return "" while the lag is less than an hour.
+    """
     lasting = [
         (answer.disk_free_bytes / one.kept_bytes * one.behind / DAY, answer.name, one)
         for answer in answers_in(statuses).values()
@@ -172,7 +180,7 @@ def kept_text(statuses: Statuses) -> str:
 
 
 def beyond_cuts(topology: Topology, statuses: Statuses) -> dict[str, list[str]]:
-    """Return for nodes whose region is cut off from others the nodes there."""
+    """Return, for each node, the nodes that are separated from it by a split between regions."""
     unheard = {region.name: region.unheard for region in regions_of(topology, statuses)}
     return {
         member.name: [each.name for each in topology.members if region_name(each.region) in others]

@@ -1,7 +1,7 @@
-"""What is still to be repaired in a cluster, and what is being done about it.
+"""Summarizes pending repairs and repair activity from the statuses of all nodes.
 
-Made out of what the nodes say of themselves, as ``kvorum status`` is: what waits (hints for each
-owner, partitions that have to catch up, copies that differ) and the counters of the work itself.
+Pending repairs are undelivered hints, partitions that are catching up, and replicas that differ.
+The activity is taken from the nodes' counters.
 """
 
 from collections import Counter
@@ -12,9 +12,9 @@ import msgspec
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.wire.messages import UNEQUAL, PeerStatus
 
-ROWS_MAX: Final = 100  # of hints, and of pairs that differ: a hundred nodes have 9,900 pairs
+ROWS_MAX: Final = 100  # The limit for lists of node pairs, because 100 nodes form 9,900 pairs.
 
-# Counters of the work, by its kind. A test sees to it that a new one stands here or below.
+# The counters of repair work by category. A test checks that new counters are classified.
 WORK: Final[dict[str, tuple[str, ...]]] = {
     "hints": (
         "hints_sent",
@@ -52,7 +52,7 @@ WORK: Final[dict[str, tuple[str, ...]]] = {
         "dropped_records",
     ),
 }
-# Fields of the status that say what a node itself has yet to do.
+# The fields of a node's status that count its pending work.
 TO_DO: Final = (
     "partitions_behind",
     "partitions_not_ready",
@@ -69,24 +69,24 @@ class Owed(
     forbid_unknown_fields=True,
     rename={"size": "bytes", "waiting": "oldest_us"},
 ):
-    """Hints that one node keeps for one owner."""
+    """The hints that one node holds for one owner."""
 
     keeper: str
     owner: str
     hints: int
-    size: int  # bytes
-    waiting: int  # microseconds that the oldest has waited
+    size: int  # In bytes.
+    waiting: int  # The age of the oldest hint in microseconds.
 
 
 class Unequal(msgspec.Struct, forbid_unknown_fields=True):
-    """Two nodes whose copies differed when they were last compared."""
+    """Two nodes whose replicas differed when anti-entropy last compared them."""
 
     node: str
     peer: str
 
 
 def _counts(name: str, fields: tuple[str, ...]) -> Any:
-    """Return a struct with a number in each field."""
+    """Define a struct type with the given integer fields."""
     return msgspec.defstruct(name, [(each, int) for each in fields], forbid_unknown_fields=True)
 
 
@@ -96,7 +96,7 @@ Work: Any = msgspec.defstruct("Work", [*_KINDS.items()], forbid_unknown_fields=T
 
 
 class Repairs(msgspec.Struct, forbid_unknown_fields=True):
-    """The repairs that are still due, and the counters of that work."""
+    """Pending repairs, and the counters of repair work."""
 
     at_us: int
     hints: int
@@ -106,7 +106,7 @@ class Repairs(msgspec.Struct, forbid_unknown_fields=True):
     owed_left_out: int
     differ: list[Unequal]
     differ_left_out: int
-    to_do: dict[str, ToDo]  # by node
+    to_do: dict[str, ToDo]  # The pending work by node name.
     work: Work
 
 
@@ -115,7 +115,7 @@ def _pairs(statuses: Statuses) -> list[tuple[str, PeerStatus]]:
 
 
 def hints_owed(statuses: Statuses) -> list[Owed]:
-    """Return how many hints each node keeps for each other one."""
+    """Return the undelivered hints for each pair of nodes."""
     return [
         Owed(name, peer.name, peer.hints, peer.hint_bytes, peer.hints_waiting)
         for name, peer in _pairs(statuses)
@@ -124,7 +124,7 @@ def hints_owed(statuses: Statuses) -> list[Owed]:
 
 
 def repairs_document(statuses: Statuses, wall: int) -> Repairs:
-    """Return all of it. ``wall``: when, in microseconds."""
+    """Return the repair summary. ``wall`` is the current Unix time in microseconds."""
     owed = sorted(hints_owed(statuses), key=lambda one: -one.waiting)
     differ = [(name, peer.name) for name, peer in _pairs(statuses) if peer.equal_for == UNEQUAL]
     answers = answers_in(statuses)

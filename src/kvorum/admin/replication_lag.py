@@ -6,7 +6,7 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import LAG_NOT_MEASURED, LAG_UNKNOWN, RegionStatus, StatusAnswer
 
-Answers = Mapping[str, StatusAnswer]  # by node name
+Answers = Mapping[str, StatusAnswer]  # The statuses of the nodes that responded, by name.
 
 
 def lag_into(topology: Topology, answers: Answers, target: str) -> int:
@@ -18,7 +18,8 @@ def lag_into(topology: Topology, answers: Answers, target: str) -> int:
     for source in _others(topology, target):
         outgoing = [status.behind for status in _reports(topology, answers, source, target)]
         if outgoing:
-            # One unknown value wins, because nodes of older releases understate the lag.
+            # A single unknown value makes the result unknown, because nodes of older releases
+            # understate the lag.
             lags += outgoing
         else:
             incoming = _reports(topology, answers, target, source)
@@ -52,7 +53,7 @@ def _others(topology: Topology, region: str) -> list[str]:
 
 
 def _reports(topology: Topology, answers: Answers, by: str, about: str) -> Iterator[RegionStatus]:
-    """Yield what the answering nodes of the region ``by`` say about the region ``about``."""
+    """Yield what the responding nodes of the region ``by`` report about the region ``about``."""
     for member in topology.members:
         if member.region == by and member.name in answers:
             for status in answers[member.name].regions:

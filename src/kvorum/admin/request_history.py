@@ -1,4 +1,4 @@
-"""What the whole cluster has done in the last hour: the samples of all nodes, added up."""
+"""The cluster's request history for the last hour, summed over the samples of all nodes."""
 
 import asyncio
 from collections.abc import Sequence
@@ -12,14 +12,15 @@ from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS
 from kvorum.wire.messages import Sample, StatusAnswer
 
 INTERVAL: Final = SAMPLE_SECONDS * 1_000_000
-LATE: Final = 2_000_000  # microseconds after an interval until all nodes have its sample
+# All nodes have finished an interval's sample this long after the interval ends.
+LATE: Final = 2_000_000
 
 
 class Interval(msgspec.Struct, forbid_unknown_fields=True):
     """The requests of one interval."""
 
-    at_us: int  # when it began
-    gets: int  # answered ok, as the next two
+    at_us: int  # The start of the interval.
+    gets: int  # Like puts and deletes, this counts only successful requests.
     puts: int
     deletes: int
     failed: int
@@ -30,13 +31,13 @@ class Interval(msgspec.Struct, forbid_unknown_fields=True):
 class History(msgspec.Struct, forbid_unknown_fields=True):
     """The requests of the whole cluster, interval by interval."""
 
-    seconds: int  # that an interval has
-    without: list[str]  # nodes that tell no samples
+    seconds: int  # The length of an interval.
+    without: list[str]  # Nodes that returned no samples.
     samples: list[Interval]
 
 
 async def history_document(statuses: Statuses, wall: int) -> History:
-    """Return the sums of each interval. ``wall``: when, in microseconds."""
+    """Sum the samples of each finished interval. ``wall`` is the Unix time in microseconds."""
     whole_before = (wall - LATE) // INTERVAL
     sums: dict[int, Sample] = {}
     without = []
@@ -48,7 +49,8 @@ async def history_document(statuses: Statuses, wall: int) -> History:
             if sample.interval < whole_before:
                 known = sums.get(sample.interval)
                 sums[sample.interval] = sample if known is None else _sum(known, sample)
-        await asyncio.sleep(0)  # The samples of a hundred nodes must not hold up the node's turns.
+        # Yield, so that summing the samples of many nodes does not block the event loop.
+        await asyncio.sleep(0)
     return History(SAMPLE_SECONDS, without, [_shown(sums[interval]) for interval in sorted(sums)])
 
 
@@ -77,7 +79,7 @@ def _shown(sample: Sample) -> Interval:
 
 
 def percentile(durations: Sequence[int], percent: int) -> int:
-    """Return the duration that ``percent`` of all do not exceed, about; 0 if there are none."""
+    """Estimate a percentile from histogram buckets. Return 0 if the histogram is empty."""
     left = sum(durations) * percent / 100
     low = 0
     for count, high in zip(durations, (*DURATION_BOUNDS, DURATION_BOUNDS[-1]), strict=False):

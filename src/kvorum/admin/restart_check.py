@@ -67,7 +67,8 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if not status.writable:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.uptime < CONNECTS_WITHIN:
-        # A node learns from its peers that it has missed writes, so its first reports are too good.
+        # A node learns from its peers that it has missed writes, so its first status may look
+        # healthier than it is.
         yield f"started less than {duration_text(CONNECTS_WITHIN)} ago"
     if status.topology_epoch != topology.epoch:
         yield f"uses topology epoch {status.topology_epoch} instead of {topology.epoch}"

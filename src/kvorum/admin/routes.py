@@ -1,8 +1,8 @@
-"""Every path of the administration port: who answers there, and how the OpenAPI document has it.
+"""The routes of the admin port, and the OpenAPI document that describes them.
 
-The document is served at ``/openapi.json``. Its schemas are made of the structs that are sent and
-taken. The tests hold it against running nodes: every answer must be one that stands here, with no
-field more or less, and what breaks these rules must be refused.
+The document is served at ``/openapi.json``. Its schemas are generated from the structs of the
+requests and responses. Tests check running nodes against it: every response must match its schema
+exactly, and every request that violates a schema must be refused.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -59,7 +59,7 @@ from kvorum.http.openapi_schemas import (
 from kvorum.http.query_string import parse_query
 
 SCRIPT: Final = "text/javascript; charset=utf-8"
-PAGES: Final = {  # path: file, media type
+PAGES: Final = {  # The file and media type for each path.
     "/": ("cluster.html", HTML),
     "/browse": ("data.html", HTML),
     "/style.css": ("style.css", "text/css; charset=utf-8"),
@@ -70,7 +70,7 @@ PAGES: Final = {  # path: file, media type
 # Scripts that are split into several source files. The parts are served in front of the main file,
 # as one script, so that reorganizing the sources does not change the HTTP routes.
 SCRIPT_PARTS: Final[dict[str, tuple[str, ...]]] = {}
-# What any request can meet: the guard, a missing login, a limit of the server.
+# Statuses that any request can get: malformed, unauthenticated, forbidden or misdirected.
 _ANYWHERE: Final = (400, 401, 403, 421)
 _CLUSTER: Final = (500, 503, 504)
 _KEY: Final = (404, 413, 429, *_CLUSTER)
@@ -78,20 +78,20 @@ _WRITE: Final = (*_KEY, 409, 412)
 
 
 class Operation(NamedTuple):
-    """One method of a path."""
+    """The handler and the documentation for one HTTP method of a path."""
 
     name: str
     summary: str
-    shows: Any  # the type of what is answered
+    shows: Any  # The type of the response body.
     answer: Callable[[Api, Request], Awaitable[Answer]]
     parameters: Sequence[Document] = ()
-    errors: tuple[int, ...] = ()  # besides those of any request
-    takes: type | None = None  # the type of the body
+    errors: tuple[int, ...] = ()  # Error statuses in addition to those that any request can get.
+    takes: type | None = None  # The type of the request body.
     media_types: tuple[str, ...] = (JSON,)
 
 
 def _page(file: str, media_type: str) -> Operation:
-    """Return what answers with a file, for browsers, which load all that they need from here."""
+    """Return an operation that serves a static file of the admin page."""
     folder = files("kvorum.admin") / "web"
     sources = [(folder / name).read_bytes() for name in (*SCRIPT_PARTS.get(file, ()), file)]
     found = answer_of(media_type, b"\n".join(sources))
@@ -289,9 +289,9 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
 
 
 def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
-    """Return the parameters of a request by name. Raises ``HttpProblem`` for any other."""
+    """Parse the query parameters. Raises ``HttpProblem`` if one is unknown or invalid."""
     if not path.startswith("/api/"):
-        return {}  # Whoever asks for health, metrics or a page may add some.
+        return {}  # Health checkers, scrapers and browsers may add parameters of their own.
     found = parse_query(query, tuple(each["name"] for each in operation.parameters))
     if _key in operation.parameters and "key" not in found:
         text = "the query must include a key, for example ?table=default&key=alice"
@@ -303,7 +303,7 @@ def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
         raise HttpProblem("bad_query", text) from None
 
 
-# The document.
+# The OpenAPI document.
 
 
 def openapi(software: str) -> Document:

@@ -1,4 +1,4 @@
-"""What comes to the administration port in queries and JSON, and goes out in it."""
+"""Request and response types of the admin port, and their encoding and decoding."""
 
 import base64
 import binascii
@@ -17,15 +17,17 @@ from kvorum.text_encoding import as_utf8
 JSON: Final = "application/json"
 HTML: Final = "text/html; charset=utf-8"
 ENCODINGS: Final = ("text", "hex", "base64")
-BODY_BYTES_MAX: Final = 512 << 10  # of a put: a value that may be shown, in base64
+# Enough for a put of the largest value that the page shows, encoded as base64.
+BODY_BYTES_MAX: Final = 512 << 10
 
-# As requests have them. The decoder takes any text, and whoever is asked says what is wrong.
+# These constraints only appear in the OpenAPI document. The handlers validate the values, because
+# they give better error messages than the decoder.
 Encoding = Annotated[str, documented(enum=ENCODINGS)]
 Key = Annotated[str, documented(minLength=1, examples=["alice"])]
 TableName = Annotated[str, documented(pattern=f"^{TABLE_NAME.pattern}$", examples=["default"])]
 Lifetime = Annotated[int, documented(minimum=1, maximum=LONGEST_TTL_SECONDS)]
 
-# Names by which this port has always told of some problems.
+# The admin port keeps its original codes for these errors, because clients may depend on them.
 OLDER_NAMES: Final = {
     "misdirected": "forbidden",
     "bad_query": "bad_request",
@@ -37,24 +39,24 @@ NUMBER_MAX: Final = 10**18 - 1
 
 
 class Request(NamedTuple):
-    """One request, as the functions that answer it are given it."""
+    """A parsed request, as it is passed to a handler."""
 
     headers: Headers
-    query: dict[str, str]  # parameters by name
-    body: Any = None  # of the type that the operation takes
+    query: dict[str, str]  # The query parameters by name.
+    body: Any = None  # The decoded body, if the operation has one.
 
 
 class Live(msgspec.Struct, forbid_unknown_fields=True):
-    """The node's loop turns."""
+    """The node's event loop is running."""
 
     live: Yes
 
 
 class Ready(msgspec.Struct, forbid_unknown_fields=True):
-    """Whether clients may ask the node."""
+    """Whether the node can serve client requests."""
 
     ready: bool
-    reason: str  # why not
+    reason: str  # Why the node is not ready. Empty if it is.
 
 
 class Health(msgspec.Struct, forbid_unknown_fields=True):
@@ -67,7 +69,7 @@ class Health(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Problem(msgspec.Struct, forbid_unknown_fields=True):
-    """A failed request, with a code that stays as it is."""
+    """An error response. Its code is stable across releases."""
 
     status: int
     code: Annotated[str, documented(enum=list(FAILURES))]
@@ -76,21 +78,22 @@ class Problem(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PutWish(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of ``POST /api/key``: what to write, over what its writer has seen."""
+    """The body of ``POST /api/key``: a value, and the context of the versions that it replaces."""
 
     table: TableName
     key: Key
     value: Annotated[str, documented(examples=["book"])]
-    context: Annotated[str, documented(minLength=1)] | msgspec.UnsetType = msgspec.UNSET  # blindly
+    # If omitted, the write replaces no version.
+    context: Annotated[str, documented(minLength=1)] | msgspec.UnsetType = msgspec.UNSET
     sort_key: str = ""
     key_encoding: Encoding = "text"
     value_encoding: Encoding = "text"
     content_type: str = ""
-    ttl_seconds: Lifetime | None = None  # None: as the table has it
+    ttl_seconds: Lifetime | None = None  # None selects the table's default.
 
 
 def answer_of(kind: str, body: bytes, status: int = 200) -> Answer:
-    """Return an answer with a body of one media type."""
+    """Return a response with the given media type and body."""
     return Answer(status, b"Content-Type: %b\r\n" % kind.encode(), body, compressible=True)
 
 
@@ -99,7 +102,7 @@ def json_response(document: Any, status: int = 200) -> Answer:
 
 
 def body_of(headers: Headers, body: bytes, kind: type[T]) -> T:
-    """Return what a request's body says. Raises ``BadRequest``."""
+    """Decode a JSON request body. Raises ``BadRequest``."""
     if not may_be_json(headers):
         raise BadRequest(f"the request body must have the content type {JSON}")
     try:
@@ -109,7 +112,7 @@ def body_of(headers: Headers, body: bytes, kind: type[T]) -> T:
 
 
 def decoded(text: str, encoding: str, name: str) -> bytes:
-    """Return the bytes that a text stands for, in JSON or in a query."""
+    """Decode a key or value that is given as text, hex or base64."""
     if encoding not in ENCODINGS:
         raise BadRequest(f"the encoding must be one of {', '.join(ENCODINGS)}, not {encoding!r}")
     try:
@@ -123,13 +126,13 @@ def decoded(text: str, encoding: str, name: str) -> bytes:
 
 
 def problem_of(error: KvorumError) -> HttpProblem:
-    """Return a failed request of the cluster as HTTP refuses it."""
+    """Convert a client error to the corresponding HTTP error."""
     wait_ms = error.wait_ms if isinstance(error, Throttled) else 0
     return HttpProblem(code_of(error), str(error), wait_ms=wait_ms)
 
 
 def answer_problem(problem: HttpProblem) -> Answer:
-    """Return the answer that tells of a failure."""
+    """Return the HTTP response for an error."""
     status = FAILURES[problem.code].status
     code = OLDER_NAMES.get(problem.code, problem.code)
     document = Problem(status, code, code.replace("_", " "), problem.detail)

@@ -1,8 +1,8 @@
-"""The administration port: its routes on the engine of ``http/``, and who may use them.
+"""The HTTP server of the admin port, which routes and authorizes requests.
 
-It runs on the node's own loop, so that what it shows is the node's own state, read between two
-turns without locks, and so that ``/health/live`` answers if and only if the loop turns. It answers
-until the node has stopped, for whoever asks whether it still does.
+The server runs on the node's own event loop. Handlers can therefore read the node's state without
+locks, and ``/health/live`` responds if and only if the event loop is running. The port stays open
+until the node has stopped, so that health checks also work during a shutdown.
 """
 
 import asyncio
@@ -34,10 +34,11 @@ CONNECTIONS_MAX: Final = 200
 
 
 class Worked(Exchange):
-    """A request that the coroutine ``answer`` answers, given its body. It raises nothing.
+    """A request that is handled by a coroutine, which must not raise.
 
-    Each turn of the loop begins at most one of them, in the order in which they came, so that many
-    at once do not hold up the data path. While one waits for other nodes, the next ones begin.
+    At most one such request starts in each iteration of the event loop, in order of arrival, so
+    that a burst of admin requests does not delay client requests. While one request waits for other
+    nodes, the next ones can start.
     """
 
     __slots__ = ("_answer", "_task", "_turn")
@@ -48,7 +49,7 @@ class Worked(Exchange):
         answer: Callable[[bytes], Awaitable[Answer]],
         turn: asyncio.Lock,
     ) -> None:
-        """``turn`` is shared by all requests that are to begin one after the other."""
+        """Requests that share the lock ``start_lock`` start one after the other."""
         super().__init__(connection)
         self._answer = answer
         self._turn = turn
@@ -64,7 +65,7 @@ class Worked(Exchange):
         if self.connection.closed:
             return
         answer = await self._answer(self.body)
-        # A write goes on when who asked for it has gone; only the answer is nobody's then.
+        # If the client has disconnected, a write still completes, and only the response is dropped.
         if not self.connection.closed:
             self.connection.turns.begin()
             self.finish(answer)
@@ -87,8 +88,8 @@ class AdminPort(HttpServer):
         self._names = known_names([address.host, *(member.host for member in members)])
         self._api = Api(node, self._cluster)
         self._turn = asyncio.Lock()
-        # Whoever asks for the health restarts a node that takes a second to answer, and a few
-        # hundred requests for metrics may well take that.
+        # Health checks have their own queue. A few hundred metrics requests can take a second, and
+        # an orchestrator may restart a node whose health check takes that long.
         self._health_turn = asyncio.Lock()
 
     async def close(self) -> None:
@@ -99,7 +100,8 @@ class AdminPort(HttpServer):
         return is_local_host(host) or host_of(host) in self._names
 
     def is_open(self, url: bytes) -> bool:
-        return url.startswith(HEALTH.encode())  # Proxies ask by names of their own.
+        # Proxies send health checks with host names of their own.
+        return url.startswith(HEALTH.encode())
 
     def answer_problem(self, problem: HttpProblem) -> Answer:
         return self._sealed(answer_problem(problem))
@@ -127,7 +129,7 @@ class AdminPort(HttpServer):
         return made
 
     def _answer_other(self, connection: HttpConnection, method: str, path: str) -> Exchange:
-        """Answer OPTIONS, and refuse what no route is for."""
+        """Respond to OPTIONS, and refuse unknown paths and methods."""
         if path != "*" and path not in ROUTES:
             raise HttpProblem("not_found", "the admin port has no such path")
         known = ["GET", "POST"] if path == "*" else [*ROUTES[path]]

@@ -1,4 +1,4 @@
-"""What the nodes of a cluster say of themselves, what that means, and how JSON has it."""
+"""Derives node states and problem messages from the nodes' statuses, and their JSON view."""
 
 import re
 from collections.abc import Container, Mapping
@@ -24,15 +24,18 @@ from kvorum.wire.messages import (
     StatusAnswer,
 )
 
-HINTS_OVERDUE: Final = 600_000_000  # microseconds that a hint may wait before people are told
-NOT_SHOWN: Final = ("request", "member", "name", "samples", "whole")  # in the document of a status
+# A hint that has waited this many microseconds is reported as a fault.
+HINTS_OVERDUE: Final = 600_000_000
+# The fields of a status that its JSON view omits.
+NOT_SHOWN: Final = ("request", "member", "name", "samples", "whole")
 
 
 def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
-    """Return how many partitions have 0, 1, ... n owners that answer and take writes.
+    """Return how many partitions have 0, 1, ... n owners that respond and accept writes.
 
-    With several regions, that is in the one where a partition lacks most. One of which nobody
-    answers does not count: it may only be cut off.
+    With several regions, each partition is counted in the region where most of its owners are down.
+    A region in which no node responds is ignored, because it may still be working behind a network
+    partition.
     """
     answers = answers_in(statuses)
     up = {
@@ -51,7 +54,7 @@ def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
 
 
 def commands_of(statuses: Statuses) -> dict[str, str]:
-    """Return what starts the nodes again that do not answer, as far as others know it."""
+    """Return the restart commands of unreachable nodes, as far as other nodes know them."""
     return {
         name: command
         for answer in answers_in(statuses).values()
@@ -163,9 +166,9 @@ NodeState = Literal["no answer", "takes no writes", "has trouble", "joins", "cat
 
 
 def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
-    """Return the state of each node in a word or two, by name.
+    """Return the state of each node by name.
 
-    A node that joins is in no trouble, though it lacks its data, and at first does not answer.
+    A joining node does not count as faulty, although it lacks data and may not respond at first.
     """
     new = new_members(topology, statuses)
     absent = absent_members(topology, statuses)
@@ -177,7 +180,7 @@ def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
 
 
 def new_members(topology: Topology, statuses: Statuses) -> list[str]:
-    """Return the members that own nothing yet, but for those that have died meanwhile."""
+    """Return the members that own no partition yet, except those that have been declared dead."""
     answers = answers_in(statuses)
     owners = dict.fromkeys(owner for entry in topology.partitions for owner in entry.owners)
     dead = [peer.name for one in answers.values() for peer in one.peers if peer.belief == "dead"]
@@ -190,7 +193,10 @@ def new_members(topology: Topology, statuses: Statuses) -> list[str]:
 
 
 def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
-    """Return members that others need not reach: they do not answer, or have just started."""
+    """Return the members that are unreachable, joining or have only just started.
+
+    It is not a fault of another node that it cannot reach them.
+    """
     absent = [
         name
         for name, answer in statuses.items()
@@ -200,7 +206,7 @@ def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
 
 
 def able_members(topology: Topology, states: Mapping[str, NodeState]) -> list[int]:
-    """Return the ids of those that answer and take writes."""
+    """Return the ids of the members that respond and accept writes."""
     ill = ("no answer", "takes no writes")
     return [member.id for member in topology.members if states.get(member.name) not in ill]
 
@@ -218,22 +224,22 @@ def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) 
 
 
 class Belief(msgspec.Struct, forbid_unknown_fields=True):
-    """The belief of one node about another."""
+    """The state of another node in a node's failure detector."""
 
     belief: Annotated[str, documented(enum=[state.name.lower() for state in State])]
-    for_us: int  # how long it has
+    for_us: int  # How long the state has been unchanged.
     incarnation: int
 
 
 def beliefs_document(answer: StatusAnswer) -> dict[str, Belief]:
-    """Return what one node believes of each other member, as gossip has told it."""
+    """Return the state of each other member in a node's failure detector."""
     return {
         peer.name: Belief(peer.belief, peer.believed_for, peer.incarnation) for peer in answer.peers
     }
 
 
 class SilentNode(msgspec.Struct, forbid_unknown_fields=True):
-    """A node that does not answer."""
+    """A node that did not respond."""
 
     id: int
     address: str
@@ -243,7 +249,7 @@ class SilentNode(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _object_of(message: type[msgspec.Struct], name: str) -> Any:
-    """Return a struct with the fields of a message, which JSON shows by their names."""
+    """Define a struct with the fields of a wire message that encodes as a JSON object."""
     fields = [(field.name, field.type) for field in msgspec.structs.fields(message)]
     return msgspec.defstruct(name, fields, module=__name__, forbid_unknown_fields=True)
 
@@ -258,7 +264,7 @@ _SHOWN: Final = {
     "operations": list[Operation],
     "regions": list[FarRegion],
 }
-# Any: what a node says of itself is in the message.
+# The fields are taken from the wire message at run time, so the type can only be Any.
 SpeakingNode: Any = msgspec.defstruct(
     "SpeakingNode",
     [
@@ -280,20 +286,21 @@ SpeakingNode: Any = msgspec.defstruct(
 
 
 class Status(msgspec.Struct, forbid_unknown_fields=True):
-    """All nodes of a cluster."""
+    """The status of a cluster and of all its nodes."""
 
     cluster: str
     topology_epoch: int
     n: int
     partitions: int
-    partitions_by_owners_up: list[int]  # with 0, 1, ... n owners that take writes
-    regions: list[Region]  # none if there is only one
+    # The number of partitions with 0, 1, ... n owners that accept writes.
+    partitions_by_owners_up: list[int]
+    regions: list[Region]  # Empty if the cluster has only one region.
     moves: Moves
     nodes: dict[str, Annotated[Any, either(SilentNode, SpeakingNode)]]
 
 
 def status_document(topology: Topology, statuses: Statuses) -> Status:
-    """Return all nodes of a cluster, those that do not answer too."""
+    """Return the JSON view of the cluster's status, including unreachable nodes."""
     beyond = beyond_cuts(topology, statuses)
     return Status(
         cluster=topology.cluster_id.hex(),

@@ -1,4 +1,4 @@
-"""``kvorum status``: what each node says of itself, and what that means for the partitions."""
+"""``kvorum status``: prints the state of the cluster, or checks whether a restart is safe."""
 
 from collections.abc import Mapping
 from time import monotonic, sleep, time
@@ -101,7 +101,7 @@ def _check(nodes: str, wait_seconds: float) -> int:
 
 
 def _check_once(nodes: str) -> RestartCheck:
-    # Each attempt uses a new client, because an old one delays reconnecting to a restarted node.
+    # Each attempt connects again, because no node may have been reachable in the previous one.
     try:
         with connect_to(nodes) as client:
             statuses = client.statuses()
@@ -126,7 +126,8 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     out.json(to_builtins(status_document(topology, statuses)) | more)
     coverage = coverage_of(topology, statuses)
     if margin.text:
-        out.note(Styled(margin.text, YELLOW))  # In a pipe the first line is that of the table.
+        # This goes to standard error, so that piped output starts with the table.
+        out.note(Styled(margin.text, YELLOW))
     _show_regions(topology, statuses)
     beyond = beyond_cuts(topology, statuses)
     problems = {name: problems_of(one, beyond.get(name, ())) for name, one in statuses.items()}
@@ -166,7 +167,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
 
 
 def _check_rights(statuses: Statuses) -> None:
-    """Raise ``NotAllowed`` if that, and no fault, is why no node says anything."""
+    """Raise ``NotAllowed`` if no node returned a status and at least one denied access."""
     refused = [answer for answer in statuses.values() if isinstance(answer, NotAllowed)]
     if refused and not answers_in(statuses):
         raise refused[0]
@@ -174,7 +175,8 @@ def _check_rights(statuses: Statuses) -> None:
 
 def _coverage_text(topology: Topology, coverage: list[int]) -> str:
     parts = []
-    most = max(len(entry.owners) for entry in topology.partitions)  # fewer than n in a young one
+    # Less than n if the cluster has too few nodes.
+    most = max(len(entry.owners) for entry in topology.partitions)
     for owners in range(most, -1, -1):
         if coverage[owners]:
             whole = "all" if owners == most else str(owners)
@@ -183,7 +185,7 @@ def _coverage_text(topology: Topology, coverage: list[int]) -> str:
 
 
 def _tables_text(tables: list[TableDescription]) -> str:
-    """Return the size of each table, the largest first."""
+    """Describe the sizes of the largest tables."""
     known = [table for table in tables if table.records]
     known.sort(key=lambda table: table.record_bytes or 0, reverse=True)
     parts = [f"{one.name} ({', '.join(size_cells(one))})" for one in known[:TABLES_SHOWN]]
@@ -202,7 +204,7 @@ def _show_software(statuses: Statuses) -> None:
 
 
 def _software_text(statuses: Statuses) -> str:
-    """Return the versions and engines that the nodes run, each by name if they differ."""
+    """Describe the versions and engines in use, naming the nodes if they differ."""
     nodes: dict[str, list[str]] = {}
     for name, answer in answers_in(statuses).items():
         engine = answer.engine + (" (volatile)" if answer.volatile else "")
@@ -213,7 +215,7 @@ def _software_text(statuses: Statuses) -> str:
 
 
 def _backup_text(statuses: Statuses, now: float) -> str:
-    """Return how old the last backup is; empty if there was none."""
+    """Describe the age of the last backup. Return "" if there has been none."""
     # A node that was unreachable may know only an earlier backup.
     answers = answers_in(statuses).values()
     ended, due = max((each.backup_ended, each.backup_due) for each in answers)
@@ -238,7 +240,7 @@ def _backup_text(statuses: Statuses, now: float) -> str:
 
 
 def _show_regions(topology: Topology, statuses: Statuses) -> None:
-    """Show how each region stands; nothing if there is only one."""
+    """Print the table of regions, unless the cluster has only one."""
     regions = regions_of(topology, statuses)
     if not regions:
         return
@@ -307,7 +309,7 @@ def _cells(state: NodeState, answer: StatusAnswer | KvorumError, problems: list[
 
 
 def _show_hints(statuses: Statuses) -> None:
-    """Show which nodes keep hints for which; nothing if there are none."""
+    """Print the table of undelivered hints, unless there are none."""
     rows: list[list[str]] = [
         [one.keeper, one.owner, str(one.hints), size_text(one.size), duration_text(one.waiting)]
         for one in hints_owed(statuses)
