@@ -162,8 +162,8 @@ GAUGES: Final = (
     Gauge(
         "health",
         "local_health",
-        "local health score of the failure detector; 0 is healthy, and higher values make the"
-        " node wait longer before it suspects other nodes",
+        "local health score of the failure detector; 0 is healthy, and higher values make the "
+        "node wait longer before it suspects other nodes",
     ),
 )
 
@@ -333,8 +333,9 @@ OWN: Final = (
         "request_duration_seconds",
         "histogram",
         ("operation", "table"),
-        "duration of successful requests, at the node that received them from the client; "
-        "without the read that precedes some writes if that node coordinates them",
+        "duration of successful requests, measured at the node that received them from the "
+        "client; if that node coordinates a write, a read that precedes the write is not "
+        "included",
         _durations,
     ),
     Described(
@@ -458,16 +459,16 @@ OWN: Final = (
         "peer_equal_seconds",
         "gauge",
         ("peer",),
-        "how long anti-entropy has found all records shared with the peer to be equal; absent"
-        " if they differ or were not compared",
+        "how long anti-entropy has found all records shared with the peer to be equal; absent "
+        "if they differ or were not compared",
         _equal,
     ),
     Described(
         "region_behind_seconds",
         "gauge",
         ("region",),
-        "replication lag: the other region has all writes that this node's region "
-        "acknowledged longer ago; +Inf if unknown",
+        "replication lag from this node's region to the other region, which has all writes that "
+        "are older than this; +Inf if unknown",
         _far_behind,
     ),
     Described(

@@ -322,9 +322,10 @@ def openapi(software: str) -> Document:
         "info": {
             "title": "kvorum administration",
             "version": software.removeprefix("kvorum ").partition(" (")[0],
-            "description": "Health checks, metrics and cluster status for operators and "
-            "their tools. "
-            "Applications use the HTTP API, which has its own port.",
+            "description": (
+                "Health checks, metrics and cluster status for operators and their tools. "
+                "Applications use the HTTP API, which has its own port."
+            ),
         },
         "paths": paths,
         "components": {"schemas": _schemas()},

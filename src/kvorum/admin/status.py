@@ -279,7 +279,7 @@ SpeakingNode: Any = msgspec.defstruct(
             if field.name not in NOT_SHOWN
         ),
     ],
-    namespace={"__doc__": "All that a node says of itself."},
+    namespace={"__doc__": "The full status of a node that responded."},
     module=__name__,
     forbid_unknown_fields=True,
 )
