@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 # Short, so that a node that hangs does not delay the status of the others.
 STATUS_TIMEOUT_SECONDS: Final = 1.5
 TIMEOUT_SECONDS: Final = 10.0
-FRESH_SECONDS: Final = 0.5
+STATUS_CACHE_SECONDS: Final = 0.5
 
 
 class Cluster:
@@ -36,23 +36,25 @@ class Cluster:
         # old ones.
         self._clients: dict[tuple[float, int], AsyncClient] = {}
         self._connecting = asyncio.Lock()
-        self._asking: asyncio.Task[tuple[Topology, Statuses]] | None = None
-        self._asked_at = 0.0
+        self._status_task: asyncio.Task[tuple[Topology, Statuses]] | None = None
+        self._status_requested_at = 0.0
 
     async def statuses(self) -> tuple[Topology, Statuses]:
         """Return the topology and the status of each node, possibly from the cache."""
         now = asyncio.get_running_loop().time()
-        if self._asking is None or (self._asking.done() and now - self._asked_at > FRESH_SECONDS):
-            self._asked_at = now
-            self._asking = asyncio.create_task(self._ask())
+        if self._status_task is None or (
+            self._status_task.done() and now - self._status_requested_at > STATUS_CACHE_SECONDS
+        ):
+            self._status_requested_at = now
+            self._status_task = asyncio.create_task(self._fetch_statuses())
         # The task is shared, so a caller that is canceled must not cancel it for the others.
-        return await asyncio.shield(self._asking)
+        return await asyncio.shield(self._status_task)
 
-    async def _ask(self) -> tuple[Topology, Statuses]:
+    async def _fetch_statuses(self) -> tuple[Topology, Statuses]:
         client = await self._connected(STATUS_TIMEOUT_SECONDS)
         statuses = await client.statuses()
         plain_too = self._security is not None and self._security.plain_too
-        if plain_too and any(isinstance(each, NotAllowed) for each in statuses.values()):
+        if plain_too and any(isinstance(status, NotAllowed) for status in statuses.values()):
             # While a cluster is being converted to TLS, some nodes accept only plaintext.
             async with self._new_client(STATUS_TIMEOUT_SECONDS, "") as plain:
                 statuses |= answers_in(await plain.statuses())
@@ -62,8 +64,8 @@ class Cluster:
         """Return each node's status with its request samples for the intervals after ``after``."""
         client = await self._connected(STATUS_TIMEOUT_SECONDS)
         members = client.topology.members
-        asks = [ask_status(member.id, after) for member in members]
-        answers = await client._run_many(asks, True)
+        requests = [ask_status(member.id, after) for member in members]
+        answers = await client._run_many(requests, True)
         return {member.name: answer for member, answer in zip(members, answers, strict=True)}
 
     async def client(self) -> AsyncClient:
@@ -75,15 +77,17 @@ class Cluster:
     async def _connected(self, timeout_seconds: float) -> AsyncClient:
         security = self._security
         async with self._connecting:
-            place = timeout_seconds, 0 if security is None else security.new_files
-            if place not in self._clients:
+            client_key = timeout_seconds, 0 if security is None else security.new_files
+            if client_key not in self._clients:
                 secure = "" if security is None else str(security.file)
-                self._clients[place] = await self._new_client(timeout_seconds, secure).connect()
+                self._clients[client_key] = await self._new_client(
+                    timeout_seconds, secure
+                ).connect()
                 # Reloads are at least 10 s apart, so clients from two reloads ago have no requests
                 # in flight.
-                for older in [each for each in self._clients if each[1] < place[1] - 1]:
+                for older in [key for key in self._clients if key[1] < client_key[1] - 1]:
                     await self._clients.pop(older).close()
-            return self._clients[place]
+            return self._clients[client_key]
 
     def _new_client(self, timeout_seconds: float, secure: str) -> AsyncClient:
         return AsyncClient(
@@ -91,8 +95,8 @@ class Cluster:
         )
 
     async def close(self) -> None:
-        if self._asking is not None:
-            self._asking.cancel()
-            await asyncio.gather(self._asking, return_exceptions=True)
+        if self._status_task is not None:
+            self._status_task.cancel()
+            await asyncio.gather(self._status_task, return_exceptions=True)
         for client in self._clients.values():
             await client.close()

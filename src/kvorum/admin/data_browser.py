@@ -113,7 +113,7 @@ async def show_keys(api: "Api", request: Request) -> Answer:
     """Return one page of a table's partition keys with their record counts."""
     query = request.query
     prefix = decoded(query.get("prefix", ""), query.get("encoding", "text"), "prefix")
-    start = _position(query["after"]) if query.get("after") else b""
+    start = _decode_cursor(query["after"]) if query.get("after") else b""
     client = await api.cluster.client()
     name = query.get("table", DEFAULT_TABLE)
     if api.means_dynamodb_table(name):
@@ -124,9 +124,9 @@ async def show_keys(api: "Api", request: Request) -> Answer:
         if answer.text and not answer.keys:
             raise QuorumNotMet(answer.text)
         counts, cursor = Counter(key for key, _ in answer.keys), answer.start
-    found = [ListedKey(bytes_document(key), count) for key, count in counts.items()]
+    keys = [ListedKey(bytes_document(key), count) for key, count in counts.items()]
     after = to_base64url(cursor).decode() if cursor else None
-    return json_response(Keys(found, after))
+    return json_response(Keys(keys, after))
 
 
 async def show_records(api: "Api", request: Request) -> Answer:
@@ -146,70 +146,72 @@ async def show_records(api: "Api", request: Request) -> Answer:
         items = await item_browser.read_items(
             client, table, key, (start, end), reverse == 1, limit + 1
         )
-        found = [_item_document(table, item) for item in items]
+        documents = [_item_document(table, item) for item in items]
     else:
         records = client.table(name).range(
             key, start=start, end=end, reverse=reverse == 1, limit=limit + 1
         )
         resolution = api.resolution_of(name)
         read_only = resolution == Resolution.ATOMIC and is_storage_name(name)
-        found = [_record_document(record, resolution, read_only) async for record in records]
-    return json_response(Records(found[:limit], len(found) > limit))
+        documents = [_record_document(record, resolution, read_only) async for record in records]
+    return json_response(Records(documents[:limit], len(documents) > limit))
 
 
 async def delete(api: "Api", request: Request) -> Answer:
     """Delete the versions that the context covers. Concurrent writes are preserved."""
-    wish: DeleteWish = request.body
+    body: DeleteWish = request.body
     client = await api.cluster.client()
-    stored = await client.table(wish.table).delete(
-        decoded(wish.key, wish.encoding, "key"),
-        context_from_text(wish.context),
-        sort_key=decoded(wish.sort_key, wish.encoding, "sort_key"),
+    stored = await client.table(body.table).delete(
+        decoded(body.key, body.encoding, "key"),
+        context_from_text(body.context),
+        sort_key=decoded(body.sort_key, body.encoding, "sort_key"),
     )
-    return json_response(stored_document(wish.key, stored, client.topology))
+    return json_response(stored_document(body.key, stored, client.topology))
 
 
 async def change(api: "Api", request: Request) -> Answer:
     """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
-    wish: ChangeWish = request.body
+    body: ChangeWish = request.body
     client = await api.cluster.client()
-    place = (
-        decoded(wish.key, wish.encoding, "key"),
-        decoded(wish.sort_key, wish.encoding, "sort_key"),
+    full_key = (
+        decoded(body.key, body.encoding, "key"),
+        decoded(body.sort_key, body.encoding, "sort_key"),
     )
-    before, after = wish.before, wish.after
+    before, after = body.before, body.after
     if isinstance(before, int) and isinstance(after, int):
-        stored = await client.counters(wish.table)[place].add(after - before)
-        return json_response(stored_document(wish.key, stored, client.topology))
-    found = await client.table(wish.table).get(place[0], sort_key=place[1])
-    if any(each.content_type for each in found.siblings if each.value is not None):
+        stored = await client.counters(body.table)[full_key].add(after - before)
+        return json_response(stored_document(body.key, stored, client.topology))
+    found = await client.table(body.table).get(full_key[0], sort_key=full_key[1])
+    if any(sibling.content_type for sibling in found.siblings if sibling.value is not None):
         raise BadRequest(
             "the elements are not JSON, so only the application that wrote them can change them"
         )
     changed: Stored[Any] | None = None
     if isinstance(before, dict) and isinstance(after, dict):
         fields = dict(_without([*after.items()], [*before.items()]))
-        changed = await client.maps(wish.table)[place].change(fields, before.keys() - after.keys())
+        changed = await client.maps(body.table)[full_key].change(
+            fields, before.keys() - after.keys()
+        )
     elif isinstance(before, list) and isinstance(after, list):
-        more, gone = _without(after, before), _without(before, after)
-        changed = await client.sets(wish.table)[place].change(more, gone)
+        added, removed = _without(after, before), _without(before, after)
+        changed = await client.sets(body.table)[full_key].change(added, removed)
     else:
         raise BadRequest(
             "`before` and `after` must both be objects (map), arrays (set) or integers (counter)"
         )
     if changed is None:
         raise BadRequest("nothing was changed, because `before` and `after` are equal")
-    return json_response(stored_document(wish.key, changed, client.topology))
+    return json_response(stored_document(body.key, changed, client.topology))
 
 
 def _without(elements: list[Any], others: list[Any]) -> list[Any]:
     """Return the elements that are not in ``others``, comparing their JSON encodings."""
     # Comparing Python values would treat 1 and True as equal.
-    known = dict.fromkeys(map(msgspec.json.encode, others))
-    return [each for each in elements if msgspec.json.encode(each) not in known]
+    encoded_others = dict.fromkeys(map(msgspec.json.encode, others))
+    return [element for element in elements if msgspec.json.encode(element) not in encoded_others]
 
 
-def _position(after: str) -> bytes:
+def _decode_cursor(after: str) -> bytes:
     try:
         return from_base64url(after.encode())
     except ValueError:
@@ -237,7 +239,9 @@ def _record_document(
     record: Record[bytes], resolution: Resolution, read_only: bool
 ) -> BrowsedRecord:
     found = record.found
-    versions = [(each, each.value) for each in oldest_first(found) if each.value is not None]
+    versions = [
+        (version, version.value) for version in oldest_first(found) if version.value is not None
+    ]
     merges = resolution >= Resolution.SET
     if merges and versions:
         versions = [(versions[-1][0], msgspec.json.encode(document_of(found)))]
@@ -248,11 +252,11 @@ def _record_document(
             BrowsedValue(
                 value=bytes_document(cut_text(value, VALUE_SHOWN_BYTES)),
                 bytes=len(value),
-                content_type="" if merges else each.content_type,
-                written_at=written_text(each.clock, resolution),
-                expires_at=instant_text(each.expiry),
+                content_type="" if merges else version.content_type,
+                written_at=written_text(version.clock, resolution),
+                expires_at=instant_text(version.expiry),
             )
-            for each, value in versions
+            for version, value in versions
         ],
         merges,
         read_only,

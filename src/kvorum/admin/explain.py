@@ -16,7 +16,7 @@ from kvorum.wire.messages import ExplainAnswer, LocalRecord
 
 Durable = Literal["yes", "not yet", "never", "unknown"]
 # The name for several values under one key, by the table's conflict resolution.
-SEVERAL: Final = {
+PLURAL_NOUNS: Final = {
     Resolution.SET: "elements",
     Resolution.MAP: "fields",
     Resolution.COUNTER: "parts of a sum",
@@ -69,9 +69,11 @@ class Explained(msgspec.Struct, forbid_unknown_fields=True):
 
 def explain_document(key: str, topology: Topology, answer: ExplainAnswer) -> Explained:
     """Return the JSON view of a key's owners, replicas and hints."""
-    kind = answer.resolution
+    resolution = answer.resolution
     merged = _merged_of([*answer.replicas, *answer.fallbacks])
-    replicas = [judge(topology, replica, merged, kind) for replica in answer.replicas]
+    replicas = [
+        _replica_document(topology, replica, merged, resolution) for replica in answer.replicas
+    ]
     return Explained(
         key=text_document(key),
         position=answer.position.hex(),
@@ -84,12 +86,12 @@ def explain_document(key: str, topology: Topology, answer: ExplainAnswer) -> Exp
                 member_name(topology, fallback.member),
                 [member_name(topology, owner) for owner in fallback.hint_for],
                 fallback.hint_age / 1_000_000,
-                _values_of(fallback.hint, kind),
+                _values_of(fallback.hint, resolution),
             )
             for fallback in answer.fallbacks
             if fallback.hint is not None
         ],
-        verdict=verdict(replicas, merged, kind),
+        verdict=verdict(replicas, merged, resolution),
     )
 
 
@@ -104,7 +106,7 @@ def _merged_of(replicas: list[LocalRecord]) -> bytes | None:
     return merged
 
 
-def judge(
+def _replica_document(
     topology: Topology, replica: LocalRecord, merged: bytes | None, resolution: int
 ) -> ShownReplica:
     """Compare one owner's replica with the merged record."""
@@ -147,13 +149,13 @@ def verdict(replicas: list[ShownReplica], merged: bytes | None, resolution: int)
     else:
         values = [Value(value) for value in split_values(merged)]
         count = sum(not value.tombstone for value in values)
-        several = SEVERAL.get(Resolution(resolution), "siblings")
-        what = f"{count} {several}" if count > 1 else "1 value" if count else "deleted"
+        plural_noun = PLURAL_NOUNS.get(Resolution(resolution), "siblings")
+        content = f"{count} {plural_noun}" if count > 1 else "1 value" if count else "deleted"
         if resolution == Resolution.ATOMIC:
-            what += " (atomic)"
+            content += " (atomic)"
         elif merged[1] & LWW:
-            what += " (last write wins)"
-        parts.append(f"merged from all replicas: {what}")
+            content += " (last write wins)"
+        parts.append(f"merged from all replicas: {content}")
     for names, text in ((behind, "out of date"), (damaged, "corrupt"), (absent, "no response")):
         if names:
             parts.append(f"{text}: {', '.join(names)}")

@@ -47,15 +47,17 @@ def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
     # Atomic tables depend on the nodes of the primary region only.
     primary = home_of(topology.members, topology.voters)
     others = [table for table in tables if not is_atomic(table)]
-    found = {
+    margins = {
         region_name(region): _margin_within(view, tables if region == primary else others, up)
         for region, view in zip(topology.regions, views_of(topology), strict=True)
         if any(member.id in up for member in view.members)
     }
-    if len(found) < 2:
-        return next(iter(found.values()), None) or _margin_within(topology, tables, up)
-    told = [f"Region {region}: {margin.text}" for region, margin in found.items() if margin.text]
-    return Margin(" ".join(told), sum(margin.lacking for margin in found.values()))
+    if len(margins) < 2:
+        return next(iter(margins.values()), None) or _margin_within(topology, tables, up)
+    warnings = [
+        f"Region {region}: {margin.text}" for region, margin in margins.items() if margin.text
+    ]
+    return Margin(" ".join(warnings), sum(margin.lacking for margin in margins.values()))
 
 
 def _margin_within(
@@ -66,22 +68,24 @@ def _margin_within(
     copies, owners, nodes = _available_counts(topology, up)
     everywhere = len(members) <= copies  # Every node has a replica of every partition.
     lacking = max(topology.n - len(topology.staying), 0)
-    if now := _stopped(tables, copies, owners, nodes, everywhere):
-        return Margin(f"{now[0].upper()}{now[1:]}.", lacking)
-    after = _stopped(tables, copies, owners - 1, nodes - 1, everywhere)
+    if current_impact := _impact_text(tables, copies, owners, nodes, everywhere):
+        return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
+    next_impact = _impact_text(tables, copies, owners - 1, nodes - 1, everywhere)
     parts = ["All tables remain available."] if nodes < len(members) else []
-    one = "one more node" if lacking or parts else "one node"
+    next_node = "one more node" if lacking or parts else "one node"
     if len(members) == 1:
-        one = "the node"
+        next_node = "the node"
     if lacking:
         # The number of replicas once leaving and lost nodes are gone.
-        left = min(copies, len(topology.staying))
-        few = counted(left, "replica")
-        risk = f" If {one} fails, {after}." if after else ""
-        wanted = "a node" if lacking == 1 else f"{lacking} nodes"
-        parts.append(f"Each record has only {few} instead of {topology.n}.{risk} Add {wanted}.")
-    elif after:
-        parts.append(f"If {one} fails, {after}.")
+        replicas = min(copies, len(topology.staying))
+        replicas_left = counted(replicas, "replica")
+        risk = f" If {next_node} fails, {next_impact}." if next_impact else ""
+        missing_nodes = "a node" if lacking == 1 else f"{lacking} nodes"
+        parts.append(
+            f"Each record has only {replicas_left} instead of {topology.n}.{risk} Add {missing_nodes}."
+        )
+    elif next_impact:
+        parts.append(f"If {next_node} fails, {next_impact}.")
     elif nodes == len(members):
         parts.append(_zones_text(topology, tables, copies))
     return Margin(" ".join(filter(None, parts)), lacking)
@@ -104,12 +108,12 @@ def _lacking_quorum(tables: Tables, copies: int, owners: int, nodes: int) -> lis
     """Return the tables that fail with this many ``owners`` of a partition and ``nodes`` in all."""
     names = []
     for table in tables:
-        able, needed = owners, min(max(table.r, table.w), copies)
+        available, needed = owners, min(max(table.r, table.w), copies)
         if is_atomic(table):
             needed = copies // 2 + 1
         elif table.sloppy:
-            able = min(nodes, owners + FALLBACKS_MAX)
-        if able < needed:
+            available = min(nodes, owners + FALLBACKS_MAX)
+        if available < needed:
             names.append(table.name)
     return names
 
@@ -125,7 +129,7 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         served = [table for table in tables if region == primary or not is_atomic(table)]
         copies, nodes = min(len(entry.owners) for entry in view.partitions), len(view.members)
-        impacts[region] = _stopped(served, copies, copies - 1, nodes - 1, nodes <= copies)
+        impacts[region] = _impact_text(served, copies, copies - 1, nodes - 1, nodes <= copies)
     return impacts
 
 
@@ -143,7 +147,7 @@ def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
     return margin_of(after, tables, [member.id for member in staying])
 
 
-def _stopped(
+def _impact_text(
     tables: list[TableDescription | TableSettings],
     copies: int,
     owners: int,
@@ -180,9 +184,9 @@ def _zones_text(
         return ""
     zone, nodes = zones.most_common(1)[0]
     owners = copies - -(-copies // len(zones))  # Replicas are spread evenly over the zones.
-    after = _stopped(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
-    if not after:
+    impact = _impact_text(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
+    if not impact:
         return ""
     failed = f"zone {zone}" if zone else "one zone"
     spread = f"The {copies} replicas are spread over only {len(zones)} zones."
-    return f"{spread} If {failed} fails, {after}."
+    return f"{spread} If {failed} fails, {impact}."

@@ -91,8 +91,8 @@ class Api:
 
     async def events(self, request: Request) -> Answer:
         after = whole_number("after", request.query, 0, NUMBER_MAX, 0)
-        found = [event for event in self._node.turns.env.events if event.number > after]
-        return json_response([event_document(event) for event in found])
+        events = [event for event in self._node.turns.env.events if event.number > after]
+        return json_response([event_document(event) for event in events])
 
     # Requests about the cluster.
 
@@ -135,46 +135,46 @@ class Api:
         return json_response([table_document(table, client.topology) for table in tables])
 
     async def explain(self, request: Request) -> Answer:
-        wanted = _wanted(request)
+        requested = _requested_key(request)
         client = await self.cluster.client()
-        answer = await client.explain(wanted.table, wanted.key, sort_key=wanted.sort_key)
-        return json_response(explain_document(wanted.shown, client.topology, answer))
+        answer = await client.explain(requested.table, requested.key, sort_key=requested.sort_key)
+        return json_response(explain_document(requested.shown, client.topology, answer))
 
     async def key(self, request: Request) -> Answer:
-        wanted = _wanted(request)
+        requested = _requested_key(request)
         client = await self.cluster.client()
-        found = await client.table(wanted.table).get(wanted.key, sort_key=wanted.sort_key)
+        found = await client.table(requested.table).get(requested.key, sort_key=requested.sort_key)
         longest = max(map(len, found.values), default=0)
         if longest > SHOWN_BYTES_MAX:
             raise TooLarge(
                 f"a value of this key has {longest} bytes, but the admin port shows at most "
                 f"{SHOWN_BYTES_MAX}; read it with `kvorum get`"
             )
-        return json_response(found_document(wanted.shown, found, client.topology))
+        return json_response(found_document(requested.shown, found, client.topology))
 
     async def put_key(self, request: Request) -> Answer:
-        wish: PutWish = request.body
+        body: PutWish = request.body
         client = await self.cluster.client()
-        stored = await client.table(wish.table).put(
-            decoded(wish.key, wish.key_encoding, "key"),
-            decoded(wish.value, wish.value_encoding, "value"),
-            context=_context_of(wish),
-            sort_key=decoded(wish.sort_key, wish.key_encoding, "sort_key"),
-            content_type=wish.content_type,
-            ttl_seconds=wish.ttl_seconds,
+        stored = await client.table(body.table).put(
+            decoded(body.key, body.key_encoding, "key"),
+            decoded(body.value, body.value_encoding, "value"),
+            context=_context_of(body),
+            sort_key=decoded(body.sort_key, body.key_encoding, "sort_key"),
+            content_type=body.content_type,
+            ttl_seconds=body.ttl_seconds,
         )
-        return json_response(stored_document(wish.key, stored, client.topology))
+        return json_response(stored_document(body.key, stored, client.topology))
 
 
-def _context_of(wish: PutWish) -> bytes | None:
-    if wish.context is msgspec.UNSET:
+def _context_of(body: PutWish) -> bytes | None:
+    if body.context is msgspec.UNSET:
         return None
-    if not wish.context:
+    if not body.context:
         raise BadContext("the context is empty; omit it to write without a context")
-    return context_from_text(wish.context)
+    return context_from_text(body.context)
 
 
-class _Wanted(NamedTuple):
+class _RequestedKey(NamedTuple):
     """The key that a request's query parameters specify."""
 
     table: str
@@ -183,10 +183,10 @@ class _Wanted(NamedTuple):
     shown: str  # The key as it appeared in the query.
 
 
-def _wanted(request: Request) -> _Wanted:
+def _requested_key(request: Request) -> _RequestedKey:
     query = request.query
     encoding = query.get("encoding", "text")
-    return _Wanted(
+    return _RequestedKey(
         query.get("table", DEFAULT_TABLE),
         decoded(query["key"], encoding, "key"),
         decoded(query.get("sort_key", ""), encoding, "sort_key"),

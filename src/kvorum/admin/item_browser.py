@@ -22,13 +22,13 @@ async def _run(client: AsyncClient, operation: str, request: dict[str, Any]) -> 
 
 def under_own_names(tables: list[TableDescription]) -> list[TableDescription]:
     """Return an entry named like ``dynamodb.carts`` for each storage table that holds items."""
-    taken = {table.name for table in tables}
-    found: dict[str, TableDescription] = {}
+    native_names = {table.name for table in tables}
+    renamed: dict[str, TableDescription] = {}
     for table in tables:
         parts = parse_storage_name(table.name) if table.resolution == "atomic" else None
-        if parts is not None and not parts.is_index and PREFIX + parts.table not in taken:
-            found[parts.table] = replace(table, name=PREFIX + parts.table)
-    return list(found.values())
+        if parts is not None and not parts.is_index and PREFIX + parts.table not in native_names:
+            renamed[parts.table] = replace(table, name=PREFIX + parts.table)
+    return list(renamed.values())
 
 
 async def describe(client: AsyncClient, name: str) -> ItemTable:
@@ -49,7 +49,7 @@ async def count_keys(
             raise BadRequest("`after` must be a cursor from an earlier response") from None
     page = msgspec.json.decode(await _run(client, "Scan", request), type=Page)
     keys = groupby(table.key_bytes(0, item) for item in page.items)
-    counts = {key: len(list(same)) for key, same in keys if key.startswith(prefix)}
+    counts = {key: len(list(items)) for key, items in keys if key.startswith(prefix)}
     last = page.last_evaluated_key
     return counts, b"" if last is None else msgspec.json.encode(last)
 

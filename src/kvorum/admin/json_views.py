@@ -149,20 +149,20 @@ def found_document(key: str, found: results.Found[Any], topology: Topology) -> F
         deleted=found.deleted,
         elements=elements,
         values=[
-            bytes_document(one.value)
-            for one in siblings
-            if one.value is not None and elements is msgspec.UNSET
+            bytes_document(sibling.value)
+            for sibling in siblings
+            if sibling.value is not None and elements is msgspec.UNSET
         ],
         siblings=[
             Version(
-                deleted=one.value is None,
-                dot=one.dot.hex(),
-                written_at=written_text(one.clock, found.resolution),
-                expires_at=instant_text(one.expiry),
-                content_type=one.content_type,
-                put_id=one.put_id.hex(),
+                deleted=sibling.value is None,
+                dot=sibling.dot.hex(),
+                written_at=written_text(sibling.clock, found.resolution),
+                expires_at=instant_text(sibling.expiry),
+                content_type=sibling.content_type,
+                put_id=sibling.put_id.hex(),
             )
-            for one in siblings
+            for sibling in siblings
         ],
         coordinator=member_name(topology, found.coordinator),
         replicas=[member_name(topology, member) for member in found.replicas],

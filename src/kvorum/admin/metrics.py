@@ -228,7 +228,7 @@ class Scrape(NamedTuple):
 Samples = Iterable[tuple[tuple[str, ...], Any]]
 
 
-class Described(NamedTuple):
+class MetricDefinition(NamedTuple):
     """A metric's name, type, labels and help text, and the function that reads its samples."""
 
     name: str
@@ -238,25 +238,28 @@ class Described(NamedTuple):
     read: Callable[[Scrape], Samples]
 
 
-def _one(read: Callable[[Scrape], float | None]) -> Callable[[Scrape], Samples]:
+def _unlabeled(read: Callable[[Scrape], float | None]) -> Callable[[Scrape], Samples]:
     """Wrap a reader for a metric without labels. The metric is omitted if its value is None."""
-    return lambda seen: [] if (value := read(seen)) is None else [((), value)]
+    return lambda scrape: [] if (value := read(scrape)) is None else [((), value)]
 
 
-def _info(seen: Scrape) -> Samples:
-    status = seen.status
+def _info(scrape: Scrape) -> Samples:
+    status = scrape.status
     version = status.software.removeprefix("kvorum ").partition(" (")[0]
     ids = status.cluster_id.hex(), status.store_id.hex()
     python = platform.python_version()
     yield (str(status.member), status.name, *ids, status.engine, version, BUILD, python), 1
 
 
-def _durations(seen: Scrape) -> Samples:
-    return (((one.operation, one.table), exported(one.durations)) for one in seen.status.operations)
+def _durations(scrape: Scrape) -> Samples:
+    return (
+        ((operation.operation, operation.table), histogram_of(operation.durations))
+        for operation in scrape.status.operations
+    )
 
 
-def _requests(seen: Scrape) -> Samples:
-    node = seen.node.turns.node
+def _requests(scrape: Scrape) -> Samples:
+    node = scrape.node.turns.node
     tables = node.env.counters.tables
     for table in node.registry.tables():
         if table.id not in tables:
@@ -268,41 +271,41 @@ def _requests(seen: Scrape) -> Samples:
                     yield (operation, table.name, outcome), count
 
 
-def _background_latency(seen: Scrape) -> float | None:
-    p99 = seen.node.turns.node.background.p99
+def _background_latency(scrape: Scrape) -> float | None:
+    p99 = scrape.node.turns.node.background.p99
     return p99 / MICROSECONDS if p99 >= 0 else None
 
 
-def _members(seen: Scrape) -> Samples:
-    ring = seen.node.turns.node.ring
+def _members(scrape: Scrape) -> Samples:
+    ring = scrape.node.turns.node.ring
     members = [each for each in ring.topology.members if each.region == ring.region]
     states = [member.state or "staying" for member in members]
     return (((state,), states.count(state)) for state in ("staying", "leaving", "lost"))
 
 
-def _copies_missing(seen: Scrape) -> float:
-    return seen.status.partitions_behind  # This includes partitions that the node is receiving.
+def _copies_missing(scrape: Scrape) -> float:
+    return scrape.status.partitions_behind  # This includes partitions that the node is receiving.
 
 
-def _blocked(seen: Scrape) -> Samples:
-    blocked = seen.status.reaping_blocked
-    return (((peer.name,), blocked.get(peer.name, 0)) for peer in seen.status.peers)
+def _blocked(scrape: Scrape) -> Samples:
+    blocked = scrape.status.reaping_blocked
+    return (((peer.name,), blocked.get(peer.name, 0)) for peer in scrape.status.peers)
 
 
-def _equal(seen: Scrape) -> Samples:
+def _equal(scrape: Scrape) -> Samples:
     return (
         ((peer.name,), peer.equal_for / MICROSECONDS)
-        for peer in seen.status.peers
+        for peer in scrape.status.peers
         if peer.equal_for >= 0
     )
 
 
-def _far_behind(seen: Scrape) -> Samples:
-    return (((each.name,), _lag_seconds(each.behind)) for each in seen.status.regions)
+def _outgoing_lag(scrape: Scrape) -> Samples:
+    return (((region.name,), _lag_seconds(region.behind)) for region in scrape.status.regions)
 
 
-def _incoming_lag(seen: Scrape) -> Samples:
-    return (((each.name,), _lag_seconds(each.incoming_lag)) for each in seen.status.regions)
+def _incoming_lag(scrape: Scrape) -> Samples:
+    return (((region.name,), _lag_seconds(region.incoming_lag)) for region in scrape.status.regions)
 
 
 def _lag_seconds(lag: int) -> float:
@@ -310,26 +313,26 @@ def _lag_seconds(lag: int) -> float:
     return lag / MICROSECONDS if lag >= 0 else float("inf")
 
 
-def _far_kept(seen: Scrape) -> Samples:
-    return (((each.name,), each.kept_bytes) for each in seen.status.regions)
+def _tombstones_kept(scrape: Scrape) -> Samples:
+    return (((region.name,), region.kept_bytes) for region in scrape.status.regions)
 
 
-def _disk_free(seen: Scrape) -> float | None:
-    if not (path := seen.node.opened.path):
+def _disk_free(scrape: Scrape) -> float | None:
+    if not (path := scrape.node.opened.path):
         return None
-    found = os.statvfs(path)
-    return found.f_bavail * found.f_frsize
+    stats = os.statvfs(path)
+    return stats.f_bavail * stats.f_frsize
 
 
-OWN: Final = (
-    Described(
+COMPUTED: Final = (
+    MetricDefinition(
         "node_info",
         "gauge",
         ("member", "name", "cluster", "store", "engine", "version", "build", "python"),
         "always 1; the labels describe the node",
         _info,
     ),
-    Described(
+    MetricDefinition(
         "request_duration_seconds",
         "histogram",
         ("operation", "table"),
@@ -338,7 +341,7 @@ OWN: Final = (
         "included",
         _durations,
     ),
-    Described(
+    MetricDefinition(
         "requests_total",
         "counter",
         ("operation", "table", "outcome"),
@@ -347,93 +350,93 @@ OWN: Final = (
         "conflict (a condition did not hold) or denied (missing right or rate limit)",
         _requests,
     ),
-    Described(
+    MetricDefinition(
         "loop_lag_seconds",
         "histogram",
         (),
         "event loop lag: how late timers fire, which is how long a request can wait before "
         "the node starts to process it",
-        lambda seen: [((), exported(seen.node.turns.lags))],
+        lambda seen: [((), histogram_of(seen.node.turns.lags))],
     ),
-    Described(
+    MetricDefinition(
         "client_connections",
         "gauge",
         (),
         "open connections from clients and from nodes that forward requests",
-        _one(lambda seen: seen.node.turns.accepted.client_count),
+        _unlabeled(lambda seen: seen.node.turns.accepted.client_count),
     ),
-    Described(
+    MetricDefinition(
         "connections",
         "gauge",
         (),
         "all open inbound connections",
-        _one(lambda seen: len(seen.node.turns.accepted.open)),
+        _unlabeled(lambda seen: len(seen.node.turns.accepted.open)),
     ),
-    Described(
+    MetricDefinition(
         "plain_connections",
         "gauge",
         (),
         "open connections without TLS, if the node was started with `--secure`",
-        _one(lambda seen: seen.node.security.plain_count if seen.node.security else 0),
+        _unlabeled(lambda seen: seen.node.security.plain_count if seen.node.security else 0),
     ),
-    Described(
+    MetricDefinition(
         "certificate_ends_seconds",
         "gauge",
         (),
         "Unix time at which the node's certificate expires; 0 without TLS",
-        _one(lambda seen: seen.node.security.ends if seen.node.security else 0),
+        _unlabeled(lambda seen: seen.node.security.ends if seen.node.security else 0),
     ),
-    Described(
+    MetricDefinition(
         "background_share_ratio",
         "gauge",
         (),
         "share of the node's time that background work may currently use",
-        _one(lambda seen: seen.node.turns.node.background.share / WHOLE),
+        _unlabeled(lambda seen: seen.node.turns.node.background.share / WHOLE),
     ),
-    Described(
+    MetricDefinition(
         "background_latency_seconds",
         "gauge",
         (),
         "99th percentile of client latency, which controls the share of background work; "
         "absent if there are too few requests",
-        _one(_background_latency),
+        _unlabeled(_background_latency),
     ),
-    Described(
+    MetricDefinition(
         "background_work_total",
         "counter",
         (),
         "units of background work done",
-        _one(lambda seen: seen.node.turns.node.background.spent),
+        _unlabeled(lambda seen: seen.node.turns.node.background.spent),
     ),
-    Described(
+    MetricDefinition(
         "log_entries_total",
         "counter",
         (),
         "entries written to the write-ahead log",
-        _one(lambda seen: seen.node.opened.store.written_position),
+        _unlabeled(lambda seen: seen.node.opened.store.written_position),
     ),
-    Described(
+    MetricDefinition(
         "log_durable_entries_total",
         "counter",
         (),
         "entries of the write-ahead log that are synced to disk",
-        _one(lambda seen: seen.node.opened.store.durable_position),
+        _unlabeled(lambda seen: seen.node.opened.store.durable_position),
     ),
-    Described(
+    MetricDefinition(
         "engine_records",
         "gauge",
         (),
         "approximate number of records in the storage engine",
-        _one(lambda seen: seen.engine and seen.engine.records),
+        _unlabeled(lambda seen: seen.engine and seen.engine.records),
     ),
-    Described(
+    MetricDefinition(
         "engine_used_bytes",
         "gauge",
         (),
         "disk space that the storage engine uses",
-        _one(lambda seen: seen.engine and seen.engine.used_bytes),
+        _unlabeled(lambda seen: seen.engine and seen.engine.used_bytes),
     ),
-    Described(
+    MetricDefinition(
         "members",
         "gauge",
         ("state",),
@@ -441,21 +444,21 @@ OWN: Final = (
         "force-removed)",
         _members,
     ),
-    Described(
+    MetricDefinition(
         "copies_missing",
         "gauge",
         (),
         "partitions of which this node's replica is incomplete; falls to 0 as the node catches up",
-        _one(_copies_missing),
+        _unlabeled(_copies_missing),
     ),
-    Described(
+    MetricDefinition(
         "reaping_blocked_partitions",
         "gauge",
         ("peer",),
         "partitions whose tombstones cannot be removed until the peer responds",
         _blocked,
     ),
-    Described(
+    MetricDefinition(
         "peer_equal_seconds",
         "gauge",
         ("peer",),
@@ -463,41 +466,41 @@ OWN: Final = (
         "if they differ or were not compared",
         _equal,
     ),
-    Described(
+    MetricDefinition(
         "region_behind_seconds",
         "gauge",
         ("region",),
         "replication lag from this node's region to the other region, which has all writes that "
         "are older than this; +Inf if unknown",
-        _far_behind,
+        _outgoing_lag,
     ),
-    Described(
+    MetricDefinition(
         "region_incoming_lag_seconds",
         "gauge",
         ("region",),
         "replication lag from the other region to this node's region; +Inf if unknown",
         _incoming_lag,
     ),
-    Described(
+    MetricDefinition(
         "region_kept_bytes",
         "gauge",
         ("region",),
         "approximate size of the tombstones that this node keeps until the other region has "
         "received them",
-        _far_kept,
+        _tombstones_kept,
     ),
-    Described(
+    MetricDefinition(
         "disk_free_bytes",
         "gauge",
         (),
         "free space on the file system of the data directory",
-        _one(_disk_free),
+        _unlabeled(_disk_free),
     ),
 )
 
 
 DYNAMODB: Final = (
-    Described(
+    MetricDefinition(
         "dynamodb_requests_total",
         "counter",
         ("operation", "outcome", "error"),
@@ -506,45 +509,46 @@ DYNAMODB: Final = (
         "error's name, such as `ConditionalCheckFailedException`",
         lambda seen: dynamodb_metrics.request_samples(seen.node.turns.env.counters),
     ),
-    Described(
+    MetricDefinition(
         "dynamodb_request_duration_seconds",
         "histogram",
         ("operation",),
         "time from the start of a DynamoDB operation to its response, including errors",
         lambda seen: (
-            (labels, exported(durations))
+            (labels, histogram_of(durations))
             for labels, durations in dynamodb_metrics.duration_samples(seen.node.turns.env.counters)
         ),
     ),
 )
 
 
-def _described(gauge: Gauge) -> Described:
-    def read(seen: Scrape) -> float:
-        return float(getattr(seen.status, gauge.field)) / gauge.divisor
+def _node_gauge(gauge: Gauge) -> MetricDefinition:
+    def read(scrape: Scrape) -> float:
+        return float(getattr(scrape.status, gauge.field)) / gauge.divisor
 
-    return Described(gauge.metric, "gauge", (), gauge.meaning, _one(read))
+    return MetricDefinition(gauge.metric, "gauge", (), gauge.meaning, _unlabeled(read))
 
 
-def _described_of_peer(gauge: Gauge) -> Described:
-    def read(seen: Scrape) -> Samples:
+def _peer_gauge(gauge: Gauge) -> MetricDefinition:
+    def read(scrape: Scrape) -> Samples:
         return (
-            ((peer.name,), getattr(peer, gauge.field) / gauge.divisor) for peer in seen.status.peers
+            ((peer.name,), getattr(peer, gauge.field) / gauge.divisor)
+            for peer in scrape.status.peers
         )
 
-    return Described(gauge.metric, "gauge", ("peer",), gauge.meaning, read)
+    return MetricDefinition(gauge.metric, "gauge", ("peer",), gauge.meaning, read)
 
 
-def _counter(name: str, meaning: str) -> Described:
-    read = _one(lambda seen: seen.status.counters[name])
-    return Described(f"{name}_total", "counter", (), meaning, read)
+def _counter(name: str, meaning: str) -> MetricDefinition:
+    read = _unlabeled(lambda scrape: scrape.status.counters[name])
+    return MetricDefinition(f"{name}_total", "counter", (), meaning, read)
 
 
-def describe() -> list[Described]:
+def describe() -> list[MetricDefinition]:
     """Return all of kvorum's metrics in the order in which the reference lists them."""
-    found = [*OWN, *DYNAMODB, *map(_described, GAUGES), *map(_described_of_peer, PEER_GAUGES)]
-    found += [_counter(name, meaning) for name, meaning in MEANINGS.items()]
-    return [one._replace(name=PREFIX + one.name) for one in found]
+    metrics = [*COMPUTED, *DYNAMODB, *map(_node_gauge, GAUGES), *map(_peer_gauge, PEER_GAUGES)]
+    metrics += [_counter(name, meaning) for name, meaning in MEANINGS.items()]
+    return [metric._replace(name=PREFIX + metric.name) for metric in metrics]
 
 
 def make_registry(node: RunningNode) -> CollectorRegistry:
@@ -567,16 +571,16 @@ class NodeCollector(Collector):
         engine: EngineStats | None = None
         with suppress(EngineFailed):
             engine = self._node.opened.engine.stats()
-        seen = Scrape(self._node, self._node.status(), engine)
-        for one in self._metrics:
-            family = FAMILIES[one.kind](one.name, one.meaning, labels=one.labels)
-            for labels, value in one.read(seen):
+        scrape = Scrape(self._node, self._node.status(), engine)
+        for metric in self._metrics:
+            family = FAMILIES[metric.kind](metric.name, metric.meaning, labels=metric.labels)
+            for labels, value in metric.read(scrape):
                 family.add_metric(labels, *(value if isinstance(value, tuple) else [value]))
             if family.samples:
                 yield family
 
 
-def exported(durations: list[int]) -> tuple[list[tuple[str, float]], float]:
+def histogram_of(durations: list[int]) -> tuple[list[tuple[str, float]], float]:
     """Convert bucket counts to Prometheus's cumulative buckets and a sum in seconds.
 
     The sum is an estimate that counts each duration as the midpoint of its bucket.
@@ -585,10 +589,10 @@ def exported(durations: list[int]) -> tuple[list[tuple[str, float]], float]:
     count = 0
     total = 0
     low = 0
-    for index, inside in enumerate(durations):
-        count += inside
+    for index, bucket_count in enumerate(durations):
+        count += bucket_count
         bound = DURATION_BOUNDS[index] if index < len(DURATION_BOUNDS) else low
-        total += inside * (low + bound) // 2
+        total += bucket_count * (low + bound) // 2
         low = bound
         if bound in EXPORTED_BOUNDS and index < len(DURATION_BOUNDS):
             cumulated.append((str(bound / MICROSECONDS), count))

@@ -42,7 +42,7 @@ FOREIGN_SITES: Final = (b"cross-site", b"same-site")
 # Needs no authentication, because orchestrators and load balancers have no credentials.
 HEALTH: Final = "/health"
 # Paths that read or change table data, for which the right to monitor is not enough.
-KEYED: Final = (
+DATA_PATHS: Final = (
     "/api/key",
     "/api/explain",
     "/api/keys",
@@ -77,7 +77,7 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
 
 def need_of(method: str, path: str, query: dict[str, str]) -> Need:
     """Return the right that a request requires. All paths but those for data need "monitor"."""
-    if path not in KEYED:
+    if path not in DATA_PATHS:
         return Need(Level.READ, MONITOR)
     if method != "GET":
         # The table is named in the body, which has not been read yet.

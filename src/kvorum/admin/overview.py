@@ -107,7 +107,7 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
 
 
 # The fields that are copied from the node's status without a change of name.
-_SAME: Final = {*NodeOverview.__struct_fields__} & {*StatusAnswer.__struct_fields__}
+_COPIED_FIELDS: Final = {*NodeOverview.__struct_fields__} & {*StatusAnswer.__struct_fields__}
 
 
 class LastBackups(msgspec.Struct, forbid_unknown_fields=True):
@@ -169,7 +169,7 @@ def overview_document(
     tables = list(tables)
     moves = moves_of(topology, statuses)
     absent = absent_members(topology, statuses)
-    beyond = beyond_cuts(topology, statuses)
+    cut_off = beyond_cuts(topology, statuses)
     regions = regions_of(topology, statuses)
     states, commands = states_of(topology, statuses), commands_of(statuses)
     up = able_members(topology, states)
@@ -189,7 +189,7 @@ def overview_document(
                 False, states[name], _shortened(problems_of(answer)), commands.get(name, "")
             )
             if isinstance(answer, KvorumError)
-            else _node(answer, states[name], absent, beyond.get(name, []))
+            else _node(answer, states[name], absent, cut_off.get(name, []))
             for name, answer in statuses.items()
         },
     )
@@ -208,26 +208,26 @@ def last_backups(statuses: Statuses) -> LastBackups:
 
 
 def _node(
-    answer: StatusAnswer, state: NodeState, absent: list[str], beyond: list[str]
+    answer: StatusAnswer, state: NodeState, absent: list[str], cut_off: list[str]
 ) -> NodeOverview:
     return NodeOverview(
         answers=True,
         state=state,
-        problems=_shortened(problems_of(answer, beyond)),
-        faults=_shortened(faults_of(answer, [*absent, *beyond])),
+        problems=_shortened(problems_of(answer, cut_off)),
+        faults=_shortened(faults_of(answer, [*absent, *cut_off])),
         uptime_us=answer.uptime,
         queued_bytes=sum(peer.queued_bytes for peer in answer.peers),
         clock_offset_us=answer.clock_offset,
-        **{name: getattr(answer, name) for name in _SAME},
+        **{name: getattr(answer, name) for name in _COPIED_FIELDS},
     )
 
 
 def _shortened(problems: list[str]) -> list[str]:
-    rest = len(problems) - PROBLEMS_SHOWN
+    omitted = len(problems) - PROBLEMS_SHOWN
     return (
         problems
-        if rest <= 0
-        else [*problems[:PROBLEMS_SHOWN], f"and {rest} more; run `kvorum status` to see all"]
+        if omitted <= 0
+        else [*problems[:PROBLEMS_SHOWN], f"and {omitted} more; run `kvorum status` to see all"]
     )
 
 

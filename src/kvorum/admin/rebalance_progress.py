@@ -20,7 +20,7 @@ from kvorum.model.placement.report import PlacementReport, joined_report, judge_
 from kvorum.wire.messages import StatusAnswer
 
 # The records per second that a node typically receives: half of what its budget allows.
-USUAL_RATE: Final = 15_000
+TYPICAL_RECORDS_PER_SECOND: Final = 15_000
 
 
 def present_placement(topology: Topology) -> list[Placed]:
@@ -43,22 +43,22 @@ def judge_topology(topology: Topology) -> PlacementReport:
 
 def copies_to_move(topology: Topology, planned: Sequence[Placed]) -> dict[int, int]:
     """Return the number of replicas that each member receives under a planned placement."""
-    found: dict[int, int] = {}
+    incoming: dict[int, int] = {}
     for entry, placed in zip(topology.partitions, planned, strict=True):
         for member in placed.owners:
             if member not in entry.owners:
-                found[member] = found.get(member, 0) + 1
-    return found
+                incoming[member] = incoming.get(member, 0) + 1
+    return incoming
 
 
 def planned_copies(topology: Topology) -> dict[int, int]:
     """Plan a rebalancing for the current members, and return the replicas that each receives."""
-    found: dict[int, int] = {}
+    incoming: dict[int, int] = {}
     for view in views_of(topology):
-        leaving = [each.id for each in view.members if each.state]
+        leaving = [member.id for member in view.members if member.state]
         planned = rebalance(view.members, view.n, present_placement(view), leaving)
-        found |= copies_to_move(view, planned)
-    return found
+        incoming |= copies_to_move(view, planned)
+    return incoming
 
 
 def copies_on_their_way(topology: Topology) -> int:
@@ -71,13 +71,15 @@ def copies_on_their_way(topology: Topology) -> int:
 def per_copy(statuses: Statuses, field: Literal["records", "used_bytes"]) -> float:
     """Return the average number of records or bytes in one replica of a partition."""
     answers = answers_in(statuses).values()
-    held = sum(answer.partitions_owned for answer in answers)
-    return sum(getattr(answer, field) for answer in answers) / held if held else 0.0
+    replicas = sum(answer.partitions_owned for answer in answers)
+    return sum(getattr(answer, field) for answer in answers) / replicas if replicas else 0.0
 
 
 def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
     """Estimate how long the members need to receive the given numbers of replicas."""
-    return max(copies.values(), default=0) * per_copy(statuses, "records") / USUAL_RATE
+    return (
+        max(copies.values(), default=0) * per_copy(statuses, "records") / TYPICAL_RECORDS_PER_SECOND
+    )
 
 
 def lacking(answer: StatusAnswer) -> int:
@@ -90,18 +92,18 @@ def lacking(answer: StatusAnswer) -> int:
 def unheard_regions(topology: Topology, statuses: Statuses) -> list[str]:
     """Return the regions in which no node responds, provided that some other region responds."""
     answers = answers_in(statuses)
-    heard = {member.region: None for member in topology.members if member.name in answers}
-    return [region for region in topology.regions if region not in heard] if heard else []
+    responding = {member.region: None for member in topology.members if member.name in answers}
+    return [region for region in topology.regions if region not in responding] if responding else []
 
 
-def _gone(topology: Topology, silent: list[int]) -> list[int]:
+def _gone(topology: Topology, unreachable: list[int]) -> list[int]:
     """Return the members that will hold no data, including all members of a leaving region."""
     views = views_of(topology)
     staying = [
         member.id
         for view in views
         for member in view.members
-        if member.id not in gone_members(view, silent)
+        if member.id not in gone_members(view, unreachable)
     ]
     return [member.id for member in topology.members if member.id not in staying]
 
@@ -135,21 +137,23 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
     for entry in topology.partitions:
         for owner in entry.owners:
             owned[owner] += 1
-    to_come = {
+    remaining = {
         answer.member: answer.partitions_coming - answer.partitions_filled
         for answer in answers.values()
     }
     leaving = [each for each in topology.members if each.state == "leaving"]
-    silent = [each.id for each in topology.members if each.name not in answers]
-    gone = _gone(topology, silent)
-    unheard = unheard_regions(topology, statuses)
+    unreachable = [each.id for each in topology.members if each.name not in answers]
+    gone = _gone(topology, unreachable)
+    unreachable_regions = unheard_regions(topology, statuses)
     is_new = _is_new(topology, statuses)
-    waits = any(each.name in answers and each.id not in gone for each in leaving)
+    is_leave_blocked = any(each.name in answers and each.id not in gone for each in leaving)
     return Moves(
         tuple(each.name for each in topology.members if not owned[each.id] and not each.state),
         tuple(each.name for each in leaving),
         tuple(
-            each.name for each in topology.members if waits and each.id in silent and not each.state
+            each.name
+            for each in topology.members
+            if is_leave_blocked and each.id in unreachable and not each.state
         ),
         sum(answer.partitions_coming for answer in answers.values()),
         sum(answer.partitions_filled for answer in answers.values()),
@@ -158,10 +162,10 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
         else sum(
             lacking(answers[each.name]) if each.name in answers else owned[each.id]
             for each in topology.members
-            if each.region not in unheard
+            if each.region not in unreachable_regions
         ),
         sum(len(entry.keepers) for entry in topology.partitions),
-        round(seconds_to_move(to_come, statuses)),
+        round(seconds_to_move(remaining, statuses)),
     )
 
 

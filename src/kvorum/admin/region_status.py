@@ -15,9 +15,9 @@ from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 # A node is given this many microseconds after its start to connect to its peers.
 CONNECTS_WITHIN: Final = 5_000_000
-LONG: Final = 2_000_000  # A lag below this is shown in tenths of a second.
-HOUR: Final = 3_600_000_000
-DAY: Final = 24 * HOUR
+PRECISE_LAG_MAX_US: Final = 2_000_000  # A lag below this is shown in tenths of a second.
+HOUR_US: Final = 3_600_000_000
+DAY_US: Final = 24 * HOUR_US
 
 
 class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -42,19 +42,21 @@ def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
     """Return the state of each region, or an empty list if the cluster has only one."""
     if len(topology.regions) == 1:
         return []
-    found = [_region(topology, statuses, name) for name in topology.regions]
-    given_up = {region.name: _given_up(topology, statuses, region.name) for region in found}
-    if not any(given_up.values()):
-        return found
+    regions = [_region(topology, statuses, name) for name in topology.regions]
+    declared_lost = {
+        region.name: _declared_lost_text(topology, statuses, region.name) for region in regions
+    }
+    if not any(declared_lost.values()):
+        return regions
     return [
         msgspec.structs.replace(
-            one, unheard=(), text=given_up[one.name] or "continues without the lost region"
+            one, unheard=(), text=declared_lost[one.name] or "continues without the lost region"
         )
-        for one in found
+        for one in regions
     ]
 
 
-def _given_up(topology: Topology, statuses: Statuses, name: str) -> str:
+def _declared_lost_text(topology: Topology, statuses: Statuses, name: str) -> str:
     """Return when and by whom a responding region was declared lost, or "" if it was not.
 
     The nodes of such a region are fenced. They report the last topology that included both sides.
@@ -65,78 +67,87 @@ def _given_up(topology: Topology, statuses: Statuses, name: str) -> str:
         for member in topology.members
         if region_name(member.region) == name and member.name in answers
     ]
-    is_given_up = reasons and all(reason.startswith(GIVEN_UP) for reason in reasons)
-    return reasons[0].partition(". ")[0] if is_given_up else ""
+    is_fenced = reasons and all(reason.startswith(GIVEN_UP) for reason in reasons)
+    return reasons[0].partition(". ")[0] if is_fenced else ""
 
 
 def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
     answers = answers_in(statuses)
     members = [member for member in topology.members if member.region == name]
-    there = {member.id: answers[member.name] for member in members if member.name in answers}
-    whole = sum(
-        any(owner in there and _has_all(there[owner], number) for owner in entry.owners)
+    responding = {member.id: answers[member.name] for member in members if member.name in answers}
+    complete = sum(
+        any(
+            owner in responding and _has_complete_replica(responding[owner], number)
+            for owner in entry.owners
+        )
         for number, entry in enumerate(entries_of(topology, name))
     )
-    unheard = tuple(_unheard_at(topology, name, there))
-    told = [
-        one
+    unreachable = tuple(_unreachable_from(topology, name, responding))
+    reports = [
+        report
         for answer in answers.values()
-        for one in answer.regions
-        if one.name == region_name(name)
+        for report in answer.regions
+        if report.name == region_name(name)
     ]
-    behind = lag_into(topology, answers, name)
+    lag_us = lag_into(topology, answers, name)
     return Region(
         name=region_name(name),
         is_home=name == home_of(topology.members, topology.voters),
         nodes=len(members),
-        answering=len(there),
-        partitions_whole=whole,
-        unheard=unheard,
-        behind_us=behind,
-        kept_bytes=sum(one.kept_bytes for one in told),
-        text=_text(topology, statuses, there, whole) or _behind_text(behind),
+        answering=len(responding),
+        partitions_whole=complete,
+        unheard=unreachable,
+        behind_us=lag_us,
+        kept_bytes=sum(report.kept_bytes for report in reports),
+        text=_state_text(topology, statuses, responding, complete) or _lag_text(lag_us),
         last_lag_us=last_lag_into(topology, answers, name),
     )
 
 
-def _has_all(answer: StatusAnswer, partition: int) -> bool:
-    whole, place = answer.whole, partition >> 3
-    return place < len(whole) and bool(whole[place] >> (partition & 7) & 1)
+def _has_complete_replica(answer: StatusAnswer, partition: int) -> bool:
+    bitmap, byte_index = answer.whole, partition >> 3
+    return byte_index < len(bitmap) and bool(bitmap[byte_index] >> (partition & 7) & 1)
 
 
-def _text(
-    topology: Topology, statuses: Statuses, there: dict[int, StatusAnswer], whole: int
+def _state_text(
+    topology: Topology, statuses: Statuses, responding: dict[int, StatusAnswer], complete: int
 ) -> str:
-    if not there:
+    if not responding:
         return "unreachable"
-    if whole == topology.ring_size:
+    if complete == topology.ring_size:
         return ""
-    to_come = {member: lacking(answer) for member, answer in there.items()}
-    remaining = about_text(seconds_to_move(to_come, statuses))
+    incomplete = {member: lacking(answer) for member, answer in responding.items()}
+    remaining = about_text(seconds_to_move(incomplete, statuses))
     return f"catching up, {remaining} left; other regions serve some reads"
 
 
-def _behind_text(behind: int) -> str:
-    if behind < LONG:
-        return f"{behind / 1_000_000:.1f} s" if behind >= 0 else "unknown"
-    return duration_text(behind)
+def _lag_text(lag_us: int) -> str:
+    if lag_us < PRECISE_LAG_MAX_US:
+        return f"{lag_us / 1_000_000:.1f} s" if lag_us >= 0 else "unknown"
+    return duration_text(lag_us)
 
 
-def _unheard_at(topology: Topology, name: str, there: dict[int, StatusAnswer]) -> list[str]:
+def _unreachable_from(
+    topology: Topology, name: str, responding: dict[int, StatusAnswer]
+) -> list[str]:
     """Return the regions that no node of this region can reach.
 
     The result is empty while a node has only just started and may not have connected yet.
     """
-    if not there or any(answer.uptime < CONNECTS_WITHIN for answer in there.values()):
+    if not responding or any(answer.uptime < CONNECTS_WITHIN for answer in responding.values()):
         return []
     reached = {
         peer.member
-        for answer in there.values()
+        for answer in responding.values()
         for peer in answer.peers
         if peer.connected and not peer.silent
     }
-    heard = {member.region for member in topology.members if member.id in reached}
-    return [region_name(each) for each in topology.regions if each not in heard and each != name]
+    reached_regions = {member.region for member in topology.members if member.id in reached}
+    return [
+        region_name(region)
+        for region in topology.regions
+        if region not in reached_regions and region != name
+    ]
 
 
 def cut_text(regions: list[Region]) -> str:
@@ -163,15 +174,15 @@ def kept_text(statuses: Statuses) -> str:
 
     Return "" while the lag is less than an hour.
     """
-    lasting = [
-        (answer.disk_free_bytes / one.kept_bytes * one.behind / DAY, answer.name, one)
+    estimates = [
+        (answer.disk_free_bytes / report.kept_bytes * report.behind / DAY_US, answer.name, report)
         for answer in answers_in(statuses).values()
-        for one in answer.regions
-        if one.behind >= HOUR and one.kept_bytes and answer.disk_free_bytes
+        for report in answer.regions
+        if report.behind >= HOUR_US and report.kept_bytes and answer.disk_free_bytes
     ]
-    if not lasting:
+    if not estimates:
         return ""
-    days, node, region = min(lasting, key=lambda each: each[0])
+    days, node, region = min(estimates, key=lambda estimate: estimate[0])
     return (
         f"node {node} keeps {region.kept_bytes / 1e9:.1f} GB of tombstones until region "
         f"{region.name} has caught up; at this rate, its disk will be full in "
@@ -181,9 +192,9 @@ def kept_text(statuses: Statuses) -> str:
 
 def beyond_cuts(topology: Topology, statuses: Statuses) -> dict[str, list[str]]:
     """Return, for each node, the nodes that are separated from it by a split between regions."""
-    unheard = {region.name: region.unheard for region in regions_of(topology, statuses)}
+    unreachable = {region.name: region.unheard for region in regions_of(topology, statuses)}
     return {
-        member.name: [each.name for each in topology.members if region_name(each.region) in others]
+        member.name: [peer.name for peer in topology.members if region_name(peer.region) in others]
         for member in topology.members
-        if (others := unheard.get(region_name(member.region)))
+        if (others := unreachable.get(region_name(member.region)))
     }

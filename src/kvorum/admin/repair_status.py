@@ -87,7 +87,7 @@ class Unequal(msgspec.Struct, forbid_unknown_fields=True):
 
 def _counts(name: str, fields: tuple[str, ...]) -> Any:
     """Define a struct type with the given integer fields."""
-    return msgspec.defstruct(name, [(each, int) for each in fields], forbid_unknown_fields=True)
+    return msgspec.defstruct(name, [(field, int) for field in fields], forbid_unknown_fields=True)
 
 
 ToDo: Any = _counts("ToDo", TO_DO)
@@ -125,17 +125,17 @@ def hints_owed(statuses: Statuses) -> list[Owed]:
 
 def repairs_document(statuses: Statuses, wall: int) -> Repairs:
     """Return the repair summary. ``wall`` is the current Unix time in microseconds."""
-    owed = sorted(hints_owed(statuses), key=lambda one: -one.waiting)
+    owed = sorted(hints_owed(statuses), key=lambda backlog: -backlog.waiting)
     differ = [(name, peer.name) for name, peer in _pairs(statuses) if peer.equal_for == UNEQUAL]
     answers = answers_in(statuses)
-    done = Counter[str]()
+    totals = Counter[str]()
     for answer in answers.values():
-        done.update(answer.counters)
+        totals.update(answer.counters)
     return Repairs(
         at_us=wall,
         hints=sum(answer.hints for answer in answers.values()),
         hint_bytes=sum(answer.hint_bytes for answer in answers.values()),
-        hints_oldest_us=max((one.waiting for one in owed), default=0),
+        hints_oldest_us=max((backlog.waiting for backlog in owed), default=0),
         owed=owed[:ROWS_MAX],
         owed_left_out=max(len(owed) - ROWS_MAX, 0),
         differ=[Unequal(*pair) for pair in differ[:ROWS_MAX]],
@@ -144,5 +144,5 @@ def repairs_document(statuses: Statuses, wall: int) -> Repairs:
             name: ToDo(*(getattr(answer, field) for field in TO_DO))
             for name, answer in answers.items()
         },
-        work=Work(*(kind(*map(done.__getitem__, WORK[name])) for name, kind in _KINDS.items())),
+        work=Work(*(kind(*map(totals.__getitem__, WORK[name])) for name, kind in _KINDS.items())),
     )

@@ -13,7 +13,7 @@ from kvorum.wire.messages import Sample, StatusAnswer
 
 INTERVAL: Final = SAMPLE_SECONDS * 1_000_000
 # All nodes have finished an interval's sample this long after the interval ends.
-LATE: Final = 2_000_000
+SAMPLE_DELAY_US: Final = 2_000_000
 
 
 class Interval(msgspec.Struct, forbid_unknown_fields=True):
@@ -38,7 +38,7 @@ class History(msgspec.Struct, forbid_unknown_fields=True):
 
 async def history_document(statuses: Statuses, wall: int) -> History:
     """Sum the samples of each finished interval. ``wall`` is the Unix time in microseconds."""
-    whole_before = (wall - LATE) // INTERVAL
+    first_unfinished = (wall - SAMPLE_DELAY_US) // INTERVAL
     sums: dict[int, Sample] = {}
     without = []
     for name, answer in statuses.items():
@@ -46,27 +46,29 @@ async def history_document(statuses: Statuses, wall: int) -> History:
         if not samples:
             without.append(name)
         for sample in samples:
-            if sample.interval < whole_before:
-                known = sums.get(sample.interval)
-                sums[sample.interval] = sample if known is None else _sum(known, sample)
+            if sample.interval < first_unfinished:
+                total = sums.get(sample.interval)
+                sums[sample.interval] = sample if total is None else _sum(total, sample)
         # Yield, so that summing the samples of many nodes does not block the event loop.
         await asyncio.sleep(0)
-    return History(SAMPLE_SECONDS, without, [_shown(sums[interval]) for interval in sorted(sums)])
+    return History(
+        SAMPLE_SECONDS, without, [_interval_document(sums[interval]) for interval in sorted(sums)]
+    )
 
 
-def _sum(one: Sample, other: Sample) -> Sample:
-    short, long = sorted((one.durations, other.durations), key=len)
+def _sum(first: Sample, second: Sample) -> Sample:
+    short, long = sorted((first.durations, second.durations), key=len)
     return Sample(
-        one.interval,
-        one.gets + other.gets,
-        one.puts + other.puts,
-        one.deletes + other.deletes,
-        one.failed + other.failed,
+        first.interval,
+        first.gets + second.gets,
+        first.puts + second.puts,
+        first.deletes + second.deletes,
+        first.failed + second.failed,
         [a + b for a, b in zip(short, long, strict=False)] + long[len(short) :],
     )
 
 
-def _shown(sample: Sample) -> Interval:
+def _interval_document(sample: Sample) -> Interval:
     return Interval(
         at_us=sample.interval * INTERVAL,
         gets=sample.gets,
@@ -80,11 +82,11 @@ def _shown(sample: Sample) -> Interval:
 
 def percentile(durations: Sequence[int], percent: int) -> int:
     """Estimate a percentile from histogram buckets. Return 0 if the histogram is empty."""
-    left = sum(durations) * percent / 100
+    remaining = sum(durations) * percent / 100
     low = 0
     for count, high in zip(durations, (*DURATION_BOUNDS, DURATION_BOUNDS[-1]), strict=False):
-        if count and left <= count:
-            return round(low + (high - low) * left / count)
-        left -= count
+        if count and remaining <= count:
+            return round(low + (high - low) * remaining / count)
+        remaining -= count
         low = high
     return 0

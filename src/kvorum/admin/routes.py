@@ -71,10 +71,10 @@ PAGES: Final = {  # The file and media type for each path.
 # as one script, so that reorganizing the sources does not change the HTTP routes.
 SCRIPT_PARTS: Final[dict[str, tuple[str, ...]]] = {}
 # Statuses that any request can get: malformed, unauthenticated, forbidden or misdirected.
-_ANYWHERE: Final = (400, 401, 403, 421)
-_CLUSTER: Final = (500, 503, 504)
-_KEY: Final = (404, 413, 429, *_CLUSTER)
-_WRITE: Final = (*_KEY, 409, 412)
+_COMMON_ERRORS: Final = (400, 401, 403, 421)
+_CLUSTER_ERRORS: Final = (500, 503, 504)
+_READ_ERRORS: Final = (404, 413, 429, *_CLUSTER_ERRORS)
+_WRITE_ERRORS: Final = (*_READ_ERRORS, 409, 412)
 
 
 class Operation(NamedTuple):
@@ -94,10 +94,10 @@ def _page(file: str, media_type: str) -> Operation:
     """Return an operation that serves a static file of the admin page."""
     folder = files("kvorum.admin") / "web"
     sources = [(folder / name).read_bytes() for name in (*SCRIPT_PARTS.get(file, ()), file)]
-    found = answer_of(media_type, b"\n".join(sources))
+    response = answer_of(media_type, b"\n".join(sources))
 
     async def show(api: Api, request: Request) -> Answer:
-        return found
+        return response
 
     name, kind = file.replace(".", "_"), media_type.partition(";")[0]
     return Operation(name, f"The file {file}", str, show, media_types=(kind,))
@@ -185,7 +185,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Status,
             Api.status,
             (),
-            _CLUSTER,
+            _CLUSTER_ERRORS,
         )
     },
     "/api/overview": {
@@ -195,7 +195,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Overview,
             Api.overview,
             (),
-            _CLUSTER,
+            _CLUSTER_ERRORS,
         )
     },
     "/api/history": {
@@ -205,7 +205,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             History,
             Api.history,
             [_after("Return only intervals that begin after this Unix time in microseconds.")],
-            _CLUSTER,
+            _CLUSTER_ERRORS,
         )
     },
     "/api/repairs": {
@@ -215,7 +215,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Repairs,
             Api.repairs,
             (),
-            _CLUSTER,
+            _CLUSTER_ERRORS,
         )
     },
     "/api/tables": {
@@ -225,11 +225,11 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             list[Table],
             Api.tables,
             (),
-            _CLUSTER,
+            _CLUSTER_ERRORS,
         )
     },
     "/api/keys": {
-        "GET": Operation("keys", "List the keys of a table", Keys, show_keys, _KEYS, _KEY)
+        "GET": Operation("keys", "List the keys of a table", Keys, show_keys, _KEYS, _READ_ERRORS)
     },
     "/api/records": {
         "GET": Operation(
@@ -238,7 +238,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Records,
             show_records,
             _RECORDS,
-            _KEY,
+            _READ_ERRORS,
         )
     },
     "/api/delete": {
@@ -248,7 +248,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Stored,
             delete,
             (),
-            _WRITE,
+            _WRITE_ERRORS,
             DeleteWish,
         )
     },
@@ -259,19 +259,19 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Stored,
             change,
             (),
-            _WRITE,
+            _WRITE_ERRORS,
             ChangeWish,
         )
     },
     "/api/key": {
-        "GET": Operation("key", "Read a key", Found, Api.key, _ONE_KEY, _KEY),
+        "GET": Operation("key", "Read a key", Found, Api.key, _ONE_KEY, _READ_ERRORS),
         "POST": Operation(
             "put_key",
             "Write a value, replacing the versions that a context covers",
             Stored,
             Api.put_key,
             (),
-            _WRITE,
+            _WRITE_ERRORS,
             PutWish,
         ),
     },
@@ -282,7 +282,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             Explained,
             Api.explain,
             _ONE_KEY,
-            _KEY,
+            _READ_ERRORS,
         )
     },
 }
@@ -292,12 +292,12 @@ def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
     """Parse the query parameters. Raises ``HttpProblem`` if one is unknown or invalid."""
     if not path.startswith("/api/"):
         return {}  # Health checkers, scrapers and browsers may add parameters of their own.
-    found = parse_query(query, tuple(each["name"] for each in operation.parameters))
-    if _key in operation.parameters and "key" not in found:
+    parameters = parse_query(query, tuple(parameter["name"] for parameter in operation.parameters))
+    if _key in operation.parameters and "key" not in parameters:
         text = "the query must include a key, for example ?table=default&key=alice"
         raise HttpProblem("bad_query", text)
     try:
-        return {name: text.decode() for name, text in found.items()}
+        return {name: text.decode() for name, text in parameters.items()}
     except UnicodeDecodeError:
         text = "the query is not valid UTF-8; use encoding=hex for binary keys"
         raise HttpProblem("bad_query", text) from None
@@ -309,12 +309,12 @@ def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
 def openapi(software: str) -> Document:
     """Return the OpenAPI 3.1 document of the port."""
     paths = {
-        path: {method.lower(): _described(one) for method, one in methods.items()}
+        path: {method.lower(): _operation_document(route) for method, route in methods.items()}
         for path, methods in ROUTES.items()
     }
     for path in ("/health", "/health/ready"):
-        answers = paths[path]["get"]["responses"]
-        answers["503"] = answers["200"] | {
+        responses = paths[path]["get"]["responses"]
+        responses["503"] = responses["200"] | {
             "description": "The node is not ready. ``reason`` says why."
         }
     return {
@@ -332,24 +332,26 @@ def openapi(software: str) -> Document:
     }
 
 
-def _described(one: Operation) -> Document:
-    told = problem(Problem, "An error. Its code is stable across releases.")
-    answers = {"200": answer(one.shows, *one.media_types)}
-    answers |= {str(status): told for status in sorted((*_ANYWHERE, *one.errors))}
-    wanted = None if one.takes is None else body_of(one.takes)
-    return operation(one.name, one.summary, answers, one.parameters, wanted)
+def _operation_document(route: Operation) -> Document:
+    error_response = problem(Problem, "An error. Its code is stable across releases.")
+    responses = {"200": answer(route.shows, *route.media_types)}
+    responses |= {
+        str(status): error_response for status in sorted((*_COMMON_ERRORS, *route.errors))
+    }
+    request_body = None if route.takes is None else body_of(route.takes)
+    return operation(route.name, route.summary, responses, route.parameters, request_body)
 
 
 def _schemas() -> Document:
-    found = [one for methods in ROUTES.values() for one in methods.values()]
+    routes = [route for methods in ROUTES.values() for route in methods.values()]
     schemas = schemas_of(
         Problem,
         SilentNode,
         SpeakingNode,
         SilentOverview,
         NodeOverview,
-        *(one.shows for one in found),
-        *(one.takes for one in found),
+        *(route.shows for route in routes),
+        *(route.takes for route in routes),
     )
     schemas["Bytes"] |= {"minProperties": 1, "maxProperties": 1}
     return schemas

@@ -33,7 +33,7 @@ from kvorum.server.process import RunningNode
 CONNECTIONS_MAX: Final = 200
 
 
-class Worked(Exchange):
+class CoroutineExchange(Exchange):
     """A request that is handled by a coroutine, which must not raise.
 
     At most one such request starts in each iteration of the event loop, in order of arrival, so
@@ -41,18 +41,18 @@ class Worked(Exchange):
     nodes, the next ones can start.
     """
 
-    __slots__ = ("_answer", "_task", "_turn")
+    __slots__ = ("_answer", "_start_lock", "_task")
 
     def __init__(
         self,
         connection: HttpConnection,
         answer: Callable[[bytes], Awaitable[Answer]],
-        turn: asyncio.Lock,
+        start_lock: asyncio.Lock,
     ) -> None:
         """Requests that share the lock ``start_lock`` start one after the other."""
         super().__init__(connection)
         self._answer = answer
-        self._turn = turn
+        self._start_lock = start_lock
         self._task: asyncio.Task[None] | None = None
         self.body_bytes_max = THROWN_AWAY_MAX
 
@@ -60,7 +60,7 @@ class Worked(Exchange):
         self._task = asyncio.get_running_loop().create_task(self._work())
 
     async def _work(self) -> None:
-        async with self._turn:
+        async with self._start_lock:
             await asyncio.sleep(0)
         if self.connection.closed:
             return
@@ -87,10 +87,10 @@ class AdminPort(HttpServer):
         members = core.ring.topology.members
         self._names = known_names([address.host, *(member.host for member in members)])
         self._api = Api(node, self._cluster)
-        self._turn = asyncio.Lock()
+        self._start_lock = asyncio.Lock()
         # Health checks have their own queue. A few hundred metrics requests can take a second, and
         # an orchestrator may restart a node whose health check takes that long.
-        self._health_turn = asyncio.Lock()
+        self._health_start_lock = asyncio.Lock()
 
     async def close(self) -> None:
         await super().close()
@@ -104,29 +104,31 @@ class AdminPort(HttpServer):
         return url.startswith(HEALTH.encode())
 
     def answer_problem(self, problem: HttpProblem) -> Answer:
-        return self._sealed(answer_problem(problem))
+        return self._with_security_headers(answer_problem(problem))
 
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> Exchange:
         target, _, encoded = url.partition(b"?")
         path = unquote(target.decode("latin-1"))
-        wanted = "GET" if method == b"HEAD" else method.decode("latin-1")
-        refuse_other_sites(wanted, path, headers)
+        route_method = "GET" if method == b"HEAD" else method.decode("latin-1")
+        refuse_other_sites(route_method, path, headers)
         is_health = path.startswith(HEALTH)
-        operation = ROUTES.get(path, {}).get(wanted)
+        operation = ROUTES.get(path, {}).get(route_method)
         query = {} if operation is None else query_of(path, operation, encoded)
         if self.access is not None and not is_health:
-            admit(self.access, connection, headers, need_of(wanted, path, query))
+            admit(self.access, connection, headers, need_of(route_method, path, query))
         if operation is None:
-            return self._answer_other(connection, wanted, path)
+            return self._answer_other(connection, route_method, path)
         request = Request(headers, query)
-        turn = self._health_turn if is_health else self._turn
-        made = Worked(connection, partial(self._answer, operation, request), turn)
-        made.gzip = accepts_gzip(headers.get(b"accept-encoding"))
+        start_lock = self._health_start_lock if is_health else self._start_lock
+        exchange = CoroutineExchange(
+            connection, partial(self._answer, operation, request), start_lock
+        )
+        exchange.gzip = accepts_gzip(headers.get(b"accept-encoding"))
         if operation.takes is not None:
-            made.body_bytes_max = BODY_BYTES_MAX
-        return made
+            exchange.body_bytes_max = BODY_BYTES_MAX
+        return exchange
 
     def _answer_other(self, connection: HttpConnection, method: str, path: str) -> Exchange:
         """Respond to OPTIONS, and refuse unknown paths and methods."""
@@ -139,13 +141,16 @@ class AdminPort(HttpServer):
             text = "this path does not support that HTTP method"
             raise HttpProblem("method_not_allowed", text, ", ".join(known))
         allowed = ", ".join(sorted([*known, "OPTIONS"]))
-        return Fixed(connection, self._sealed(Answer(204, b"Allow: %b\r\n" % allowed.encode())))
+        return Fixed(
+            connection,
+            self._with_security_headers(Answer(204, b"Allow: %b\r\n" % allowed.encode())),
+        )
 
     async def _answer(self, operation: Operation, request: Request, body: bytes) -> Answer:
         try:
             if operation.takes is not None:
                 request = request._replace(body=body_of(request.headers, body, operation.takes))
-            return self._sealed(await operation.answer(self._api, request))
+            return self._with_security_headers(await operation.answer(self._api, request))
         except HttpProblem as problem:
             return self.answer_problem(problem)
         except KvorumError as error:
@@ -157,5 +162,5 @@ class AdminPort(HttpServer):
             text = "internal error in kvorum; see the event admin_failed in the node's log"
             return self.answer_problem(HttpProblem("failed", text))
 
-    def _sealed(self, answer: Answer) -> Answer:
+    def _with_security_headers(self, answer: Answer) -> Answer:
         return answer._replace(fields=answer.fields + SEAL)

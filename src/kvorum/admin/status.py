@@ -25,7 +25,7 @@ from kvorum.wire.messages import (
 )
 
 # A hint that has waited this many microseconds is reported as a fault.
-HINTS_OVERDUE: Final = 600_000_000
+HINTS_OVERDUE_US: Final = 600_000_000
 # The fields of a status that its JSON view omits.
 NOT_SHOWN: Final = ("request", "member", "name", "samples", "whole")
 
@@ -43,13 +43,15 @@ def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
         for member in topology.members
         if member.name in answers and answers[member.name].writable
     }
-    unheard = unheard_regions(topology, statuses)
-    runs = [entries_of(topology, each) for each in topology.regions if each not in unheard]
+    unreachable = unheard_regions(topology, statuses)
+    entries_by_region = [
+        entries_of(topology, region) for region in topology.regions if region not in unreachable
+    ]
     counts = [0] * (topology.n + 1)
-    for entries in zip(*runs, strict=True):
-        most = max(len(entry.owners) for entry in entries)
+    for entries in zip(*entries_by_region, strict=True):
+        replicas = max(len(entry.owners) for entry in entries)
         down = max(sum(owner not in up for owner in entry.owners) for entry in entries)
-        counts[most - down] += 1
+        counts[replicas - down] += 1
     return counts
 
 
@@ -106,7 +108,7 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
         f"has been unable to deliver hinted writes to node {peer.name} for "
         f"{duration_text(peer.hints_waiting)} ({peer.hints:,} waiting)"
         for peer in peers
-        if peer.hints_waiting >= HINTS_OVERDUE
+        if peer.hints_waiting >= HINTS_OVERDUE_US
     ]
     if corrupt := answer.counters.get("quarantined"):
         faults.append(
@@ -170,11 +172,11 @@ def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
 
     A joining node does not count as faulty, although it lacks data and may not respond at first.
     """
-    new = new_members(topology, statuses)
+    joining = new_members(topology, statuses)
     absent = absent_members(topology, statuses)
-    beyond = beyond_cuts(topology, statuses)
+    cut_off = beyond_cuts(topology, statuses)
     return {
-        name: _state(answer, [*absent, *beyond.get(name, ())], name in new)
+        name: _state(answer, [*absent, *cut_off.get(name, ())], name in joining)
         for name, answer in statuses.items()
     }
 
@@ -183,7 +185,9 @@ def new_members(topology: Topology, statuses: Statuses) -> list[str]:
     """Return the members that own no partition yet, except those that have been declared dead."""
     answers = answers_in(statuses)
     owners = dict.fromkeys(owner for entry in topology.partitions for owner in entry.owners)
-    dead = [peer.name for one in answers.values() for peer in one.peers if peer.belief == "dead"]
+    dead = [
+        peer.name for status in answers.values() for peer in status.peers if peer.belief == "dead"
+    ]
     return [
         member.name
         for member in topology.members
@@ -207,8 +211,8 @@ def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
 
 def able_members(topology: Topology, states: Mapping[str, NodeState]) -> list[int]:
     """Return the ids of the members that respond and accept writes."""
-    ill = ("no answer", "takes no writes")
-    return [member.id for member in topology.members if states.get(member.name) not in ill]
+    unavailable = ("no answer", "takes no writes")
+    return [member.id for member in topology.members if states.get(member.name) not in unavailable]
 
 
 def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) -> NodeState:
@@ -257,7 +261,7 @@ def _object_of(message: type[msgspec.Struct], name: str) -> Any:
 Peer: Any = _object_of(PeerStatus, "Peer")
 Operation: Any = _object_of(OperationStatus, "Operation")
 FarRegion: Any = _object_of(RegionStatus, "FarRegion")
-_SHOWN: Final = {
+_JSON_TYPES: Final = {
     "cluster_id": str,
     "store_id": str,
     "peers": list[Peer],
@@ -274,7 +278,7 @@ SpeakingNode: Any = msgspec.defstruct(
         ("answers", Yes),
         ("problems", list[str]),
         *(
-            (field.name, _SHOWN.get(field.name, field.type))
+            (field.name, _JSON_TYPES.get(field.name, field.type))
             for field in msgspec.structs.fields(StatusAnswer)
             if field.name not in NOT_SHOWN
         ),
@@ -301,7 +305,7 @@ class Status(msgspec.Struct, forbid_unknown_fields=True):
 
 def status_document(topology: Topology, statuses: Statuses) -> Status:
     """Return the JSON view of the cluster's status, including unreachable nodes."""
-    beyond = beyond_cuts(topology, statuses)
+    cut_off = beyond_cuts(topology, statuses)
     return Status(
         cluster=topology.cluster_id.hex(),
         topology_epoch=topology.epoch,
@@ -311,7 +315,7 @@ def status_document(topology: Topology, statuses: Statuses) -> Status:
         regions=regions_of(topology, statuses),
         moves=moves_of(topology, statuses),
         nodes={
-            member.name: _node_document(member, statuses[member.name], beyond.get(member.name, ()))
+            member.name: _node_document(member, statuses[member.name], cut_off.get(member.name, ()))
             for member in topology.members
         },
     )
@@ -324,17 +328,19 @@ def _region_document(region: RegionStatus) -> Any:
 
 
 def _node_document(
-    member: Member, answer: StatusAnswer | KvorumError, beyond: Container[str]
+    member: Member, answer: StatusAnswer | KvorumError, cut_off: Container[str]
 ) -> Any:
-    place = member.id, member.address, member.zone
+    identity = member.id, member.address, member.zone
     if isinstance(answer, KvorumError):
-        return SilentNode(*place, False, str(answer))
+        return SilentNode(*identity, False, str(answer))
     values = msgspec.structs.asdict(answer)
     for field in NOT_SHOWN:
         del values[field]
     values["cluster_id"] = answer.cluster_id.hex()
     values["store_id"] = answer.store_id.hex()
     values["peers"] = [Peer(*msgspec.structs.astuple(peer)) for peer in answer.peers]
-    values["operations"] = [Operation(*msgspec.structs.astuple(one)) for one in answer.operations]
+    values["operations"] = [
+        Operation(*msgspec.structs.astuple(operation)) for operation in answer.operations
+    ]
     values["regions"] = [_region_document(region) for region in answer.regions]
-    return SpeakingNode(*place, True, problems_of(answer, beyond), **values)
+    return SpeakingNode(*identity, True, problems_of(answer, cut_off), **values)

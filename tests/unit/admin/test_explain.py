@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.admin.explain import judge, verdict
+from kvorum.admin.explain import _replica_document, verdict
 from kvorum.model.quorum import Resolution
 from kvorum.wire.messages import LocalRecord
 from tests.golden.samples import RECORDS
@@ -18,7 +18,7 @@ def test_a_copy_is_on_disk_or_will_be_or_never(
 ) -> None:
     record = RECORDS["first"]
     copy = LocalRecord(1, 1, record, on_disk=on_disk, volatile=volatile)
-    replica = judge(OneNode().topology, copy, record, Resolution.SIBLINGS)
+    replica = _replica_document(OneNode().topology, copy, record, Resolution.SIBLINGS)
     assert (replica.state, replica.durability) == ("current", durability)
 
 

@@ -297,5 +297,5 @@ def test_options_names_the_methods() -> None:
 def test_who_asks_for_health_stands_behind_nobody_else() -> None:
     """A liveness probe that waits for hundreds of requests for metrics gets nodes killed."""
     port = AdminPort(standing_node(OneNode().connect()), ADDRESS, cast(Cluster, object()))
-    asyncio.run(port._turn.acquire())
+    asyncio.run(port._start_lock.acquire())
     assert ask(port, "/health/live").status == 200

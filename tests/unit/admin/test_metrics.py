@@ -8,7 +8,14 @@ import pytest
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvorum.admin.metrics import GAUGES, PEER_GAUGES, Described, describe, exported, make_registry
+from kvorum.admin.metrics import (
+    GAUGES,
+    PEER_GAUGES,
+    MetricDefinition,
+    describe,
+    histogram_of,
+    make_registry,
+)
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.storage.engine import EngineFailed, EngineStats
@@ -90,7 +97,7 @@ def test_an_engine_that_cannot_be_read_takes_no_other_figure_away(
 
 
 @pytest.mark.parametrize("one", describe(), ids=lambda one: one.name)
-def test_names_follow_the_rules(one: Described) -> None:
+def test_names_follow_the_rules(one: MetricDefinition) -> None:
     name, kind, labels, meaning, _ = one
     assert re.fullmatch(r"kvorum_[a-z]+(_[a-z]+)*", name)
     assert name.endswith("_total") == (kind == "counter")
@@ -152,12 +159,12 @@ def test_exported_buckets_are_cumulative_whole_and_end_with_all() -> None:
     durations = [0] * (len(DURATION_BOUNDS) + 1)
     for took in (0, 100, 5_000, 1 << 40):
         durations[bucket_of(took)] += 1
-    buckets, total = exported(durations)
+    buckets, total = histogram_of(durations)
     counts = [count for _, count in buckets]
     assert counts == sorted(counts)
     assert buckets[0] == ("0.000128", 2)
     assert buckets[-1] == ("+Inf", 4)
-    assert [bound for bound, _ in buckets] == [bound for bound, _ in exported([])[0]]
+    assert [bound for bound, _ in buckets] == [bound for bound, _ in histogram_of([])[0]]
     assert total > 33
 
 

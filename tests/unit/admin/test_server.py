@@ -7,7 +7,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvorum.admin.server import Worked
+from kvorum.admin.server import CoroutineExchange
 from kvorum.http.connection import HttpConnection
 from kvorum.http.exchange import Answer
 
@@ -28,7 +28,7 @@ async def all_at_once(answer: Callable[[int], Awaitable[Answer]]) -> None:
         return await answer(number)
 
     made = [
-        Worked(cast(HttpConnection, connection), partial(numbered, number), turn)
+        CoroutineExchange(cast(HttpConnection, connection), partial(numbered, number), turn)
         for number in range(REQUESTS)
     ]
     for each in made:
@@ -87,7 +87,7 @@ def test_the_answer_to_whoever_has_gone_is_nobodys() -> None:
         return Answer(200, b"")
 
     async def scene() -> None:
-        made = Worked(connection, answer, asyncio.Lock())
+        made = CoroutineExchange(connection, answer, asyncio.Lock())
         made.begin()
         await asked.wait()
         await asyncio.sleep(0)

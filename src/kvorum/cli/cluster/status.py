@@ -122,15 +122,15 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     states = states_of(topology, statuses)
     margin = margin_of(topology, tables, able_members(topology, states))
     outages = atomic_outages(topology, statuses, tables)
-    more = {"tables": documents, "margin": to_builtins(margin), "outages": outages}
-    out.json(to_builtins(status_document(topology, statuses)) | more)
+    extra_fields = {"tables": documents, "margin": to_builtins(margin), "outages": outages}
+    out.json(to_builtins(status_document(topology, statuses)) | extra_fields)
     coverage = coverage_of(topology, statuses)
     if margin.text:
         # This goes to standard error, so that piped output starts with the table.
         out.note(Styled(margin.text, YELLOW))
     _show_regions(topology, statuses)
-    beyond = beyond_cuts(topology, statuses)
-    problems = {name: problems_of(one, beyond.get(name, ())) for name, one in statuses.items()}
+    cut_off = beyond_cuts(topology, statuses)
+    problems = {name: problems_of(one, cut_off.get(name, ())) for name, one in statuses.items()}
     _show_nodes(topology, statuses, states, problems)
     out.line(
         f"cluster {topology.cluster_id.hex()}, topology epoch {topology.epoch}, n={topology.n}"
@@ -140,12 +140,12 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     for outage in outages:
         out.line(Styled(outage, RED))
     answers = answers_in(statuses).values()
-    if leads := [
+    if leaders := [
         f"{node.name} leads {node.partitions_led}" for node in answers if node.partitions_led
     ]:
-        out.line(f"Raft leaders (elected when a partition is first used): {', '.join(leads)}")
-    if kept := kept_text(statuses):
-        out.line(Styled(kept, YELLOW))
+        out.line(f"Raft leaders (elected when a partition is first used): {', '.join(leaders)}")
+    if tombstones := kept_text(statuses):
+        out.line(Styled(tombstones, YELLOW))
     if moves := moves_text(moves_of(topology, statuses)):
         out.line(moves)
     out.line(_tables_text(tables))
@@ -176,11 +176,11 @@ def _check_rights(statuses: Statuses) -> None:
 def _coverage_text(topology: Topology, coverage: list[int]) -> str:
     parts = []
     # Less than n if the cluster has too few nodes.
-    most = max(len(entry.owners) for entry in topology.partitions)
-    for owners in range(most, -1, -1):
+    replicas = max(len(entry.owners) for entry in topology.partitions)
+    for owners in range(replicas, -1, -1):
         if coverage[owners]:
-            whole = "all" if owners == most else str(owners)
-            parts.append(f"{coverage[owners]} with {whole} of {most} owners up")
+            owners_up = "all" if owners == replicas else str(owners)
+            parts.append(f"{coverage[owners]} with {owners_up} of {replicas} owners up")
     return ", ".join(parts)
 
 
@@ -199,7 +199,7 @@ def _tables_text(tables: list[TableDescription]) -> str:
 def _show_software(statuses: Statuses) -> None:
     """Show the versions and engines, and name the nodes that are not compiled."""
     out.line(_software_text(statuses))
-    if pure := [name for name, each in answers_in(statuses).items() if is_pure(each.software)]:
+    if pure := [name for name, answer in answers_in(statuses).items() if is_pure(answer.software)]:
         out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
 
 
@@ -211,16 +211,18 @@ def _software_text(statuses: Statuses) -> str:
         nodes.setdefault(f"{answer.software}, {engine}", []).append(name)
     if len(nodes) == 1:
         return f"software: {next(iter(nodes))}"
-    return "software: " + "; ".join(f"{one} on {', '.join(on)}" for one, on in nodes.items())
+    return "software: " + "; ".join(
+        f"{software} on {', '.join(names)}" for software, names in nodes.items()
+    )
 
 
 def _backup_text(statuses: Statuses, now: float) -> str:
     """Describe the age of the last backup. Return "" if there has been none."""
     # A node that was unreachable may know only an earlier backup.
     answers = answers_in(statuses).values()
-    ended, due = max((each.backup_ended, each.backup_due) for each in answers)
+    ended, due = max((answer.backup_ended, answer.backup_due) for answer in answers)
     incomplete_ended, regions = max(
-        (each.backup_incomplete_ended, each.backup_missing_regions) for each in answers
+        (answer.backup_incomplete_ended, answer.backup_missing_regions) for answer in answers
     )
 
     def ago(seconds: int) -> str:
@@ -267,12 +269,12 @@ def _show_nodes(
     states: Mapping[str, NodeState],
     problems: Mapping[str, list[str]],
 ) -> None:
-    several = len(topology.regions) > 1
+    has_regions = len(topology.regions) > 1
     out.table(
         [
             "node",
             "!address",
-            *(["region"] if several else []),
+            *(["region"] if has_regions else []),
             "state",
             "up for",
             ">partitions",
@@ -284,7 +286,7 @@ def _show_nodes(
             [
                 member.name,
                 member.address,
-                *([region_name(member.region)] if several else []),
+                *([region_name(member.region)] if has_regions else []),
                 *_cells(states[member.name], statuses[member.name], problems[member.name]),
             ]
             for member in topology.members
@@ -311,8 +313,14 @@ def _cells(state: NodeState, answer: StatusAnswer | KvorumError, problems: list[
 def _show_hints(statuses: Statuses) -> None:
     """Print the table of undelivered hints, unless there are none."""
     rows: list[list[str]] = [
-        [one.keeper, one.owner, str(one.hints), size_text(one.size), duration_text(one.waiting)]
-        for one in hints_owed(statuses)
+        [
+            backlog.keeper,
+            backlog.owner,
+            str(backlog.hints),
+            size_text(backlog.size),
+            duration_text(backlog.waiting),
+        ]
+        for backlog in hints_owed(statuses)
     ]
     if rows:
         out.table(["node", "keeps for", ">hints", ">size", ">oldest"], rows)
@@ -355,13 +363,13 @@ def _equality_text(equal_for: int) -> str:
 
 def _show_counters(statuses: Statuses) -> None:
     answers = answers_in(statuses)
-    names = dict.fromkeys(name for one in answers.values() for name in one.counters)
+    names = dict.fromkeys(name for answer in answers.values() for name in answer.counters)
     out.table(
         ["counter", *[f">{name}" for name in answers], "meaning"],
         [
             [
                 counter,
-                *[str(one.counters.get(counter, "")) for one in answers.values()],
+                *[str(answer.counters.get(counter, "")) for answer in answers.values()],
                 MEANINGS.get(counter, ""),
             ]
             for counter in names

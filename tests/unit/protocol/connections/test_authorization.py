@@ -249,7 +249,7 @@ def test_every_route_of_the_administration_port_needs_what_is_said_here() -> Non
             if path.startswith(admin.HEALTH):
                 continue  # Open to everybody.
             wanted = WATCHING
-            if path in admin.KEYED:
+            if path in admin.DATA_PATHS:
                 wanted = T if method == "GET" else Need(Level.WRITE, EVERYTHING)
             assert admin.need_of(method, path, {"key": "k", "table": "t"}) == wanted
     assert admin.need_of("GET", "/api/key", {"key": "k"}) == Need(Level.READ, "default")
