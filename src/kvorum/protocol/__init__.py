@@ -1,1 +1,1 @@
-"""The deterministic core: one component, one file; they meet in the node."""
+"""The core protocol: Dynamo as a deterministic state machine. Start reading at ``node.py``."""

@@ -1,29 +1,32 @@
-"""Runs background work within a budget that follows the latency of clients' requests.
+"""Runs background work within a time budget that adapts to the latency of client requests.
 
-Handoff, exchange, reaping, scrubbing, listing, backups, moving stale copies aside and removing
-dropped tables are *tasks*. A task does its work in small steps and returns the cost of each. Costs
-are in **units** of about one microsecond; a task estimates them from the records and bytes that it
-handles, since the protocol has no clock within a turn.
+Hinted handoff, anti-entropy, tombstone reaping, scrubbing, key listings, backups, and the cleanup
+of stale replicas and dropped tables are all *tasks*. A task works in small steps and returns the
+cost of each step. Costs are measured in **units** of about one microsecond. A task estimates them
+from the number of records and bytes that it handles, because the protocol's clock does not advance
+during an event loop iteration.
 
-**The share.** Tasks may use a share of the node's time. Twice a second it is adjusted to the 99th
-percentile of the latency of recent requests (Dynamo paper, section 6.5). The node aims at half of
-``background_latency_limit_ms``, because it sees only part of what a client waits for.
+**The share.** Tasks may use a certain share of the node's time. Twice a second, the share is
+adjusted according to the 99th percentile latency of recent requests (Dynamo paper, section 6.5).
+The target is half of ``background_latency_limit_ms``, because the node sees only part of the
+latency that a client sees.
 
-- Above that aim the share is cut to a half or less, down to a minimum at which work still gets
-  done.
-- Below it the share grows by 1/16, or by 1/4 if latencies are below half of the aim. It grows only
-  if tasks have used most of it, since an unused share has not been tested.
-- Without requests the share is at its maximum.
-- Work that begins after a rest begins at the minimum if there are requests.
+- Above the target, the share is at least halved, down to a minimum at which the work still makes
+  progress.
+- Below the target, the share grows by 1/16, or by 1/4 if the latency is below half of the target.
+  It grows only if the tasks have used most of it, because an unused share says nothing about its
+  effect on clients.
+- If there are no requests, the share is at its maximum.
+- After an idle period, work starts with the minimum share if there are requests.
 
-**Charges.** Background work also causes work outside its own steps, such as taking in records that
-this node has asked for. That is charged to the budget, too; otherwise two nodes that send as much
-as they may would overload the one that receives.
+**Charges.** Background work also causes work outside its own steps, such as storing the records
+that this node has requested. That work is charged to the budget too. Otherwise two nodes that each
+send as much as their budget allows would overload the node that receives.
 
-A turn does at most ``SLICE`` units of background work, and the next slice waits until the share has
-earned it. On a machine that is busy with other things a process gets few turns, and all come late.
-So what the share has earned while a turn was overdue may be used at once: clients have waited for
-that turn anyway, and repairs would almost stop otherwise.
+One iteration does at most ``STEP_UNITS_MAX`` units of background work, and the next step waits
+until the share has earned enough units. On a busy machine the process is scheduled rarely, so every
+iteration is late. The units that were earned during such a delay may therefore be spent at once.
+Clients had to wait for that iteration anyway, and repairs would otherwise almost stop.
 """
 
 from abc import ABC, abstractmethod
@@ -32,43 +35,45 @@ from typing import Final
 
 from kvorum.protocol.core import Core
 
-SLICE: Final = 400  # units in one turn at most
-SLICE_MIN: Final = 50  # fewer units are not worth a timer
-PAUSE_MIN: Final = 500  # between two slices
-LATE_MAX: Final = 100_000  # of the time by which a turn comes late, so much counts
-JUDGE_INTERVAL: Final = 500_000  # between two adjustments of the share
-SAMPLES_MIN: Final = 50  # latencies needed for a 99th percentile
-WINDOW: Final = 10_000_000  # after this time fewer will do
-REST: Final = 2 * JUDGE_INTERVAL  # a pause in background work that restarts the measurement
-VISITS_MAX: Final = 64  # steps in one turn, however cheap
-WHOLE: Final = 1_000  # shares are in thousandths of the node's time
-RISES_FAST: Final = 2  # shift for growth by 1/4
-RISES_SLOW: Final = 4  # shift for growth by 1/16
+SLICE: Final = 400  # Maximum units of work in one event loop iteration.
+SLICE_MIN: Final = 50  # Fewer units than this are not worth setting a timer.
+PAUSE_MIN: Final = 500  # Minimum pause between two runs of background work.
+LATE_MAX: Final = 100_000  # At most this much of an iteration's delay earns extra units.
+JUDGE_INTERVAL: Final = 500_000  # Interval between adjustments of the share.
+SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
+WINDOW: Final = 10_000_000  # After this time, the percentile is estimated even from fewer samples.
+# A pause in background work of this length restarts the measurement.
+REST: Final = 2 * JUDGE_INTERVAL
+VISITS_MAX: Final = 64  # Maximum number of task steps in one iteration, however cheap they are.
+WHOLE: Final = 1_000  # Shares are expressed in thousandths of the node's time.
+RISES_FAST: Final = 2  # Right shift that makes the share grow by 1/4.
+RISES_SLOW: Final = 4  # Right shift that makes the share grow by 1/16.
 
-# What work costs, in units.
-RECORD_READ: Final = 3  # to find, check and hash one record
-RECORD_SENT: Final = 20  # to pack it, and to take its answer
-RECORD_TAKEN: Final = 20  # to unpack it, merge it and answer
-RUN_SENT: Final = 4  # the same for a record in a run
-RUN_TAKEN: Final = 12  # to unpack, check and log it
-BYTES_SHIFT: Final = 9  # 512 bytes read or written cost one unit
+# Estimated costs of background work, in units.
+RECORD_READ: Final = 3  # Look up, verify and hash one record.
+RECORD_SENT: Final = 20  # Encode one record and process the response.
+RECORD_TAKEN: Final = 20  # Decode one record, merge it and respond.
+RUN_SENT: Final = 4  # Send one record as part of a sorted run.
+RUN_TAKEN: Final = 12  # Decode, verify and log one record of a sorted run.
+BYTES_SHIFT: Final = 9  # Every 512 bytes read or written cost one unit.
 
 
 class Task(ABC):
-    """Background work, done in steps."""
+    """Background work that is done in small steps."""
 
     __slots__ = ()
 
     @abstractmethod
     def work_for(self, allowance: int) -> int:
-        """Do work for about ``allowance`` units; return the cost, or 0 if there is nothing to do.
+        """Do about ``allowance`` units of work. Return the cost, or 0 if there is nothing to do.
 
-        After returning 0 the task is not called again before ``Background.wake``.
+        After it returns 0, the task is not called again until it is passed to
+        ``BackgroundScheduler.wake``.
         """
 
 
 class Background:
-    """Calls the tasks of one node in turn, within the budget."""
+    """Runs the background tasks of one node round-robin, within the budget."""
 
     __slots__ = (
         "_active", "_armed", "_charged", "_core", "_due", "_floor", "_gathered_since", "_judged_at",
@@ -83,19 +88,20 @@ class Background:
         self._share_max = config.background_share_max_percent * WHOLE // 100
         self._active: deque[Task] = deque()
         self._armed = False
-        self._due = 0  # when the next slice is planned
+        self._due = 0  # The time for which the next run is scheduled.
         self._tokens = 0
         self._refilled_at = env.now
         self._judged_at = env.now
         self._gathered_since = env.now
-        self.share = self._share_max  # in thousandths of the node's time
-        self.p99 = -1  # latency at the last adjustment; -1: there were too few requests
-        self.spent = 0  # units that tasks have used since the start
-        self._charged = 0  # units charged since the start
-        self._used_then = 0  # the sum of both at the last adjustment
+        self.share = self._share_max  # The current budget, in thousandths of the node's time.
+        # The 99th percentile latency at the last adjustment, or -1 if there were too few requests.
+        self.p99 = -1
+        self.spent = 0  # Total units that tasks have spent in their steps.
+        self._charged = 0  # Total units charged for work outside of steps.
+        self._used_then = 0  # Total units spent and charged at the last adjustment.
 
     def wake(self, task: Task) -> None:
-        """Have the task called from now on, until it returns 0."""
+        """Schedule a task. It is called repeatedly until it returns 0."""
         if task in self._active:
             return
         self._active.append(task)
@@ -106,7 +112,7 @@ class Background:
             self._arm(now)
 
     def _restart_measurement(self, now: int) -> None:
-        """Restart the measurement: latencies from before this work began do not count."""
+        """Discard the latencies that were measured before the current background work began."""
         latencies = self._core.env.latencies
         self.share = self._floor if latencies else self._share_max
         latencies.clear()
@@ -114,15 +120,15 @@ class Background:
         self._used_then = self.spent + self._charged
 
     def charge(self, units: int) -> None:
-        """Charge the budget for work that tasks have caused outside their steps."""
+        """Charge the budget for work that tasks have caused outside their own steps."""
         self._tokens -= units
         self._charged += units
 
     def charge_taken(self, records: int, time: int) -> None:
-        """Charge the budget for records that peers say they have sent within ``time``.
+        """Charge the budget for the records that peers report to have sent within ``time``.
 
         The charge is limited to half of the budget for that time, so that a wrong report cannot
-        stop this node's own tasks.
+        starve this node's own tasks.
         """
         self.charge(min(records * RECORD_TAKEN, time * self._share_max // WHOLE // 2))
 
@@ -154,7 +160,8 @@ class Background:
                     active.append(task)
         self._armed = False
         if active:
-            # ``_tokens`` may be negative: what a step cost beyond its allowance is earned first.
+            # ``_tokens`` is negative if a step cost more than its allowance. The pause is then long
+            # enough to pay off that debt.
             self._arm(now + max((SLICE_MIN - self._tokens) * WHOLE // self.share, PAUSE_MIN))
 
     def _refill(self, now: int) -> None:
@@ -182,12 +189,13 @@ class Background:
         if len(samples) >= SAMPLES_MIN or now - self._gathered_since >= WINDOW:
             self.p99 = met
         elif met > target:
-            return  # With so few samples it may be the one in a hundred: wait for more.
+            # With so few samples, the slow request may be an outlier. Wait for more samples.
+            return
         latencies.clear()
         self._gathered_since = now
         if met > target:
             self.share = max(min(self.share // 2, self.share * target // met), self._floor)
         elif taken * 2 >= earned:
-            # An unused share has not been tested, so it does not grow.
+            # Grow the share only if it was used, because its effect is unknown otherwise.
             rise = self.share >> (RISES_FAST if met * 2 <= target else RISES_SLOW)
             self.share = min(self.share + max(rise, 1), self._share_max)

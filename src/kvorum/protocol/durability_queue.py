@@ -1,9 +1,9 @@
-"""The queue of everything that must wait until the log is on disk.
+"""A queue of actions that must wait until the write-ahead log is synced to disk.
 
-A durable acknowledgement, a statement in a reap round, a clock lease: each may take effect only
-when what was written before it survives a power loss. Whatever has to wait is queued with the log
-position of the latest write, and called when the log is on disk up to that position. A volatile
-store has no log, so nothing waits.
+Some actions may take effect only when the preceding writes would survive a power loss: a durable
+acknowledgement, a prepare response in a reap round, or a new clock lease. Each is queued with the
+log position of the latest write, and runs when the log has been synced up to that position. An
+in-memory store has no log, so its actions run immediately.
 """
 
 from abc import ABC, abstractmethod
@@ -17,26 +17,26 @@ from kvorum.storage.store import Store
 
 @trait
 class AwaitsDisk(ABC):
-    """A request that must also know of failures of the log, for ``WhenDurable.wait``.
+    """A waiter for ``DurabilityQueue.wait`` that is also told about failures of the log.
 
-    Either ``on_durable`` or ``on_disk_failed`` is called.
+    Exactly one of ``on_durable`` and ``on_disk_failed`` is called.
     """
 
     __slots__ = ()
 
     @abstractmethod
     def on_durable(self) -> None:
-        """Go on: everything written before the wait began is on disk."""
+        """Called when everything that was written before the wait began is on disk."""
 
     def on_disk_failed(self) -> None:
-        """Give up: the log has failed for good."""
+        """Called when the write-ahead log has failed permanently."""
 
     def on_log_refused(self) -> None:
-        """Note that the log has refused the write for now, so a crash of the process loses it."""
+        """Called when the write could not be appended to the log yet, so a crash would lose it."""
 
 
 class _Then(AwaitsDisk):
-    """A call that is not made if the log fails."""
+    """Wraps a plain callback, which is dropped if the log fails."""
 
     __slots__ = ("_call",)
 
@@ -48,7 +48,7 @@ class _Then(AwaitsDisk):
 
 
 class WhenDurable:
-    """The queue of one node, in the order of the log."""
+    """The waiters of one node, ordered by their position in the write-ahead log."""
 
     __slots__ = ("_buffer", "_in_memory", "_store", "_waiting")
 
@@ -56,23 +56,24 @@ class WhenDurable:
         self._store = store
         self._buffer = store.buffer
         self._in_memory = store.volatile
-        self._waiting: deque[tuple[int, AwaitsDisk]] = deque()  # log position, who waits for it
+        # Pairs of a log position and the waiter that needs it to be synced.
+        self._waiting: deque[tuple[int, AwaitsDisk]] = deque()
 
     @property
     def all_on_disk(self) -> bool:
-        """Whether there is nothing to wait for."""
+        """Whether every write so far is on disk, or the store is in memory only."""
         buffer = self._buffer
         return self._in_memory or buffer.position <= buffer.durable_position
 
     def then(self, call: Callable[[], object]) -> None:
-        """Make a call once the latest write is on disk: now, if there is nothing to wait for."""
+        """Run a callback once the latest write is on disk, or immediately if it already is."""
         if not self.wait(_Then(call)):
             call()
 
     def wait(self, waiting: AwaitsDisk) -> bool:
         """Queue ``waiting`` until the latest write is on disk.
 
-        Returns False if there is nothing to wait for; ``waiting`` is not called then.
+        Returns False if there is nothing to wait for. In that case ``waiting`` is never called.
         """
         if self.all_on_disk:
             return False
@@ -80,7 +81,9 @@ class WhenDurable:
         return True
 
     def drain(self) -> None:
-        """Call everything whose log position is on disk; after a failure of the log, all others."""
+        """Notify the waiters whose writes are on disk. If the log has failed, fail
+        all the others.
+        """
         waiting = self._waiting
         position = self._buffer.durable_position
         while waiting and waiting[0][0] <= position:
@@ -89,7 +92,7 @@ class WhenDurable:
             waiting.popleft()[1].on_disk_failed()
 
     def on_log_refused(self) -> None:
-        """Tell those who wait for this turn's writes that the log has refused them."""
+        """Tell the waiters of the current iteration that their writes did not reach the log."""
         written = self._buffer.written_position
         for position, each in reversed(self._waiting):
             if position <= written:

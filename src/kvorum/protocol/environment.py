@@ -1,16 +1,17 @@
-"""The environment of a node: clocks, connections, randomness and the operator's log.
+"""The environment of a node: clocks, connections, randomness and logging.
 
-The server, the simulator and the unit tests each provide an ``Environment``; the protocol cannot
-tell which. Every call returns at once and none calls back into the node: sending only queues. So no
-method of a component is ever re-entered, and each handler runs to its end. (In a prototype,
-functions that returned lists of effects took 1.7 times the CPU time, and a coroutine for each
-request 4 to 13 times.)
+The server, the simulator and the unit tests each provide an ``Environment``, and the protocol
+cannot tell them apart. Every call returns immediately and never calls back into the node, because
+sending only queues a message. As a result, no component is ever re-entered and every handler runs
+to completion. (Two alternatives were slower in a prototype: functions that return lists of effects
+took 1.7 times the CPU time, and a coroutine for each request took 4 to 13 times.)
 
-Time is an integer of microseconds and stands still within a turn: runs must repeat exactly, and
-sums of floats depend on their order.
+Time is an integer number of microseconds, and does not advance during an event loop iteration. It
+is not a float because runs must be exactly repeatable, and floating-point sums depend on their
+order.
 
-Data for peers goes into links (``wire/batch_client.py``), one for each peer and a second for large
-values; the driver empties them at the end of its turn.
+Data for peers is queued on links (``wire/batch_client.py``). Each peer has one link for ordinary
+values and one for large values. The driver flushes the links at the end of each iteration.
 """
 
 from abc import ABC, abstractmethod
@@ -34,73 +35,85 @@ if TYPE_CHECKING:
     from kvorum.config import NodeConfig
     from kvorum.protocol.connections.peer_connector import Peers
 
-LATENCIES_KEPT: Final = 2048  # of answered requests, until somebody looks at them
+# Maximum number of latency samples kept until the background scheduler reads them.
+LATENCIES_KEPT: Final = 2048
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ClientPort(ABC):
-    """One connection of a client, or of a node that forwards: where answers go."""
+    """The channel for responses to one client, or to one node that forwards requests."""
 
     __slots__ = ("awaited_bytes", "closed", "forwards", "in_flight", "resolutions")
 
     def __init__(self) -> None:
         self.closed = False
-        # Its requests come from a node, which has counted them for rate limits and metrics.
+        # Whether the other end is a forwarding node. That node has already counted the requests for
+        # rate limits and metrics.
         self.forwards = False
-        self.in_flight = 0  # admitted requests without an answer
-        self.awaited_bytes = 0  # expected size of their large answers
-        self.resolutions = KNOWN_RESOLUTIONS  # that the client knows, a bit for each
+        self.in_flight = 0  # Number of admitted requests that have no response yet.
+        # Expected total size of the large responses that are still to be sent.
+        self.awaited_bytes = 0
+        # Bit mask of the conflict resolution modes that the client supports.
+        self.resolutions = KNOWN_RESOLUTIONS
 
     @abstractmethod
     def send(self, frame: bytes) -> None:
-        """Queue an answer. It is sent at the end of the turn, unless the connection ends."""
+        """Queue a response. It is sent at the end of the iteration if the
+        connection is still open.
+        """
 
     def refuse(self, request: int, error: Refused) -> None:
-        """Answer a question by the reason why nothing was changed."""
+        """Respond to a control request with the reason why it was refused."""
         self.send(refused(request, error))
 
     def answer(self, frame: bytes) -> None:
-        """Answer an admitted request, unless the connection has ended."""
+        """Complete an admitted request, and send its response unless the connection is closed."""
         self.in_flight -= 1
         if not self.closed:
             self.send(frame)
 
     def expect(self, size: int) -> None:
-        """Note a large answer of about ``size`` bytes that is coming; below 0: that has come."""
+        """Reserve room for a large response of about ``size`` bytes. A negative
+        size releases it.
+        """
         self.awaited_bytes += size
 
 
 def refused(request: int, error: Refused) -> bytes:
-    """Return the answer to a question that is refused."""
+    """Return the response frame for a refused control request."""
     return encode(ControlRefused(request, FAILURES[code_of(error)].refusal, str(error)))
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Environment(ABC):
-    """The world as one node sees it."""
+    """Everything outside the node that the protocol can observe or affect."""
 
-    now: int  # monotonic clock in microseconds, set by the driver once per turn
-    wall: int  # wall clock in microseconds, set together with ``now``
+    now: int  # Monotonic clock in microseconds. The driver sets it once per event loop iteration.
+    wall: int  # Wall clock in microseconds, set together with ``now``.
     random: "Random"
-    faults: Faults = NO_FAULTS  # fault points of the simulator; none in the server
+    faults: Faults = NO_FAULTS  # Fault injection points. Only the simulator enables any.
 
     def __init__(self, config: "NodeConfig") -> None:
         self.counters = Counters()
-        self.latencies: list[int] = []  # of answered requests, in us
-        self.large_bytes = config.large_bytes  # longer records are sent over the large links
-        # By member: for each other one; to those on call only once they were needed.
+        self.latencies: list[int] = []  # Latencies of recently completed requests, in microseconds.
+        # Records longer than this are sent over the links for large values.
+        self.large_bytes = config.large_bytes
+        # The links to other members, by member id. On-demand members get one at first use.
         self.links: dict[int, Link] = {}
         self.large_links: dict[int, Link] = {}
-        # Members to which connections are opened when they are needed (``model/cluster/peer_selection.py``).
+        # The members that this node connects to only when needed (see
+        # ``model/cluster/peer_selection.py``).
         self.on_call: dict[int, None] = {}
-        self.kept_links: list[Link] = []  # those of ``links`` to members that are not on call
-        self.dirty: list[Link] = []  # those that the driver has to empty
-        self.in_use: dict[int, None] = {}  # members to which a link may have requests
-        self.peers: Peers | None = None  # once connections are made
+        # The links to the members that this node always stays connected to.
+        self.kept_links: list[Link] = []
+        self.dirty: list[Link] = []  # The links with queued data, which the driver must flush.
+        self.in_use: dict[int, None] = {}  # The members whose links may have outstanding requests.
+        # Manages the connections to peers. None until the driver has set it up.
+        self.peers: Peers | None = None
         self._config = config
 
     def random_of(self, part: str) -> "Random":
-        """Return the generator of a part, so that what it draws changes nothing for the spine."""
+        """Return a feature's random generator, which is separate from that of the core protocol."""
         return self.random
 
     @abstractmethod
@@ -108,21 +121,23 @@ class Environment(ABC):
         """Return random bytes for ids that must be unique."""
 
     def send(self, target: int, message: Message) -> bool:
-        """Queue a control message; return False if there is no control connection now."""
+        """Queue a control message. Returns False if there is no control connection
+        to the target.
+        """
         return self.peers is not None and self.peers.send(target, message)
 
     def forward(self, target: int) -> ClientPort | None:
-        """Return the connection for requests forwarded to ``target``, or None if there is none yet.
+        """Return the connection on which requests are forwarded to ``target``.
 
-        In that case one is opened.
+        If there is none yet, this starts to open one and returns None.
         """
         return None if self.peers is None else self.peers.forward(target)
 
     def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
-        """Keep a link and connections to exactly these members, at their addresses.
+        """Keep links and connections to exactly these members.
 
-        A new link is there at once; connections open and close after the turn. To members that are
-        ``on_call`` there are both only when they are needed.
+        New links exist immediately, but connections are opened and closed after the current
+        iteration. The members in ``on_call`` get a link and connections only when they are needed.
         """
         self.on_call = on_call or {}
         wanted = {member.id: None for member in others}
@@ -139,7 +154,9 @@ class Environment(ABC):
             self.peers.on_topology(others)
 
     def link_to(self, member: int) -> Link | None:
-        """Return the link to a member, also to one on call; None if it has left the cluster."""
+        """Return the link to a member, creating it on demand. Returns None if the
+        member has left.
+        """
         if member not in self.links and member in self.on_call:
             for links in (self.links, self.large_links):
                 links[member] = self.new_link(member)
@@ -152,11 +169,11 @@ class Environment(ABC):
         return Link(member, self.dirty, self.in_use, *limits)
 
     def used_of(self, links: dict[int, Link]) -> list[Link]:
-        """Return those of ``links`` or ``large_links`` that are in use, ordered by member."""
+        """Return the links that may have outstanding requests, ordered by member id."""
         return [links[member] for member in sorted(self.in_use) if member in links]
 
     def forget_resting_links(self) -> None:
-        """Take the members out of ``in_use`` to which no link has anything to look after."""
+        """Remove the members whose links are all idle from ``in_use``."""
         used = [*self.used_of(self.links), *self.used_of(self.large_links)]
         self.in_use.clear()
         for link in used:
@@ -164,46 +181,50 @@ class Environment(ABC):
                 self.in_use[link.peer] = None
 
     def reaches(self, member: int) -> bool:
-        """Return whether a member can be expected to answer, as far as this node knows."""
+        """Return whether a member is expected to respond, as far as this node knows."""
         link = self.links.get(member)
         return member in self.on_call if link is None else link.in_reach
 
     def drop_peer(self, target: int) -> None:
-        """Close all connections to ``target`` after the turn, and open new ones."""
+        """Close all connections to ``target`` after the current iteration, and reconnect."""
         if self.peers is not None:
             self.peers.drop(target)
 
     def reached(self, member: int) -> None:
-        """Note that a member is there: lost connections to it are opened at once."""
+        """Record that a member is alive, so that lost connections to it are
+        reopened without delay.
+        """
         if self.peers is not None:
             self.peers.call(member)
 
     def resources(self) -> tuple[int, int]:
-        """Return the memory of the process and the free disk space in bytes; 0 where unknown."""
+        """Return the process's memory use and the free disk space in bytes, or 0 where unknown."""
         return 0, 0
 
     def work_out(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
-        """Do a long computation, and hand its result to ``then`` in a turn.
+        """Run a long computation, and pass its result to ``then`` on the event loop.
 
-        The server does it beside the turns. So ``job`` touches nothing that a turn may change.
+        The server runs ``job`` in a thread, so it must not touch any state that the node modifies.
         """
         then(job())
 
     @abstractmethod
     def report(self, event: str, **detail: Any) -> None:
-        """Write an event to the operator's log, and in the simulator to the trace."""
+        """Write an event to the node's log. The simulator writes it to the trace."""
 
     @abstractmethod
     def leave(self, reason: str) -> None:
-        """Stop this node cleanly after the turn: it is not needed any more."""
+        """Shut this node down cleanly after the current iteration, because it has
+        left the cluster.
+        """
 
     @abstractmethod
     def stop(self, reason: str) -> None:
-        """Stop this node after the turn, because going on would harm the cluster."""
+        """Stop this node after the current iteration, because continuing would harm the cluster."""
 
 
 def counts_of(env: Environment, table: RequestSettings) -> TableCounts:
-    """Return the outcomes of a node's requests for a table."""
+    """Return this node's request counters for a table."""
     if table.counts is None:
         table.counts = env.counters.tables[table.settings.id]
     return table.counts
@@ -212,31 +233,32 @@ def counts_of(env: Environment, table: RequestSettings) -> TableCounts:
 def count_answered(
     env: Environment, client: ClientPort, counts: OperationCounts, since: int
 ) -> None:
-    """Count a request that this node has coordinated successfully, and that began at ``since``."""
+    """Count a request that this node has coordinated successfully. It started at ``since``."""
     took = env.now - since
     if not client.forwards:
-        # This repeats ``count_duration``, to save every put and get a call.
+        # This is ``count_duration`` inlined, which saves a call in every put and get.
         durations = counts.durations
         bucket = BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)
-        durations[bucket] = durations[bucket] + 1  # Compiled, this costs less than ``+=``.
+        # In compiled code, this form is faster than ``+=``.
+        durations[bucket] = durations[bucket] + 1
     note_latency(env, took)
 
 
 def count_duration(counts: OperationCounts, took: int) -> None:
-    """Count a successful request that took so many microseconds."""
+    """Add a successful request's duration, in microseconds, to the histogram."""
     counts.durations[BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)] += 1
 
 
 def note_latency(env: Environment, took: int) -> None:
-    """Note how long a client has waited: background work gives way if that is too long."""
+    """Record a request's latency, so that background work can back off if it is too high."""
     if len(env.latencies) < LATENCIES_KEPT:
         env.latencies.append(took)
 
 
 def first_number(env: Environment) -> int:
-    """Return the first number for queries that members answer on connections of their own.
+    """Return the initial request number for queries that are answered on another connection.
 
-    It differs from start to start. A late answer to this node's previous process must not be taken
-    for an answer to a query of the present one.
+    The number differs between restarts, so that a late response to this node's previous process is
+    not mistaken for a response to a current query.
     """
     return env.wall & 0x7FFF_FFFF

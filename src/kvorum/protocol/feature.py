@@ -1,12 +1,13 @@
-"""What a part of a node is told, and what it answers.
+"""The interface between the core protocol and optional features.
 
-The spine is Dynamo as in the paper, and runs without parts. ``Node`` is given a list of them
-(``features/registry.py``), and tells each of them, in that order, what happens to the node. So the
-methods of ``NodePart`` are all that a new feature has to think of. Their defaults suit a part that
-keeps nothing.
+The core protocol is Dynamo as in the paper, and runs without any feature. ``Node`` receives a list
+of features (``features/registry.py``) and notifies them of each event in that order. The methods of
+``Feature`` are therefore a checklist of everything that a new feature must consider. Their defaults
+suit a feature without state.
 
-Nodes are told neither of a **restore**, as a client writes the records, nor of a **clock that was
-set**. The docstring of each part says what these mean for it.
+Two events have no notification. A **restore** is invisible to nodes, because a client writes the
+records, and so is a **change of the wall clock**. Each feature's docstring says how these affect
+it.
 """
 
 from abc import ABC, abstractmethod
@@ -31,94 +32,98 @@ if TYPE_CHECKING:
 
 UNSERVED: Final = "this node does not serve tables of that kind"
 FromMember = Callable[[int, Any], Message | None]
-# Takes an entry of a batch: its partition, epoch and body. Returns the status and its payload.
+# Handles one operation of a batch. It receives the partition, the epoch and the body, and returns a
+# status and a payload.
 TakeEntry = Callable[[int, int, bytes], tuple[int, bytes]]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class NodePart:
-    """A part of one node."""
+    """An optional feature of a node."""
 
     __slots__ = ()
 
-    # Messages.
+    # Message handlers.
 
     def questions(self) -> Mapping[type[Message], Question]:
-        """Return the questions of clients that this part answers."""
+        """Return this feature's handlers for the control requests of clients."""
         return {}
 
     def messages(self) -> Mapping[type[Message], FromMember]:
-        """Return which messages of other members this part takes, with the methods for them."""
+        """Return this feature's handlers for the control messages of other members."""
         return {}
 
     def entries(self) -> Mapping[int, TakeEntry]:
-        """Return the operations that this part takes out of the batches of other members."""
+        """Return this feature's handlers for batch operations, by operation code."""
         return {}
 
     def kinds(self) -> "Mapping[int, TableKind]":
-        """Return the kinds of tables that this part serves, by their resolution."""
+        """Return the kinds of tables that this feature serves, by conflict resolution mode."""
         return {}
 
     def on_message_taken(self) -> None:
-        """Go on with work that may have waited for the member's message that was just taken."""
+        """Called after each control message from a member, to resume work that waited for it."""
 
-    # Connections.
+    # Connection events.
 
     def on_connected(self, member: int) -> None:
-        """Act on a new control connection to a member."""
+        """Called when a control connection to a member has been established."""
 
     def on_disconnected(self, member: int) -> None:
-        """Act on the end of the data connection to a member."""
+        """Called when the data connection to a member has been closed."""
 
-    # Copies.
+    # Replica events.
 
     def on_topology(self, changed: list[int]) -> None:
-        """Act on a new topology, in force already, in which these partitions have changed."""
+        """Called after a new topology has been applied. ``changed`` lists the
+        affected partitions.
+        """
 
     def on_partition_left(self, partition: int) -> None:
-        """Forget a partition that the cluster has taken from this node."""
+        """Called when this node no longer stores a partition, to discard the state for it."""
 
     def on_forgotten(self, partitions: list[int] | None) -> None:
-        """Act on copies that may have lost what this node acknowledged; None stands for all."""
+        """Called when replicas may have lost acknowledged writes. None means all partitions."""
 
     def is_ready(self, partition: int) -> bool:
-        """Return whether this node has all that the part keeps of a partition.
+        """Return whether this node has received all of this feature's state for a partition.
 
-        That is asked of next owners, and of the owners in the region that is to be home.
+        Rebalancing checks this on a partition's future owners, and on the owners in a region that
+        is about to become the primary.
         """
         return True
 
     def drain_writes(self) -> Callable[[], bool]:
-        """Begin to store as records all acknowledged writes that the part keeps in another form.
+        """Start applying acknowledged writes that this feature has not yet stored as records.
 
-        Returns a function that is called a few times a second, until it says that this is done.
+        Returns a function that is polled a few times a second, until it reports completion.
         """
         return _is_drained
 
-    # Time.
+    # Periodic events.
 
     def on_sweep(self) -> bool:
-        """Look after requests, every few milliseconds; return whether any are under way."""
+        """Check for timeouts, every few milliseconds. Return whether any requests are in flight."""
         return False
 
     def on_probe_interval(self) -> None:
-        """Do what is due at every probe interval."""
+        """Called once per probe interval, for periodic maintenance."""
 
-    # The end, and people.
+    # Shutdown and status.
 
     def on_checkpoint(self) -> None:
-        """Store what the next start needs: this node stops cleanly now."""
+        """Called during a clean shutdown, to store what the next start needs."""
 
     @property
     def owes_answers(self) -> bool:
-        """Whether any client waits for an answer that a clean stop should let it have."""
+        """Whether there are client requests that a clean shutdown should wait for."""
         return False
 
     def on_stop(self) -> None:
-        """Refuse all requests that wait for something, now and later: the node stops."""
+        """Called when the node begins to shut down. Refuse all blocked requests from now on."""
 
     def describe(self, status: StatusAnswer) -> None:
-        """Enter this part's figures into the node's status."""
+        """Add this feature's statistics to the node's status."""
 
 
 def _is_drained() -> bool:
@@ -126,36 +131,36 @@ def _is_drained() -> bool:
 
 
 class TableKind(ABC):
-    """Serves the requests for one kind of tables, and decides what becomes of their records."""
+    """Serves the requests for one special kind of table, and controls its records' life cycle."""
 
     @abstractmethod
     def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
-        """Take a get or put of a client, or of a node that forwards it."""
+        """Handle a get or a put from a client or from a forwarding node."""
 
     def repair(self, key: bytes) -> None:
-        """Act on a record of such a table that was damaged, and is written anew."""
+        """Called when a record of such a table was found damaged and must be rewritten."""
 
     def on_expired(self, key: bytes, copy: bytes) -> None:
-        """Act on a record whose value may have expired, which a scan has come upon."""
+        """Called when a scan finds a record whose value may have expired."""
 
     def is_deleted(self, record: bytes) -> bool:
-        """Return whether a record is a delete whose clock does not tell a time."""
+        """Return whether a record is a tombstone whose clock field is not a timestamp."""
         return False
 
     def may_reap(self, key: bytes, record: bytes) -> bool:
-        """Return whether a reap round may remove a record that has ended."""
+        """Return whether a reap round may remove a deleted or expired record."""
         return True
 
 
 class Unserved(TableKind):
-    """Tables of a kind that no part of this node serves: another release may have made them."""
+    """Stands in for a kind of table that this node lacks, for example one from a later release."""
 
     def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         client.send(refused_frame(number, BAD_REQUEST, UNSERVED))
 
     def repair(self, key: bytes) -> None:
-        """Leave the record to the members that serve the table."""
+        """Do nothing. The members that serve the table will repair the record."""
 
     def may_reap(self, key: bytes, record: bytes) -> bool:
         return False

@@ -1,7 +1,7 @@
-"""What other members have said of themselves in their handshakes (``members/handshake.py``).
+"""The features that other members have announced in their handshakes (``members/handshake.py``).
 
-Nodes of neighbouring releases work together, so a node asks here before it sends a member something
-that an older one would not understand.
+Nodes of adjacent releases work together during an upgrade, so a node checks here before it sends a
+message that an older release would not understand.
 """
 
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
@@ -10,7 +10,7 @@ from kvorum.wire.messages import ROLE_CONTROL, Hello, Welcome
 
 
 class Abilities:
-    """The abilities of members, by their ids. A member that has not told its own is absent."""
+    """The announced features, by member id. A member is absent until its first handshake."""
 
     __slots__ = (
         "_env",
@@ -25,16 +25,19 @@ class Abilities:
 
     def __init__(self, env: Environment) -> None:
         self._env = env
-        self.volatile: dict[int, bool] = {}  # it keeps its data in memory only
-        self.formats: dict[int, int] = {}  # the newest topology format that it reads
-        self.ranges: dict[int, bool] = {}  # it takes ``OP_RANGE`` and ``OP_BULK``
-        self.resolutions: dict[int, int] = {}  # those that it knows, a bit for each
-        self.any_row: dict[int, bool] = {}  # its change logs may begin with any row
-        self.reports_lag: dict[int, bool] = {}  # it answers ``LagProbe``
-        self.commands: dict[int, str] = {}  # the command that starts it again
+        self.volatile: dict[int, bool] = {}  # Whether the member keeps its data in memory only.
+        self.formats: dict[int, int] = {}  # The newest topology format that the member can read.
+        # Whether the member supports ``OP_RANGE`` and ``OP_BULK``.
+        self.ranges: dict[int, bool] = {}
+        # Bit mask of the conflict resolution modes that the member supports.
+        self.resolutions: dict[int, int] = {}
+        # Whether the member accepts Raft logs that begin at an arbitrary index.
+        self.any_row: dict[int, bool] = {}
+        self.reports_lag: dict[int, bool] = {}  # Whether the member responds to ``LagProbe``.
+        self.commands: dict[int, str] = {}  # The command line that restarts the member.
 
     def learn_hello(self, hello: Hello) -> None:
-        """Note what a member says that has connected to this node."""
+        """Record the features of a member that has connected to this node."""
         member = hello.member
         self.formats[member] = hello.topology_format
         self.resolutions[member] = hello.resolutions
@@ -44,7 +47,7 @@ class Abilities:
             self.commands[member] = hello.command
 
     def learn_welcome(self, member: int, welcome: Welcome) -> None:
-        """Note what a member says to which this node has connected."""
+        """Record the features of a member that this node has connected to."""
         self.volatile[member] = welcome.volatile
         self.formats[member] = welcome.topology_format
         self.ranges[member] = welcome.ranges
@@ -53,10 +56,11 @@ class Abilities:
         self.reports_lag[member] = welcome.reports_lag
 
     def resolutions_of(self, member: int) -> int:
-        """Return the resolutions that a member knows; 0 if it has not said so yet.
+        """Return the conflict resolution modes that a member supports, or 0 if they are unknown.
 
-        Members on call have no reason to. But nodes of earlier releases connect to all members, so
-        a member on call that has said nothing is of this release.
+        An on-demand member may never have had a reason to connect. But nodes of earlier releases
+        connect to all members, so an on-demand member that has announced nothing must be running
+        this release.
         """
         unsaid = KNOWN_RESOLUTIONS if member in self._env.on_call else 0
         return self.resolutions.get(member, unsaid)

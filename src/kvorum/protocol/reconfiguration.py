@@ -1,13 +1,13 @@
-"""Puts the newest topology that this node knows in force (``protocol/topology/sync.py``).
+"""Applies the newest topology that this node has learned (see ``protocol/topology/sync.py``).
 
-The node applies it to all components in one step, between two messages. Requests that are under way
-go on under the new topology. The store keeps the document, so the next start begins with it,
-whatever older file it is given.
+The topology is applied to all components in one step, between two messages. Requests that are in
+flight continue under the new topology. The topology is also stored, so that the next start uses it
+even if the node is given an older file.
 
-A document that the cluster itself has decided can move partitions (``model/cluster/topology.py``). One that
-a person has written cannot: nobody would have waited for the new owners to get their copies. So a
-running node takes from it only what leaves the holders of all partitions as they are, and takes the
-rest at its next start.
+A topology that the cluster has agreed on may move partitions (``model/cluster/topology.py``). A
+hand-edited topology may not, because the new owners would not have received the data. A running
+node therefore applies a hand-edited topology only if it leaves every partition's nodes unchanged.
+Otherwise the topology takes effect at the next start.
 """
 
 from functools import partial
@@ -21,7 +21,7 @@ from kvorum.protocol.replicas.partition_state import is_decided
 
 
 def obstacle(ring: Ring, topology: Topology) -> str:
-    """Return why a running node cannot put this topology in force; empty if it can."""
+    """Return why a running node cannot apply this topology, or an empty string if it can."""
     if topology.ring_size != ring.partitions or topology.hash_key != ring.hash_key:
         return "it cuts the ring into other partitions"
     if is_decided(topology):
@@ -38,7 +38,7 @@ def obstacle(ring: Ring, topology: Topology) -> str:
 
 
 class Reconfiguration:
-    """Tells the components and parts of one node of each new topology, in a fixed order."""
+    """Notifies a node's components and features of each new topology, in a fixed order."""
 
     __slots__ = ("_core",)
 
@@ -46,7 +46,9 @@ class Reconfiguration:
         self._core = core
 
     def apply_newest(self) -> None:
-        """Put the newest topology in force. Called after each message, never while one is taken."""
+        """Apply the newest topology. This is called after each message, never while
+        handling one.
+        """
         core, following = self._core, self._core.following
         if following.is_new:
             following.is_new = False
@@ -54,7 +56,8 @@ class Reconfiguration:
             if topology.removals == core.ring.topology.removals:
                 self._apply(topology)
                 return
-            # Whoever hears of removals talks to nobody who has not, so this node must not forget.
+            # A node that learns of a lost region stops talking to nodes that have not. It must not
+            # forget that in a crash, so the topology is synced to disk first.
             core.store.put(KEY_TOPOLOGY, encode_topology(topology))
             core.when_durable.then(partial(self._apply_lasting, topology))
 
@@ -71,8 +74,8 @@ class Reconfiguration:
             return
         others = [member for member in topology.members if member.id != core.me]
         env.on_topology(others, members_on_call(topology, core.me, core.config.mesh_members_max))
-        # Before what follows from it: a crash in between must not leave marks of a topology that
-        # the next start does not know.
+        # Store the topology before any state that is derived from it. Otherwise a crash could leave
+        # partition flags for a topology that the next start does not know.
         core.store.put(KEY_TOPOLOGY, encode_topology(topology))
         before, last = core.ring.topology, core.ring.entries
         changed = core.partitions.change(topology)
@@ -95,7 +98,7 @@ class Reconfiguration:
             core.on_new_owners()
 
     def remove_left(self) -> None:
-        """Remove the copies of partitions that the cluster has taken from this node."""
+        """Delete the local replicas of partitions that are no longer assigned to this node."""
         core = self._core
         for partition in core.partitions.take_left():
             core.stale_copies.end(partition)

@@ -1,1 +1,1 @@
-"""The records that this node keeps, partition by partition, and whether they may be served."""
+"""The records that this node stores, and the state of its replica of each partition."""

@@ -1,22 +1,23 @@
 """Tracks which partitions may lack acknowledged writes, and which members can supply them.
 
-After an unclean stop, or on a new disk, a node may lack writes that it has acknowledged. It takes
-new writes at once and counts for ``w``. It counts for ``r`` in a partition only after it has
-exchanged with *every* other owner, since any of them may have the only copy that reached a disk.
-Until then the partition is **behind**, and the node's answers to gets say so. The same holds where
-a node becomes an owner. While a partition moves, those who stay owners exchange with all others,
-too, as any of them may have the only copy of a write (``Partition.unmet``).
+After a crash, or on a new disk, a node may lack writes that it has acknowledged. It accepts new
+writes immediately and counts toward ``w``. But it counts toward ``r`` for a partition only after it
+has run anti-entropy with *every* other owner, because any of them may hold the only replica of a
+write that reached a disk. Until then the partition is **catching up**, and the node's responses to
+gets say so. The same applies when a node becomes an owner. While a partition moves, the owners that
+remain also sync with all the others, because any of them may hold the only replica of a write.
 
-Each partition also has a durable **complete mark**: this store has once held all of its records. An
-unclean stop does not clear the mark.
+Each partition also has a durable **complete flag**, which says that this store has held all of the
+partition's records at some time. A crash does not clear the flag.
 
-A clean stop writes the outstanding exchanges to the checkpoint, for the next start.
+A clean shutdown writes the outstanding anti-entropy runs to the checkpoint for the next start.
 
-An empty store cannot tell whether it is the first one of its member or replaces a lost disk. Nor
-can those whom it reaches: whoever met the lost store may be away, or have a new disk, too. But
-whoever founds a cluster knows, and says so at the first start of each node (``note_first_store``).
-No store of such a member has ever acknowledged a write, so it begins like one that has stopped
-cleanly with nothing to catch up on, and a new cluster is whole even if one node never starts.
+An empty store cannot tell whether it is the member's first store or replaces a lost disk. Its peers
+cannot tell either, because the nodes that knew the lost store may be down or may have new disks
+too. Only the command that creates a cluster knows, and it says so at each node's first start
+(``mark_first_store``). Such a member has never acknowledged a write, so it starts as if after a
+clean shutdown with nothing to catch up on. A new cluster is therefore fully available even if one
+node never starts.
 """
 
 from collections.abc import Collection
@@ -30,29 +31,35 @@ from kvorum.protocol.replicas.partition_state import Part
 from kvorum.protocol.replicas.table_stats import Encoded
 from kvorum.storage.store import Store
 
-MASK_BYTES: Final = 2  # of a partition's mask of owners; more if it has more than 15 owners
-LATEST: Final = 1 << 62  # an epoch above all
+# Minimum size of a partition's bit mask of owners. It is larger with more than 15 owners.
+MASK_BYTES: Final = 2
+LATEST: Final = 1 << 62  # A value greater than any real epoch.
 
 
 class Checkpoint(msgspec.Struct, array_like=True):
-    """The notes that a clean stop leaves for the next start."""
+    """The state that a clean shutdown saves for the next start."""
 
-    leaves: bytes = b""  # of the hash trees, u64 each; empty: some were unknown
-    awaited: bytes = b""  # a mask of owners for each partition (``CatchUp.encoded``); empty: all
-    noted: list[bytes] = msgspec.field(default_factory=list)  # engine keys of records to be reaped
-    # Partitions with more records to be reaped, and from which wall clock on.
+    leaves: bytes = b""  # The Merkle leaves, 64 bits each. Empty if some of them were unknown.
+    # For each partition, a bit mask of the owners that it must still sync with (see
+    # ``CatchUp.encoded``). Empty means all owners.
+    awaited: bytes = b""
+    # The engine keys of the records that are candidates for reaping.
+    noted: list[bytes] = msgspec.field(default_factory=list)
+    # The partitions that need a scan for more reap candidates, each with the wall time at which the
+    # scan is due.
     due: list[tuple[int, int]] = msgspec.field(default_factory=list)
-    sizes: list[tuple[bytes, int, int]] | None = None  # for releases that know no ``inventory``
-    inventory: list[Encoded] | None = None  # None: unknown
+    # Table sizes, for older releases that do not read ``inventory``.
+    sizes: list[tuple[bytes, int, int]] | None = None
+    # The statistics of each table, or None if they are unknown.
+    inventory: list[Encoded] | None = None
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
-    """Return the checkpoint as msgpack."""
     return msgspec.msgpack.encode(checkpoint)
 
 
 def decode_checkpoint(encoded: bytes) -> Checkpoint:
-    """Return the checkpoint, or an empty one if there is none that this version understands."""
+    """Decode a checkpoint. Returns an empty one if it is missing or this release cannot read it."""
     try:
         return msgspec.msgpack.decode(encoded, type=Checkpoint)
     except msgspec.DecodeError:
@@ -60,9 +67,9 @@ def decode_checkpoint(encoded: bytes) -> Checkpoint:
 
 
 def note_first_store(store: Store, ring: Ring) -> None:
-    """Note that no store of this member has run before ``store``, so it lacks nothing.
+    """Declare that ``store`` is the member's first store, so that it has nothing to catch up on.
 
-    It has no effect on a store that was there before this start.
+    This has no effect on a store that existed before the current start.
     """
     if store.start_count == 1:
         nobody = bytes(_mask_bytes(ring) * ring.partitions)
@@ -74,16 +81,17 @@ def _mask_bytes(ring: Ring) -> int:
 
 
 class CatchUp:
-    """The outstanding exchanges of one node's partitions."""
+    """Tracks the anti-entropy runs that this node's partitions need before they serve reads."""
 
     __slots__ = ("_core", "_lost_all", "_mask_bytes", "losses")
 
     def __init__(self, core: Core, awaited: bytes) -> None:
-        """``awaited`` comes from the checkpoint of a clean stop; without one it is empty."""
+        """Restore the state from ``awaited``, which is empty if there was no clean shutdown."""
         self._core = core
         partitions = core.partitions
-        self.losses = 0  # events since the start in which records may have been lost
-        self._lost_all = 0  # number of the last one that concerned all partitions
+        self.losses = 0  # Number of events since the start in which records may have been lost.
+        # The value of ``losses`` at the last event that affected all partitions.
+        self._lost_all = 0
         ring = partitions.ring
         size = self._mask_bytes = _mask_bytes(ring)
         if len(awaited) == size * ring.partitions:
@@ -92,7 +100,9 @@ class CatchUp:
                 mask = int.from_bytes(awaited[place : place + size], "little")
                 owners = partition.owners
                 if partition.awaited or partition.part < Part.TAKER:
-                    continue  # In the first case its owners have changed since that stop.
+                    # Either the partition's owners have changed since the shutdown, so it already
+                    # waits for them, or this node does not receive its writes.
+                    continue
                 if mask >> len(owners):
                     partitions.await_all(partition)
                 else:
@@ -103,31 +113,31 @@ class CatchUp:
             self.await_all()
 
     def await_all(self) -> None:
-        """Require exchanges for all partitions: records may be missing in any of them."""
+        """Make every partition catch up, because records may be missing from any of them."""
         self.losses += 1
         self._lost_all = self.losses
         for partition in self._core.partitions.held():
             self._core.partitions.await_all(partition)
 
     def forget_marks(self) -> None:
-        """Clear all complete marks: this store may lack records that it once held."""
+        """Clear all complete flags, because this store may lack records that it once held."""
         self._core.partitions.forget_complete(self._core.partitions.held())
         self.await_all()
 
     def forget(self, number: int) -> None:
-        """Clear the complete mark of a partition whose stale copy was taken out of use."""
+        """Clear the complete flag of a partition whose stale replica has been set aside."""
         self._core.partitions.forget_complete([self._core.partitions.get(number)])
         self.miss(number)
 
     def miss(self, number: int) -> None:
-        """Require exchanges for a partition that has lost a record."""
+        """Make a partition catch up, because it has lost a record."""
         self.losses += 1
         partition = self._core.partitions.get(number)
         partition.lost_at = self.losses
         self._core.partitions.await_all(partition)
 
     def meet(self, number: int, members: tuple[int, ...]) -> None:
-        """Require exchanges with members that begin from now on."""
+        """Require an anti-entropy run with each of these members that starts after this call."""
         self.losses += 1
         partition = self._core.partitions.get(number)
         partition.lost_at = self.losses
@@ -135,11 +145,11 @@ class CatchUp:
 
     @property
     def count(self) -> int:
-        """The number of partitions that are behind."""
+        """The number of partitions that are catching up."""
         return len(self._core.partitions.awaiting)
 
     def waits_for(self, member: int) -> bool:
-        """Return whether an exchange with this member is outstanding for any partition."""
+        """Return whether any partition still needs an anti-entropy run with this member."""
         partitions = self._core.partitions
         return any(
             each.awaits(member)
@@ -149,7 +159,7 @@ class CatchUp:
 
     @property
     def busy(self) -> bool:
-        """Whether any partition waits for an exchange."""
+        """Whether any partition still needs an anti-entropy run."""
         return bool(self.count or self._core.partitions.unmet)
 
     def settle(
@@ -160,13 +170,17 @@ class CatchUp:
         epoch: int = LATEST,
         whole: Collection[int] = (),
     ) -> int:
-        """Note that partitions were exchanged with ``member``; return how many have caught up.
+        """Record that partitions were synced with ``member``, and return how many have caught up.
 
-        ``losses`` is the count when the exchange began, -1 for the present one. A partition that
-        has lost a record since then stays behind: the record may have been compared before its
-        loss. ``epoch`` is the topology epoch in which the exchange began. A partition whose entry
-        is newer waits for another one: until then ``member`` could take writes that were counted
-        among the holders of before. ``whole`` are those that were complete there.
+        ``losses`` is the value of ``self.losses`` when the run began, or -1 for the current value.
+        A partition that has lost a record since then must sync again, because the record may have
+        been compared before it was lost.
+
+        ``epoch`` is the topology epoch in which the run began. A partition whose assignment is
+        newer must also sync again, because until then ``member`` could accept writes whose quorum
+        was counted among the previous owners.
+
+        ``whole`` lists the partitions whose replica on ``member`` was complete.
         """
         core = self._core
         if losses < 0:
@@ -191,9 +205,10 @@ class CatchUp:
         return done
 
     def encoded(self) -> bytes:
-        """Return the outstanding exchanges for the checkpoint: a mask of owners per partition.
+        """Encode the outstanding anti-entropy runs for the checkpoint, as a bit mask per partition.
 
-        A bit beyond the owners stands for everybody: other members are awaited, too.
+        Each bit stands for one owner. The bit after the last owner means that the partition also
+        waits for other members, and must sync with all of them after the restart.
         """
         size = self._mask_bytes
         masks = bytearray(size * self._core.partitions.ring.partitions)

@@ -1,8 +1,8 @@
-"""Merges records that other nodes have made into this node's own.
+"""Merges records that were received from other nodes into the local store.
 
-A received record is stored as it is if it supersedes the one that is there, and otherwise the two
-are merged. Merging creates no new version and is never refused for size. The local actor for the
-key stays with the stored entry.
+A received record is stored unchanged if it supersedes the local one. Otherwise the two are merged.
+Merging never creates a version, and is never refused because of the record's size. The local actor
+of the key is preserved in the stored record.
 """
 
 from kvorum.model.records.merge import lacks_data, merge
@@ -12,7 +12,7 @@ from kvorum.protocol.core import Core
 
 
 class Merger:
-    """Takes entries without a local actor: of puts, repairs, exchanges and hints."""
+    """Merges the records that arrive through puts, read repair, anti-entropy and hints."""
 
     __slots__ = ("_buffer", "_env", "_generations", "_minter", "_records")
 
@@ -24,20 +24,20 @@ class Merger:
         self._minter = core.minter
 
     def keep(self, key: bytes, copy: bytes) -> bool:
-        """Merge an entry into this node's record; return False if that cannot be read now."""
+        """Merge a received record into the local one. Returns False if that cannot be read now."""
         held = self._records.get(key)
         if held is not None and not held and self._buffer.away:
-            return False  # It only looks damaged.
+            return False  # The local record only looks damaged, because the engine is unavailable.
         self.merge_in(key, held, copy, record_offset(copy))
         return True
 
     def merge_in(self, key: bytes, held: bytes | None, copy: bytes, offset: int) -> None:
-        """Store ``copy`` or merge it into ``held``, unless a round has just reaped it."""
+        """Merge the received ``copy`` into the local record ``held``, unless it was just reaped."""
         generations = self._generations
         if generations.reaped_lately and generations.was_reaped(key, copy[offset:]):
-            # All owners agreed to reap this version, but the sender has missed that. It will find a
-            # reaped delete by itself. If only retired actors went, the two copies would differ
-            # until the next round, which this note brings about.
+            # All owners agreed to reap this version, but the sender missed that round. The sender
+            # will find a reaped tombstone by itself. But if the round only removed retired actors,
+            # the two replicas would keep differing, so the key is queued for another round.
             if held:
                 self._records.note_difference(key)
             return
@@ -47,10 +47,10 @@ class Merger:
             self._merge(key, held, copy, offset)
 
     def _merge(self, key: bytes, held: bytes, copy: bytes, offset: int) -> None:
-        """Store whichever of the two records supersedes the other, or else both merged."""
+        """Store the record that supersedes the other one, or else the merge of both."""
         own = own_dot(held)
         if held[HEAD_BYTES:offset] != copy[HEAD_BYTES:offset] or record_offset(held) != offset:
-            # Two partition keys cannot share a 192-bit keyed hash, so the sender's data is damaged.
+            # Two partition keys cannot share a 192-bit keyed hash, so the sender's data is corrupt.
             self._env.report("key_mismatch", engine_key=key.hex())
             return
         if held[offset:] == copy[offset:]:
@@ -58,7 +58,8 @@ class Merger:
         if own != NO_OWN:
             self._minter.check_received(own, copy[offset:])
         if lacks_data(copy, offset) or lacks_data(held, offset):
-            # The other one may have the data yet, and need it, as the record has got more time.
+            # One side has dropped the data of an expired value. The other side may still have that
+            # data and need it, if the value's expiry was extended.
             merged = held[:offset] + merge(held[offset:], copy[offset:])
             merged = self._records.without_data(key, merged)
             if merged != held:
