@@ -30,7 +30,10 @@ from kvorum.wire.messages import Message, StatusAnswer
 if TYPE_CHECKING:
     from kvorum.protocol.core import Core
 
-UNSERVED: Final = "this node does not serve tables of that kind"
+UNSERVED: Final = (
+    "this node does not support this kind of table; upgrade it to the release that the other "
+    "nodes run"
+)
 FromMember = Callable[[int, Any], Message | None]
 # Handles one operation of a batch. It receives the partition, the epoch and the body, and returns a
 # status and a payload.

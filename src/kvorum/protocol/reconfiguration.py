@@ -23,17 +23,17 @@ from kvorum.protocol.replicas.partition_state import is_decided
 def obstacle(ring: Ring, topology: Topology) -> str:
     """Return why a running node cannot apply this topology, or an empty string if it can."""
     if topology.ring_size != ring.partitions or topology.hash_key != ring.hash_key:
-        return "it cuts the ring into other partitions"
+        return "the new topology has a different partition count or hash key"
     if is_decided(topology):
         return ""
     before = {member.id: member.zone for member in ring.topology.members}
     if before != {member.id: member.zone for member in topology.members}:
-        return "it changes members or zones, and was not made by the cluster itself"
+        return "the new topology was edited by hand and changes members or zones"
     if any(
         old.owners != new.owners or old.fallbacks != new.fallbacks
         for old, new in zip(ring.topology.partitions, topology.partitions, strict=True)
     ):
-        return "it changes owners, and was not made by the cluster itself"
+        return "the new topology was edited by hand and changes partition owners"
     return ""
 
 
@@ -70,7 +70,11 @@ class Reconfiguration:
         env = core.env
         reason = obstacle(core.ring, topology)
         if reason:
-            env.report("topology_waits", epoch=topology.epoch, reason=f"{reason}; restart the node")
+            env.report(
+                "topology_waits",
+                epoch=topology.epoch,
+                reason=f"{reason}; restart the node to apply it",
+            )
             return
         others = [member for member in topology.members if member.id != core.me]
         env.on_topology(others, members_on_call(topology, core.me, core.config.mesh_members_max))
