@@ -60,7 +60,7 @@ class GossipNode(Environment):
         self.counters = Counters()
         self.links = {}
         self.large_links = {}
-        self.on_call = {}
+        self.on_demand = {}
         self.bytes_sent = 0
         self.messages_sent = 0
         self.running = True

@@ -191,7 +191,7 @@ class Cluster:
         sessions = [
             session
             for process in self.processes()
-            for session in process.node.exchange.sessions.values()
+            for session in process.node.anti_entropy.sessions.values()
         ]
         return all(session.equal_since >= 0 and session.descent is None for session in sessions)
 

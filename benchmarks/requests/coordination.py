@@ -60,8 +60,8 @@ class _StubEnvironment(Environment):
         self.in_use = {}
         self.links = self._links(members, config)
         self.large_links = self._links(members, config)
-        self.kept_links = list(self.links.values())
-        self.on_call = {}
+        self.permanent_links = list(self.links.values())
+        self.on_demand = {}
         self.large_bytes = config.large_bytes
         self.latencies = []
         self.sent: deque[tuple[int, Message]] = deque()  # (target member, message)
@@ -141,7 +141,7 @@ class _ThreeNodes:
         self.client = _Client()
         self.counter = 0
         for node in self.nodes:
-            node.abilities.volatile |= dict.fromkeys(node.env.links, True)
+            node.peer_features.volatile |= dict.fromkeys(node.env.links, True)
             for link in node.env.links.values():
                 link.open(node.env.now)
                 node.on_data_open(link.peer)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.protocol.feature import NodePart
+from kvorum.protocol.feature import Feature
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TOUR = ROOT / "docs" / "internals" / "tour"
@@ -94,7 +94,7 @@ def test_the_traces_are_those_of_golden_scripts() -> None:
 
 def test_the_last_page_has_all_that_a_part_answers() -> None:
     listed = re.findall(r"^\| `(\w+)` \|", text_of(PAGES[-1]), re.M)
-    assert listed == [name for name in vars(NodePart) if not name.startswith("_")]
+    assert listed == [name for name in vars(Feature) if not name.startswith("_")]
 
 
 def test_the_architecture_has_every_part() -> None:

@@ -104,7 +104,7 @@ class Owners:
         put_id = self.count.to_bytes(16, "big")
         try:
             mint(
-                one.node.minter,
+                one.node.version_writer,
                 self.key,
                 PARTITION_KEY,
                 table,

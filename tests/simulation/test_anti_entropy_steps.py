@@ -9,7 +9,7 @@ from kvorum.model.quorum import Durability
 from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, QUESTION_COST, READ_LEAST, Reading
 from kvorum.protocol.anti_entropy.repair_batch import Shipment
 from kvorum.protocol.anti_entropy.sessions import Exchange
-from kvorum.protocol.background_scheduler import RECORD_TAKEN, RUN_TAKEN, Background
+from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED, BackgroundScheduler
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
@@ -82,22 +82,22 @@ def test_the_node_that_takes_records_is_charged_for_them(
     monkeypatch: pytest.MonkeyPatch, lacking: int
 ) -> None:
     world = written_without(lacking)
-    charged: dict[Background, int] = {}
-    real = Background.charge
+    charged: dict[BackgroundScheduler, int] = {}
+    real = BackgroundScheduler.charge
 
-    def charge(self: Background, units: int) -> None:
+    def charge(self: BackgroundScheduler, units: int) -> None:
         if units:
             charged[self] = charged.get(self, 0) + units
         real(self, units)
 
-    monkeypatch.setattr(Background, "charge", charge)
+    monkeypatch.setattr(BackgroundScheduler, "charge", charge)
     world.machines[lacking].start()
     until_equal(world)
     sent = world.process(3 - lacking).env.counters.exchange_sent
     assert sent > RECORDS * 3 // 4
     assert list(charged) == [world.process(lacking).node.background]
     (units,) = charged.values()
-    assert sent * RUN_TAKEN <= units <= sent * RECORD_TAKEN, "some came in runs"
+    assert sent * RUN_RECEIVED <= units <= sent * RECORD_RECEIVED, "some came in runs"
 
 
 def test_what_two_regions_have_written_alone_crosses_once() -> None:

@@ -20,7 +20,7 @@ from kvorum.features.rebalancing.transitions import Steps
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.placement.rebalance import Placed
 from kvorum.protocol.reconfiguration import Reconfiguration
-from kvorum.protocol.replicas.catch_up import LATEST, CatchUp
+from kvorum.protocol.replicas.catch_up import LATEST_EPOCH, CatchUp
 from kvorum.protocol.replicas.partition_state import Part, Partition, Partitions
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
@@ -74,7 +74,7 @@ class Mover:
 
     def is_ready(self, *members: int, but_for: int = 0) -> bool:
         """Whether these say that they have exchanged all, as owners to be or as keepers."""
-        reporters = [self.process(each).node.part(Moves).planning._reporter for each in members]
+        reporters = [self.process(each).node.feature(Moves).planning._reporter for each in members]
         for reporter in reporters:
             reporter.note_puts()
         lacking = [reporter.lacking(self.partition) for reporter in reporters]
@@ -132,7 +132,7 @@ def exchanged_too_early(stage: Stage) -> None:
     stage.play("pass 38ms", "stop a")
     stage.play(*(f"put b x{number}=1" for number in range(9)), "start a 1ms")
     for _ in range(STEPS):
-        descent = mover.process(1).node.exchange.sessions[2].descent
+        descent = mover.process(1).node.anti_entropy.sessions[2].descent
         if descent and descent.waiting and descent.reached == descent.place(mover.partition):
             break
         stage.play("pass 1ms")
@@ -223,19 +223,19 @@ def lets_only_newcomers_exchange(patch: Patch) -> None:
 
 
 def counts_exchanges_of_older_epochs(patch: Patch) -> None:
-    honest = CatchUp.settle
+    honest = CatchUp.on_synced
 
     def settle(
         self: CatchUp,
         member: int,
         numbers: list[int],
         losses: int = -1,
-        epoch: int = LATEST,
+        epoch: int = LATEST_EPOCH,
         whole: Collection[int] = (),
     ) -> int:
-        return honest(self, member, numbers, losses, LATEST, whole)
+        return honest(self, member, numbers, losses, LATEST_EPOCH, whole)
 
-    patch.setattr(CatchUp, "settle", settle)
+    patch.setattr(CatchUp, "on_synced", settle)
 
 
 def keeps_answers_over_an_epoch(patch: Patch) -> None:
@@ -259,7 +259,7 @@ def says_clean_before_it_has_handed_over(patch: Patch) -> None:
     honest = Reporter.lacking
 
     def lacking(self: Reporter, number: int) -> list[int] | None:
-        return [] if number in self._core.part(Moves).planning.kept() else honest(self, number)
+        return [] if number in self._core.feature(Moves).planning.kept() else honest(self, number)
 
     patch.setattr(Reporter, "lacking", lacking)
 
@@ -280,7 +280,9 @@ def forgets_former_fallbacks(patch: Patch) -> None:
 
 def keeps_what_it_has_handed_over(patch: Patch) -> None:
     patch.setattr(
-        Reconfiguration, "remove_left", lambda self: self._core.partitions.take_left().clear()
+        Reconfiguration,
+        "drop_unassigned_partitions",
+        lambda self: self._core.partitions.take_left().clear(),
     )
 
 

@@ -16,7 +16,12 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background_scheduler import REST, WINDOW, Background, Task
+from kvorum.protocol.background_scheduler import (
+    IDLE_RESET_US,
+    SAMPLE_WINDOW_US,
+    BackgroundScheduler,
+    Task,
+)
 from kvorum.simulator.faults.membership_changes import join
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
@@ -140,7 +145,7 @@ class LoadedCluster:
 
     # Nodes.
 
-    def background(self, member: int) -> Background:
+    def background(self, member: int) -> BackgroundScheduler:
         process = self.world.process(member)
         return process.node.background
 
@@ -272,7 +277,7 @@ def test_the_share_falls_when_load_sets_in_and_rises_when_it_ends() -> None:
 
     cluster.end_load()
     # The last requests may be too few to judge by before their window is over.
-    cluster.run(WINDOW + REST)
+    cluster.run(SAMPLE_WINDOW_US + IDLE_RESET_US)
     assert cluster.shares == [cluster.share_max] * 3
 
 

@@ -403,7 +403,7 @@ class Stage:
     def _rest_exchange(self) -> None:
         if self._exchange == "off":
             for process in self.world.running:
-                process.node.exchange.sessions.clear()
+                process.node.anti_entropy.sessions.clear()
 
     def _do_wipe(self, words: list[str], options: dict[str, str]) -> None:
         machine = self.world.machines[self._member(words[0])]
@@ -436,7 +436,7 @@ class Stage:
             for each in topology.members
         ]
         process.run_turn(
-            partial(node.part(Moves).decree.propose, succeed(topology, node.me, members))
+            partial(node.feature(Moves).decree.propose, succeed(topology, node.me, members))
         )
 
     def _do_full(self, words: list[str], options: dict[str, str]) -> None:

@@ -23,7 +23,7 @@ from prometheus_client.registry import Collector
 from kvorum.admin import dynamodb_metrics
 from kvorum.build_info import BUILD
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
-from kvorum.protocol.background_scheduler import WHOLE
+from kvorum.protocol.background_scheduler import FULL_SHARE
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.wire.messages import StatusAnswer
@@ -391,7 +391,7 @@ COMPUTED: Final = (
         "gauge",
         (),
         "share of the node's time that background work may currently use",
-        _unlabeled(lambda seen: seen.node.turns.node.background.share / WHOLE),
+        _unlabeled(lambda seen: seen.node.turns.node.background.share / FULL_SHARE),
     ),
     MetricDefinition(
         "background_latency_seconds",

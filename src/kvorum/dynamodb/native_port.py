@@ -18,7 +18,7 @@ from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_n
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import NodePart
+from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import Question, anybody
 from kvorum.server.node_driver import Turns
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from kvorum.dynamodb.native_calls import NativeCalls
 
 
-class NativePort(NodePart):
+class NativePort(Feature):
     """The part of a node through which native clients reach DynamoDB tables."""
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
         self._registry = turns.node.registry
-        self._core_questions = dict(turns.node.questions)
+        self._core_questions = dict(turns.node.request_handlers)
         self._has_calls = False
 
     @classmethod
@@ -42,10 +42,10 @@ class NativePort(NodePart):
         """Add this part, and the API's leader functions, to a node that has no connections yet."""
         register_functions()
         part = cls(turns)
-        turns.node.parts.append(part)
-        turns.node.questions.update(part.questions())
+        turns.node.features.append(part)
+        turns.node.request_handlers.update(part.request_handlers())
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         core = self._core_questions
         return {
             # Each operation checks the rights on the tables that its body names.
@@ -57,7 +57,7 @@ class NativePort(NodePart):
         }
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_requests(self) -> bool:
         return self._has_calls and self._calls.open_count > 0
 
     @cached_property

@@ -28,8 +28,8 @@ from kvorum.model.records.record import holds_value
 from kvorum.model.records.stored_record import partition_key_of, record_offset
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, first_number
-from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.environment import ClientPort, first_request_number
+from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.partition_state import ANYBODY
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableWalk
@@ -93,22 +93,22 @@ class _Page:
         self.catching_up: list[int] = []  # those of them that refused because they are catching up
 
 
-class Listing(Task, NodePart):
+class Listing(Task, Feature):
     """All listings under way on this node, for its clients and for other members."""
 
     __slots__ = ("_asked", "_core", "_number", "_scans", "open")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._number = first_number(core.env)
+        self._number = first_request_number(core.env)
         self._asked: dict[int, _Page] = {}  # number of a query to an owner -> its page
         self._scans: deque[_Scan] = deque()
         self.open = 0  # pages of clients
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {KeysQuery: Question(self.on_query, readers, is_counted=True)}
 
-    def messages(self) -> Mapping[type[Message], FromMember]:
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {LocalKeys: self.on_local_keys, LocalKeysAnswer: self.on_local_answer}
 
     # Requests of clients.

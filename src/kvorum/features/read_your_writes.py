@@ -28,7 +28,7 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid, check_layout
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, refused
-from kvorum.protocol.feature import NodePart
+from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import Question, readers
 from kvorum.protocol.requests.get import EMPTY, GetCoordinator
 from kvorum.protocol.requests.replica_set import ReplicaSet
@@ -290,7 +290,7 @@ class GetAfter(GetCoordinator):
             super()._repair_own(key, record)
 
 
-class After(NodePart):
+class After(Feature):
     """Takes such reads of clients for one node, which need not own the key."""
 
     __slots__ = ("_core",)
@@ -298,7 +298,7 @@ class After(NodePart):
     def __init__(self, core: Core) -> None:
         self._core = core
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {AfterQuery: Question(self.on_query, readers, is_counted=True)}
 
     def on_stop(self) -> None:
@@ -351,7 +351,7 @@ class After(NodePart):
         )
         get.want(query.r, query.sloppy)
         requests.begin_get(get)
-        core.look_after_requests()
+        core.schedule_sweep()
 
     def _replicas(self, key: bytes) -> ReplicaSet:
         """Return the key's replica set; a fallback's own hints count there."""

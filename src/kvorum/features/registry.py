@@ -15,8 +15,8 @@ from kvorum.features.read_your_writes import After
 from kvorum.features.rebalancing.feature import Moves
 from kvorum.features.request_tracing import Tracer
 from kvorum.features.tombstones.feature import Deletes
-from kvorum.protocol.feature import PartType
+from kvorum.protocol.feature import FeatureType
 
-PARTS: Final[tuple[PartType, ...]] = (
+PARTS: Final[tuple[FeatureType, ...]] = (
     Deletes, Ranges, Waits, After, Tracer, Listing, BackupReader, AtomicTables, Moves,
 )  # fmt: skip

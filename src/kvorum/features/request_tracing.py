@@ -18,7 +18,7 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import Level
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import NodePart
+from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import Need, Question, need_of_table
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.put import PutCoordinator
@@ -222,7 +222,7 @@ class Trace(ClientPort):
         return counters.read_repairs + counters.own_repairs
 
 
-class Tracer(NodePart):
+class Tracer(Feature):
     """Traces requests on one node."""
 
     __slots__ = ("_core", "open")
@@ -231,11 +231,11 @@ class Tracer(NodePart):
         self._core = core
         self.open: dict[Trace, None] = {}
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {TraceQuery: Question(self.on_query, _needs, is_counted=True)}
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_requests(self) -> bool:
         return bool(self.open)
 
     def on_query(self, client: ClientPort, query: TraceQuery) -> None:
@@ -287,7 +287,7 @@ class Tracer(NodePart):
         self.open[trace] = None
         client.in_flight += 1
         trace.start(payload)
-        self._core.look_after_requests()
+        self._core.schedule_sweep()
 
 
 def _needs(core: Core, query: TraceQuery) -> list[Need]:

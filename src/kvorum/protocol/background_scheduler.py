@@ -35,26 +35,30 @@ from typing import Final
 
 from kvorum.protocol.core import Core
 
-SLICE: Final = 400  # Maximum units of work in one event loop iteration.
-SLICE_MIN: Final = 50  # Fewer units than this are not worth setting a timer.
-PAUSE_MIN: Final = 500  # Minimum pause between two runs of background work.
-LATE_MAX: Final = 100_000  # At most this much of an iteration's delay earns extra units.
-JUDGE_INTERVAL: Final = 500_000  # Interval between adjustments of the share.
+STEP_UNITS_MAX: Final = 400  # Maximum units of work in one event loop iteration.
+STEP_UNITS_MIN: Final = 50  # Fewer units than this are not worth setting a timer.
+PAUSE_MIN_US: Final = 500  # Minimum pause between two runs of background work.
+DELAY_CREDIT_MAX_US: Final = 100_000  # At most this much of an iteration's delay earns extra units.
+ADJUST_INTERVAL_US: Final = 500_000  # Interval between adjustments of the share.
 SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
-WINDOW: Final = 10_000_000  # After this time, the percentile is estimated even from fewer samples.
+SAMPLE_WINDOW_US: Final = (
+    10_000_000  # After this time, the percentile is estimated even from fewer samples.
+)
 # A pause in background work of this length restarts the measurement.
-REST: Final = 2 * JUDGE_INTERVAL
-VISITS_MAX: Final = 64  # Maximum number of task steps in one iteration, however cheap they are.
-WHOLE: Final = 1_000  # Shares are expressed in thousandths of the node's time.
-RISES_FAST: Final = 2  # Right shift that makes the share grow by 1/4.
-RISES_SLOW: Final = 4  # Right shift that makes the share grow by 1/16.
+IDLE_RESET_US: Final = 2 * ADJUST_INTERVAL_US
+STEPS_PER_ITERATION_MAX: Final = (
+    64  # Maximum number of task steps in one iteration, however cheap they are.
+)
+FULL_SHARE: Final = 1_000  # Shares are expressed in thousandths of the node's time.
+FAST_GROWTH_SHIFT: Final = 2  # Right shift that makes the share grow by 1/4.
+SLOW_GROWTH_SHIFT: Final = 4  # Right shift that makes the share grow by 1/16.
 
 # Estimated costs of background work, in units.
 RECORD_READ: Final = 3  # Look up, verify and hash one record.
 RECORD_SENT: Final = 20  # Encode one record and process the response.
-RECORD_TAKEN: Final = 20  # Decode one record, merge it and respond.
+RECORD_RECEIVED: Final = 20  # Decode one record, merge it and respond.
 RUN_SENT: Final = 4  # Send one record as part of a sorted run.
-RUN_TAKEN: Final = 12  # Decode, verify and log one record of a sorted run.
+RUN_RECEIVED: Final = 12  # Decode, verify and log one record of a sorted run.
 BYTES_SHIFT: Final = 9  # Every 512 bytes read or written cost one unit.
 
 
@@ -72,33 +76,47 @@ class Task(ABC):
         """
 
 
-class Background:
+class BackgroundScheduler:
     """Runs the background tasks of one node round-robin, within the budget."""
 
     __slots__ = (
-        "_active", "_armed", "_charged", "_core", "_due", "_floor", "_gathered_since", "_judged_at",
-        "_refilled_at", "_share_max", "_target", "_tokens", "_used_then", "p99", "share", "spent",
+        "_active",
+        "_adjusted_at",
+        "_armed",
+        "_charged",
+        "_core",
+        "_due",
+        "_floor",
+        "_gathered_since",
+        "_refilled_at",
+        "_share_max",
+        "_target",
+        "_tokens",
+        "_used_at_adjustment",
+        "p99",
+        "share",
+        "spent",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
         self._core = core
         env, config = core.env, core.config
         self._target = config.background_latency_limit_ms * 1000 // 2
-        self._floor = config.background_share_min_percent * WHOLE // 100
-        self._share_max = config.background_share_max_percent * WHOLE // 100
+        self._floor = config.background_share_min_percent * FULL_SHARE // 100
+        self._share_max = config.background_share_max_percent * FULL_SHARE // 100
         self._active: deque[Task] = deque()
         self._armed = False
         self._due = 0  # The time for which the next run is scheduled.
         self._tokens = 0
         self._refilled_at = env.now
-        self._judged_at = env.now
+        self._adjusted_at = env.now
         self._gathered_since = env.now
         self.share = self._share_max  # The current budget, in thousandths of the node's time.
         # The 99th percentile latency at the last adjustment, or -1 if there were too few requests.
         self.p99 = -1
         self.spent = 0  # Total units that tasks have spent in their steps.
         self._charged = 0  # Total units charged for work outside of steps.
-        self._used_then = 0  # Total units spent and charged at the last adjustment.
+        self._used_at_adjustment = 0  # Total units spent and charged at the last adjustment.
 
     def wake(self, task: Task) -> None:
         """Schedule a task. It is called repeatedly until it returns 0."""
@@ -107,7 +125,7 @@ class Background:
         self._active.append(task)
         if not self._armed:
             now = self._core.env.now
-            if now - self._judged_at > REST:
+            if now - self._adjusted_at > IDLE_RESET_US:
                 self._restart_measurement(now)
             self._arm(now)
 
@@ -116,21 +134,21 @@ class Background:
         latencies = self._core.env.latencies
         self.share = self._floor if latencies else self._share_max
         latencies.clear()
-        self._judged_at = self._gathered_since = now
-        self._used_then = self.spent + self._charged
+        self._adjusted_at = self._gathered_since = now
+        self._used_at_adjustment = self.spent + self._charged
 
     def charge(self, units: int) -> None:
         """Charge the budget for work that tasks have caused outside their own steps."""
         self._tokens -= units
         self._charged += units
 
-    def charge_taken(self, records: int, time: int) -> None:
+    def charge_received(self, records: int, time: int) -> None:
         """Charge the budget for the records that peers report to have sent within ``time``.
 
         The charge is limited to half of the budget for that time, so that a wrong report cannot
         starve this node's own tasks.
         """
-        self.charge(min(records * RECORD_TAKEN, time * self._share_max // WHOLE // 2))
+        self.charge(min(records * RECORD_RECEIVED, time * self._share_max // FULL_SHARE // 2))
 
     @property
     def busy(self) -> bool:
@@ -144,12 +162,12 @@ class Background:
 
     def _on_timer(self) -> None:
         now = self._core.env.now
-        if now - self._judged_at >= JUDGE_INTERVAL:
-            self._judge(now)
+        if now - self._adjusted_at >= ADJUST_INTERVAL_US:
+            self._adjust_share(now)
         self._refill(now)
         active = self._active
         visits = 0
-        while self._tokens > 0 and active and visits < VISITS_MAX:
+        while self._tokens > 0 and active and visits < STEPS_PER_ITERATION_MAX:
             visits += 1
             task = active.popleft()
             cost = task.work_for(self._tokens)
@@ -162,21 +180,23 @@ class Background:
         if active:
             # ``_tokens`` is negative if a step cost more than its allowance. The pause is then long
             # enough to pay off that debt.
-            self._arm(now + max((SLICE_MIN - self._tokens) * WHOLE // self.share, PAUSE_MIN))
+            self._arm(
+                now + max((STEP_UNITS_MIN - self._tokens) * FULL_SHARE // self.share, PAUSE_MIN_US)
+            )
 
     def _refill(self, now: int) -> None:
-        earned = (now - self._refilled_at) * self.share // WHOLE
-        overdue = min(now - self._due, LATE_MAX) * self.share // WHOLE
+        earned = (now - self._refilled_at) * self.share // FULL_SHARE
+        overdue = min(now - self._due, DELAY_CREDIT_MAX_US) * self.share // FULL_SHARE
         self._refilled_at = now
-        self._tokens = min(self._tokens + earned, SLICE + overdue)
+        self._tokens = min(self._tokens + earned, STEP_UNITS_MAX + overdue)
 
-    def _judge(self, now: int) -> None:
+    def _adjust_share(self, now: int) -> None:
         """Adjust the share to the latencies of recent requests."""
-        earned = (now - self._judged_at) * self.share // WHOLE
+        earned = (now - self._adjusted_at) * self.share // FULL_SHARE
         used = self.spent + self._charged
-        taken = used - self._used_then
-        self._judged_at = now
-        self._used_then = used
+        used_since = used - self._used_at_adjustment
+        self._adjusted_at = now
+        self._used_at_adjustment = used
         latencies = self._core.env.latencies
         if not latencies:
             self._gathered_since = now
@@ -185,17 +205,17 @@ class Background:
             return
         target = self._target
         samples = sorted(latencies)
-        met = samples[len(samples) * 99 // 100]
-        if len(samples) >= SAMPLES_MIN or now - self._gathered_since >= WINDOW:
-            self.p99 = met
-        elif met > target:
+        p99 = samples[len(samples) * 99 // 100]
+        if len(samples) >= SAMPLES_MIN or now - self._gathered_since >= SAMPLE_WINDOW_US:
+            self.p99 = p99
+        elif p99 > target:
             # With so few samples, the slow request may be an outlier. Wait for more samples.
             return
         latencies.clear()
         self._gathered_since = now
-        if met > target:
-            self.share = max(min(self.share // 2, self.share * target // met), self._floor)
-        elif taken * 2 >= earned:
+        if p99 > target:
+            self.share = max(min(self.share // 2, self.share * target // p99), self._floor)
+        elif used_since * 2 >= earned:
             # Grow the share only if it was used, because its effect is unknown otherwise.
-            rise = self.share >> (RISES_FAST if met * 2 <= target else RISES_SLOW)
+            rise = self.share >> (FAST_GROWTH_SHIFT if p99 * 2 <= target else SLOW_GROWTH_SHIFT)
             self.share = min(self.share + max(rise, 1), self._share_max)

@@ -35,7 +35,7 @@ class AwaitsDisk(ABC):
         """Called when the write could not be appended to the log yet, so a crash would lose it."""
 
 
-class _Then(AwaitsDisk):
+class _Callback(AwaitsDisk):
     """Wraps a plain callback, which is dropped if the log fails."""
 
     __slots__ = ("_call",)
@@ -47,7 +47,7 @@ class _Then(AwaitsDisk):
         self._call()
 
 
-class WhenDurable:
+class DurabilityQueue:
     """The waiters of one node, ordered by their position in the write-ahead log."""
 
     __slots__ = ("_buffer", "_in_memory", "_store", "_waiting")
@@ -67,7 +67,7 @@ class WhenDurable:
 
     def then(self, call: Callable[[], object]) -> None:
         """Run a callback once the latest write is on disk, or immediately if it already is."""
-        if not self.wait(_Then(call)):
+        if not self.wait(_Callback(call)):
             call()
 
     def wait(self, waiting: AwaitsDisk) -> bool:
@@ -94,7 +94,7 @@ class WhenDurable:
     def on_log_refused(self) -> None:
         """Tell the waiters of the current iteration that their writes did not reach the log."""
         written = self._buffer.written_position
-        for position, each in reversed(self._waiting):
+        for position, waiter in reversed(self._waiting):
             if position <= written:
                 break
-            each.on_log_refused()
+            waiter.on_log_refused()

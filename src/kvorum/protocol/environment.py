@@ -103,16 +103,16 @@ class Environment(ABC):
         self.large_links: dict[int, Link] = {}
         # The members that this node connects to only when needed (see
         # ``model/cluster/peer_selection.py``).
-        self.on_call: dict[int, None] = {}
+        self.on_demand: dict[int, None] = {}
         # The links to the members that this node always stays connected to.
-        self.kept_links: list[Link] = []
+        self.permanent_links: list[Link] = []
         self.dirty: list[Link] = []  # The links with queued data, which the driver must flush.
         self.in_use: dict[int, None] = {}  # The members whose links may have outstanding requests.
         # Manages the connections to peers. None until the driver has set it up.
         self.peers: Peers | None = None
         self._config = config
 
-    def random_of(self, part: str) -> "Random":
+    def random_of(self, feature: str) -> "Random":
         """Return a feature's random generator, which is separate from that of the core protocol."""
         return self.random
 
@@ -139,17 +139,17 @@ class Environment(ABC):
         New links exist immediately, but connections are opened and closed after the current
         iteration. The members in ``on_call`` get a link and connections only when they are needed.
         """
-        self.on_call = on_call or {}
+        self.on_demand = on_call or {}
         wanted = {member.id: None for member in others}
         for links in (self.links, self.large_links):
-            for member in [each for each in links if each not in wanted]:
+            for member in [linked for linked in links if linked not in wanted]:
                 del links[member]
             for member in wanted:
-                if member not in links and member not in self.on_call:
+                if member not in links and member not in self.on_demand:
                     links[member] = self.new_link(member)
             for member, link in links.items():
-                link.on_call = member in self.on_call
-        self.kept_links = [link for link in self.links.values() if not link.on_call]
+                link.on_call = member in self.on_demand
+        self.permanent_links = [link for link in self.links.values() if not link.on_call]
         if self.peers is not None:
             self.peers.on_topology(others)
 
@@ -157,7 +157,7 @@ class Environment(ABC):
         """Return the link to a member, creating it on demand. Returns None if the
         member has left.
         """
-        if member not in self.links and member in self.on_call:
+        if member not in self.links and member in self.on_demand:
             for links in (self.links, self.large_links):
                 links[member] = self.new_link(member)
                 links[member].on_call = True
@@ -168,13 +168,13 @@ class Environment(ABC):
         limits = config.batch_bytes_max, config.peer_queue_bytes_max
         return Link(member, self.dirty, self.in_use, *limits)
 
-    def used_of(self, links: dict[int, Link]) -> list[Link]:
+    def links_in_use(self, links: dict[int, Link]) -> list[Link]:
         """Return the links that may have outstanding requests, ordered by member id."""
         return [links[member] for member in sorted(self.in_use) if member in links]
 
-    def forget_resting_links(self) -> None:
+    def forget_idle_links(self) -> None:
         """Remove the members whose links are all idle from ``in_use``."""
-        used = [*self.used_of(self.links), *self.used_of(self.large_links)]
+        used = [*self.links_in_use(self.links), *self.links_in_use(self.large_links)]
         self.in_use.clear()
         for link in used:
             if not link.rests:
@@ -183,7 +183,7 @@ class Environment(ABC):
     def reaches(self, member: int) -> bool:
         """Return whether a member is expected to respond, as far as this node knows."""
         link = self.links.get(member)
-        return member in self.on_call if link is None else link.in_reach
+        return member in self.on_demand if link is None else link.in_reach
 
     def drop_peer(self, target: int) -> None:
         """Close all connections to ``target`` after the current iteration, and reconnect."""
@@ -201,7 +201,7 @@ class Environment(ABC):
         """Return the process's memory use and the free disk space in bytes, or 0 where unknown."""
         return 0, 0
 
-    def work_out(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
+    def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run a long computation, and pass its result to ``then`` on the event loop.
 
         The server runs ``job`` in a thread, so it must not touch any state that the node modifies.
@@ -241,7 +241,7 @@ def count_answered(
         bucket = BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)
         # In compiled code, this form is faster than ``+=``.
         durations[bucket] = durations[bucket] + 1
-    note_latency(env, took)
+    record_latency(env, took)
 
 
 def count_duration(counts: OperationCounts, took: int) -> None:
@@ -249,13 +249,13 @@ def count_duration(counts: OperationCounts, took: int) -> None:
     counts.durations[BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)] += 1
 
 
-def note_latency(env: Environment, took: int) -> None:
+def record_latency(env: Environment, took: int) -> None:
     """Record a request's latency, so that background work can back off if it is too high."""
     if len(env.latencies) < LATENCIES_KEPT:
         env.latencies.append(took)
 
 
-def first_number(env: Environment) -> int:
+def first_request_number(env: Environment) -> int:
     """Return the initial request number for queries that are answered on another connection.
 
     The number differs between restarts, so that a late response to this node's previous process is

@@ -30,33 +30,33 @@ from kvorum.wire.messages import Message, StatusAnswer
 if TYPE_CHECKING:
     from kvorum.protocol.core import Core
 
-UNSERVED: Final = (
+UNSUPPORTED_KIND: Final = (
     "this node does not support this kind of table; upgrade it to the release that the other "
     "nodes run"
 )
-FromMember = Callable[[int, Any], Message | None]
+MessageHandler = Callable[[int, Any], Message | None]
 # Handles one operation of a batch. It receives the partition, the epoch and the body, and returns a
 # status and a payload.
-TakeEntry = Callable[[int, int, bytes], tuple[int, bytes]]
+BatchHandler = Callable[[int, int, bytes], tuple[int, bytes]]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class NodePart:
+class Feature:
     """An optional feature of a node."""
 
     __slots__ = ()
 
     # Message handlers.
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         """Return this feature's handlers for the control requests of clients."""
         return {}
 
-    def messages(self) -> Mapping[type[Message], FromMember]:
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         """Return this feature's handlers for the control messages of other members."""
         return {}
 
-    def entries(self) -> Mapping[int, TakeEntry]:
+    def batch_handlers(self) -> Mapping[int, BatchHandler]:
         """Return this feature's handlers for batch operations, by operation code."""
         return {}
 
@@ -64,7 +64,7 @@ class NodePart:
         """Return the kinds of tables that this feature serves, by conflict resolution mode."""
         return {}
 
-    def on_message_taken(self) -> None:
+    def on_message_handled(self) -> None:
         """Called after each control message from a member, to resume work that waited for it."""
 
     # Connection events.
@@ -85,7 +85,7 @@ class NodePart:
     def on_partition_left(self, partition: int) -> None:
         """Called when this node no longer stores a partition, to discard the state for it."""
 
-    def on_forgotten(self, partitions: list[int] | None) -> None:
+    def on_data_lost(self, partitions: list[int] | None) -> None:
         """Called when replicas may have lost acknowledged writes. None means all partitions."""
 
     def is_ready(self, partition: int) -> bool:
@@ -118,7 +118,7 @@ class NodePart:
         """Called during a clean shutdown, to store what the next start needs."""
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_requests(self) -> bool:
         """Whether there are client requests that a clean shutdown should wait for."""
         return False
 
@@ -155,12 +155,12 @@ class TableKind(ABC):
         return True
 
 
-class Unserved(TableKind):
+class UnsupportedKind(TableKind):
     """Stands in for a kind of table that this node lacks, for example one from a later release."""
 
     def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-        client.send(refused_frame(number, BAD_REQUEST, UNSERVED))
+        client.send(refused_frame(number, BAD_REQUEST, UNSUPPORTED_KIND))
 
     def repair(self, key: bytes) -> None:
         """Do nothing. The members that serve the table will repair the record."""
@@ -169,4 +169,4 @@ class Unserved(TableKind):
         return False
 
 
-PartType = Callable[["Core"], NodePart]
+FeatureType = Callable[["Core"], Feature]

@@ -9,12 +9,12 @@ from kvorum.protocol.environment import Environment
 from kvorum.wire.messages import ROLE_CONTROL, Hello, Welcome
 
 
-class Abilities:
+class PeerFeatures:
     """The announced features, by member id. A member is absent until its first handshake."""
 
     __slots__ = (
         "_env",
-        "any_row",
+        "any_first_index",
         "commands",
         "formats",
         "ranges",
@@ -32,7 +32,7 @@ class Abilities:
         # Bit mask of the conflict resolution modes that the member supports.
         self.resolutions: dict[int, int] = {}
         # Whether the member accepts Raft logs that begin at an arbitrary index.
-        self.any_row: dict[int, bool] = {}
+        self.any_first_index: dict[int, bool] = {}
         self.reports_lag: dict[int, bool] = {}  # Whether the member responds to ``LagProbe``.
         self.commands: dict[int, str] = {}  # The command line that restarts the member.
 
@@ -41,8 +41,8 @@ class Abilities:
         member = hello.member
         self.formats[member] = hello.topology_format
         self.resolutions[member] = hello.resolutions
-        if member in self._env.on_call:
-            self.any_row[member] = hello.any_row
+        if member in self._env.on_demand:
+            self.any_first_index[member] = hello.any_row
         if hello.role == ROLE_CONTROL:
             self.commands[member] = hello.command
 
@@ -52,7 +52,7 @@ class Abilities:
         self.formats[member] = welcome.topology_format
         self.ranges[member] = welcome.ranges
         self.resolutions[member] = welcome.resolutions
-        self.any_row[member] = welcome.any_row
+        self.any_first_index[member] = welcome.any_row
         self.reports_lag[member] = welcome.reports_lag
 
     def resolutions_of(self, member: int) -> int:
@@ -62,5 +62,5 @@ class Abilities:
         connect to all members, so an on-demand member that has announced nothing must be running
         this release.
         """
-        unsaid = KNOWN_RESOLUTIONS if member in self._env.on_call else 0
-        return self.resolutions.get(member, unsaid)
+        default = KNOWN_RESOLUTIONS if member in self._env.on_demand else 0
+        return self.resolutions.get(member, default)

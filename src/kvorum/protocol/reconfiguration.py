@@ -20,7 +20,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_decided
 
 
-def obstacle(ring: Ring, topology: Topology) -> str:
+def why_restart_is_needed(ring: Ring, topology: Topology) -> str:
     """Return why a running node cannot apply this topology, or an empty string if it can."""
     if topology.ring_size != ring.partitions or topology.hash_key != ring.hash_key:
         return "the new topology has a different partition count or hash key"
@@ -49,26 +49,26 @@ class Reconfiguration:
         """Apply the newest topology. This is called after each message, never while
         handling one.
         """
-        core, following = self._core, self._core.following
-        if following.is_new:
-            following.is_new = False
-            topology = following.newest
+        core, sync = self._core, self._core.topology_sync
+        if sync.is_new:
+            sync.is_new = False
+            topology = sync.newest
             if topology.removals == core.ring.topology.removals:
                 self._apply(topology)
                 return
             # A node that learns of a lost region stops talking to nodes that have not. It must not
             # forget that in a crash, so the topology is synced to disk first.
             core.store.put(KEY_TOPOLOGY, encode_topology(topology))
-            core.when_durable.then(partial(self._apply_lasting, topology))
+            core.when_durable.then(partial(self._apply_once_synced, topology))
 
-    def _apply_lasting(self, topology: Topology) -> None:
-        if topology is self._core.following.newest:
+    def _apply_once_synced(self, topology: Topology) -> None:
+        if topology is self._core.topology_sync.newest:
             self._apply(topology)
 
     def _apply(self, topology: Topology) -> None:
         core = self._core
         env = core.env
-        reason = obstacle(core.ring, topology)
+        reason = why_restart_is_needed(core.ring, topology)
         if reason:
             env.report(
                 "topology_waits",
@@ -83,33 +83,35 @@ class Reconfiguration:
         core.store.put(KEY_TOPOLOGY, encode_topology(topology))
         before, last = core.ring.topology, core.ring.entries
         changed = core.partitions.change(topology)
-        self.remove_left()
+        self.drop_unassigned_partitions()
         core.membership.on_topology([member.id for member in others])
         core.generations.on_topology()
         core.hints.on_topology(changed)
-        core.exchange.on_topology(core.ring.affected)
-        core.exchange.lag.on_topology()
+        core.anti_entropy.on_topology(core.ring.affected)
+        core.anti_entropy.lag.on_topology()
         core.requests.on_topology(changed)
-        for part in core.parts:
-            part.on_topology(changed)
+        for feature in core.features:
+            feature.on_topology(changed)
         core.handoff.wake()
         env.counters.topologies_followed += 1
         env.report("topology_in_force", epoch=topology.epoch, partitions_changed=len(changed))
         if before.removals != topology.removals:
-            core.part_company()
-        has_moved = any(last[each].owners != core.ring.owners(each) for each in changed)
+            core.disconnect_all()
+        has_moved = any(
+            last[partition].owners != core.ring.owners(partition) for partition in changed
+        )
         if has_moved or _addresses(before) != _addresses(topology):
             core.on_new_owners()
 
-    def remove_left(self) -> None:
+    def drop_unassigned_partitions(self) -> None:
         """Delete the local replicas of partitions that are no longer assigned to this node."""
         core = self._core
         for partition in core.partitions.take_left():
             core.stale_copies.end(partition)
             core.hints.drop(partition)
             core.records.drop(partition)
-            for part in core.parts:
-                part.on_partition_left(partition)
+            for feature in core.features:
+                feature.on_partition_left(partition)
             core.env.counters.partitions_left += 1
 
 

@@ -19,7 +19,7 @@ from kvorum.model.keyspace import KEY_ASIDE, SPACE_ASIDE
 from kvorum.model.records.hint import OtherKey, decode_hint, joined, joined_copy
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import partition_key_of, record_of
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_TAKEN, Task
+from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
@@ -66,10 +66,10 @@ class StaleCopies(Task):
 
     def _start_over(self, partition: int) -> None:
         """Count on nothing that this node's copy of the partition has held."""
-        self._core.catch_up.forget(partition)
+        self._core.catch_up.clear_complete_flag(partition)
         self._core.requests.on_stale_copy(partition)
-        for part in self._core.parts:
-            part.on_forgotten([partition])
+        for part in self._core.features:
+            part.on_data_lost([partition])
 
     def end(self, partition: int) -> None:
         """Stop to move a partition's copy: this node holds the partition no more."""
@@ -100,7 +100,7 @@ class StaleCopies(Task):
         """Return the next rows, or None while the disk or the engine fails."""
         if self._store.writable:
             with suppress(EngineFailed):
-                return walk.read(min(self._allowance // RECORD_TAKEN + 1, ROWS_MAX))
+                return walk.read(min(self._allowance // RECORD_RECEIVED + 1, ROWS_MAX))
         return None
 
     def _pause(self) -> int:
@@ -117,7 +117,7 @@ class StaleCopies(Task):
         self.set_aside(rows)
         cost = 0
         for key, held in rows:
-            cost += RECORD_TAKEN + (len(held) >> BYTES_SHIFT)
+            cost += RECORD_RECEIVED + (len(held) >> BYTES_SHIFT)
             if space == SPACE_RECORDS:
                 self._core.records.forget(key, held)
             else:

@@ -84,7 +84,7 @@ class ServerEnvironment(Environment):
                 free = free_disk_bytes(self._data_path)
         return resident_memory_bytes(), free
 
-    def work_out(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
+    def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run the job in a thread of its own; the interpreter switches to the turns in between."""
         call_turn = self.call_turn
 

@@ -30,7 +30,7 @@ from kvorum.model.records.version_vector import make_actor
 from kvorum.protocol.anti_entropy.merkle_diff import Descent, Work
 from kvorum.protocol.anti_entropy.sessions import Exchange
 from kvorum.protocol.clock_monitor import PeerClocks
-from kvorum.protocol.durability_queue import AwaitsDisk, WhenDurable
+from kvorum.protocol.durability_queue import AwaitsDisk, DurabilityQueue
 from kvorum.protocol.hints.eviction import Eviction
 from kvorum.protocol.hints.handoff import Handoff, HintDelivery
 from kvorum.protocol.hints.hint_store import Hints
@@ -163,7 +163,7 @@ def overwrites_instead_of_merging(patch: Patch) -> None:
         self._records.write(key, held, with_own(copy, own_dot(held) if held else NO_OWN))
         return True
 
-    patch.setattr(Merger, "keep", keep)
+    patch.setattr(Merger, "merge_received", keep)
 
 
 @convicted_of("dot twice")
@@ -252,11 +252,11 @@ def prefers_the_left_side(patch: Patch) -> None:
 def waits_for_a_sync_that_never_comes(patch: Patch) -> None:
     """Also where the put was found, not written, and all that is written is on the disk."""
 
-    def wait(self: WhenDurable, waiting: AwaitsDisk) -> bool:
+    def wait(self: DurabilityQueue, waiting: AwaitsDisk) -> bool:
         self._waiting.append((self._buffer.position, waiting))
         return True
 
-    patch.setattr(WhenDurable, "wait", wait)
+    patch.setattr(DurabilityQueue, "wait", wait)
 
 
 def reaps_winners_like_any_delete(patch: Patch) -> None:

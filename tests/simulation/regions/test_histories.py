@@ -191,7 +191,7 @@ def deleted_in_a_cut(stage: Stage) -> None:
 def replaced_in_a_cut(stage: Stage) -> None:
     """Home may replace the dead, and us is only out of reach."""
     stage.play(SIX)
-    plannings = [each.node.part(Moves).planning for each in stage.world.running]
+    plannings = [each.node.feature(Moves).planning for each in stage.world.running]
     for planning in plannings:
         planning._replace_after = 1_000_000
     stage.play(*CUT, "pass 20s")

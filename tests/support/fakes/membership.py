@@ -12,7 +12,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
 from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.members.membership import Membership
-from kvorum.protocol.peer_features import Abilities
+from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.timers import Timers
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import GossipMessage, News, Probe, TopologyTold
@@ -89,7 +89,7 @@ class OneMember:
         core: Any = SimpleNamespace(
             members=self.members,
             rumours=BroadcastQueue(self.members, self.config.gossip_bytes_max),
-            abilities=Abilities(self.env),
+            abilities=PeerFeatures(self.env),
             env=self.env,
             others=ids[1:],
             me=1,

@@ -151,7 +151,7 @@ class RecordingEnvironment(Environment):
         self.random = Random(me)
         for links in (self.links, self.large_links):
             links.update({member: self.new_link(member) for member in members if member != me})
-        self.kept_links = list(self.links.values())
+        self.permanent_links = list(self.links.values())
         self.sent: list[tuple[int, Message]] = []
         self.unreachable: dict[int, None] = {}  # members without a control connection
         self.is_cut = False  # connections to members lead nowhere; else nobody listens there
@@ -341,7 +341,7 @@ class OneNode:
             # As in a cluster that has just been made: nobody knows of any later generation.
             for member in self.others:
                 self.node.on_control(member, GenerationStates([]))
-                self.node.catch_up.settle(member, list(range(self.ring.partitions)))
+                self.node.catch_up.on_synced(member, list(range(self.ring.partitions)))
                 self.node.tables.on_told(member)
             self.env.reported.clear()
 

@@ -19,7 +19,7 @@ from kvorum.model.records.record import check_record, first_record, highest_cloc
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
 from kvorum.model.records.version_vector import make_dot
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.background_scheduler import Background
+from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.catch_up import CatchUp
@@ -134,12 +134,12 @@ class OneReplica:
         core.clock = HybridClock(0, 60_000_000)
         core.clock.extend_lease(1 << 62)
         core.clocks = PeerClocks(self.environment, 60_000_000, core.ring)
-        core.background = Background(core)
+        core.background = BackgroundScheduler(core)
         core.records = Records(core)
         core.partitions = Partitions(core)
         core.catch_up = CatchUp(core, b"")
         core.generations = Generations(core)
-        core.minter = self.minter = self.minting(core)
+        core.version_writer = self.minter = self.minting(core)
         core.merger = self.merger = Merger(core)
         core.hints = Hints(core)
         core.replica = self.replica = Replica(core)
@@ -206,7 +206,7 @@ class OneReplica:
     def receive(self, record: bytes | None) -> None:
         """Take a record that another replica sent."""
         if record is not None:
-            self.merger.keep(KEY, pack_copy(NO_OWN, PARTITION_KEY, record))
+            self.merger.merge_received(KEY, pack_copy(NO_OWN, PARTITION_KEY, record))
             assert self.record is not None
             check_record(self.record)
 

@@ -117,7 +117,7 @@ def test_metrics_are_answered_in_the_format_that_is_asked_for() -> None:
 
 def test_the_overview_has_every_node_and_what_this_one_believes_of_the_others() -> None:
     one = OneNode()
-    one.node.abilities.commands[2] = "kvorum serve --name b"
+    one.node.peer_features.commands[2] = "kvorum serve --name b"
     document = asked("/api/overview", one).json()
     nodes, believes = document["nodes"], document["believes"]
     assert nodes["a"]["answers"]

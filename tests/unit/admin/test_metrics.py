@@ -58,7 +58,7 @@ def a_busy_node(topology: Topology | None = None) -> OneNode:
     one.get(r=1)
     one.node.background.p99 = 3_000
     one.env.counters.dynamodb["GetItem"] = DynamoCounts()
-    one.node.exchange.sessions[2].equal_since = one.env.now
+    one.node.anti_entropy.sessions[2].equal_since = one.env.now
     return one
 
 

@@ -187,13 +187,13 @@ def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
     one = filled(2 * ROWS_MAX, OneNode(durable=False).connect())
     one.env.sent.clear()
     one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", SPACE_RECORDS, SPACE_HINTS, 1000))
-    assert one.node.part(Listing).work_for(ROWS_MAX * RECORD_READ)
+    assert one.node.feature(Listing).work_for(ROWS_MAX * RECORD_READ)
 
     def fail(*_: object) -> list[tuple[bytes, bytes]]:
         raise EngineFailed("a bad disk")
 
     one.store.scan_runs = fail
-    one.node.part(Listing).work_for(ROWS_MAX * RECORD_READ)
+    one.node.feature(Listing).work_for(ROWS_MAX * RECORD_READ)
     assert one.env.sent == [(2, LocalKeysAnswer(9, [], SPACE_RECORDS, "a bad disk"))]
 
 
@@ -201,7 +201,7 @@ def test_a_member_that_catches_up_tells_of_all_that_it_serves_at_once() -> None:
     """Not of one partition at a time, each a page of its own for the client."""
     one = filled(10, OneNode(durable=False).connect())
     for partition in range(0, one.ring.partitions, 2):
-        one.node.catch_up.miss(partition)
+        one.node.catch_up.on_record_lost(partition)
     one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", b"", SPACE_HINTS, 100))
     one.advance(100_000)
     (answer,) = (each for _, each in one.env.sent if isinstance(each, LocalKeysAnswer))

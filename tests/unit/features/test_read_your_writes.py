@@ -141,7 +141,7 @@ def test_nobody_waits_longer_than_the_client_or_the_node() -> None:
     one.client.closed = False
     read(cluster, 1, query(context))
     cluster.advance(SECOND)
-    one.node.part(After).on_stop()
+    one.node.feature(After).on_stop()
     assert one.client.message(ControlRefused).code == QUORUM_NOT_MET
     assert one.client.in_flight == 0
 
@@ -266,7 +266,7 @@ def asking_far(*connected: int) -> OneNode:
     """Member a, which reads a write that c, the other one of its region, does not have."""
     one = OneNode(topology=some_topology(4, 2, regions=("eu", "us"))).connect(*connected)
     everything = range(one.ring.partitions)
-    one.node.catch_up.settle(2, [*everything], whole=everything)
+    one.node.catch_up.on_synced(2, [*everything], whole=everything)
     seen = Seen()
     seen.add(dot(8, 1))
     one.question(query(context_of_seen(one.key(), seen, 0)))
@@ -284,8 +284,8 @@ def test_other_regions_are_asked_last() -> None:
 
 def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_round() -> None:
     one = OneNode(topology=some_topology(40, 1, regions=("eu", "us")))
-    one.env.on_call = members_on_call(one.topology, one.me, 39)
-    for member in one.env.on_call:
+    one.env.on_demand = members_on_call(one.topology, one.me, 39)
+    for member in one.env.on_demand:
         del one.env.links[member], one.env.large_links[member]
     one.node.membership.detector.on_topology()
     holders = next(
@@ -294,7 +294,7 @@ def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_r
     keys = one.owned_keys(99, owned=False)
     key = next(each for each in keys if one.owners_of(each) == holders[:1])
     near = [each for each in holders if not one.ring.is_far(each)]
-    far = next(each for each in holders if each not in near and each in one.env.on_call)
+    far = next(each for each in holders if each not in near and each in one.env.on_demand)
     seen = Seen()
     seen.add(dot(8, 1))
     for member in near:

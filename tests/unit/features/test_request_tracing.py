@@ -7,7 +7,7 @@ from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.features.request_tracing import PATIENCE, TRACES_MAX, Tracer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.node import SWEEP_INTERVAL
+from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.wire.batch_client import LATER, NOT_TAKEN, OK, RECORD_BEHIND
 from kvorum.wire.client_frames import (
     DEFAULT,
@@ -38,7 +38,7 @@ def get(one: OneNode, r: int = 2) -> None:
 
 def told(one: OneNode) -> TraceAnswer:
     answer = one.client.message(TraceAnswer)
-    assert one.node.part(Tracer).open == {}
+    assert one.node.feature(Tracer).open == {}
     return answer
 
 
@@ -83,7 +83,7 @@ def test_a_put_that_owners_put_off_or_refuse_is_followed_too() -> None:
     one.env.now += 1_000
     one.answers(2, LATER)
     one.answers(3, NOT_TAKEN)
-    one.advance(SWEEP_INTERVAL)
+    one.advance(SWEEP_INTERVAL_US)
     one.answers(2, OK)
     one.sync()
     one.marks(2)
@@ -130,7 +130,7 @@ def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
         DEFAULT,
         0,
     )
-    one.node.part(Tracer).on_request(one.client, 9, frame[LENGTH_BYTES:])
+    one.node.feature(Tracer).on_request(one.client, 9, frame[LENGTH_BYTES:])
     (asked,) = [member for member in (2, 3) if one.env.links[member]._handlers]
     one.env.now += 1_000
     one.answers(asked, a_record(record))
@@ -235,7 +235,7 @@ def test_only_so_many_are_traced_at_a_time() -> None:
     assert refused.code == OVERLOADED
     one.advance(DEADLINE + 10_000)
     one.advance(PATIENCE + 1_000)
-    assert one.node.part(Tracer).open == {}
+    assert one.node.feature(Tracer).open == {}
     assert len(one.client.take()) == TRACES_MAX
 
 
@@ -253,7 +253,7 @@ def test_a_question_that_cannot_be_is_refused(query: TraceQuery, text: str) -> N
     refused = one.answer_to(query, ControlRefused)
     assert refused.code == BAD_REQUEST
     assert text in refused.text
-    assert one.node.part(Tracer).open == {}
+    assert one.node.feature(Tracer).open == {}
 
 
 def test_a_traced_get_counts_an_owner_that_is_behind_as_any_get_does() -> None:

@@ -2,11 +2,11 @@
 
 from kvorum.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
-    JUDGE_INTERVAL,
-    REST,
-    SLICE,
-    WHOLE,
-    Background,
+    ADJUST_INTERVAL_US,
+    FULL_SHARE,
+    IDLE_RESET_US,
+    STEP_UNITS_MAX,
+    BackgroundScheduler,
     Task,
 )
 from tests.support.fakes.recording import RecordingEnvironment, core_on
@@ -15,8 +15,8 @@ SECOND = 1_000_000
 LIMIT = NodeConfig().background_latency_limit_ms * 1000
 AIM = LIMIT // 2  # a node sees little more than half of what clients meet
 LOW = AIM // 2
-FLOOR = NodeConfig().background_share_min_percent * WHOLE // 100
-MOST = NodeConfig().background_share_max_percent * WHOLE // 100
+FLOOR = NodeConfig().background_share_min_percent * FULL_SHARE // 100
+MOST = NodeConfig().background_share_max_percent * FULL_SHARE // 100
 
 
 class Counted(Task):
@@ -43,7 +43,7 @@ class World:
         self.env = RecordingEnvironment(1, (1, 2), self.config, iter(range(99)))
         core = core_on(env=self.env, config=self.config)
         self.timers = core.timers
-        self.background = Background(core)
+        self.background = BackgroundScheduler(core)
         self.slices: list[int] = []  # units spent in each turn
 
     def run(self, duration: int, latency: int = -1) -> None:
@@ -64,8 +64,8 @@ def test_work_is_done_in_slices_and_takes_its_share_of_the_time():
     task = Counted(10**9)
     world.background.wake(task)
     world.run(SECOND)
-    assert max(world.slices) <= SLICE
-    assert 0.8 * MOST / WHOLE < world.background.spent / SECOND < 1.01 * MOST / WHOLE
+    assert max(world.slices) <= STEP_UNITS_MAX
+    assert 0.8 * MOST / FULL_SHARE < world.background.spent / SECOND < 1.01 * MOST / FULL_SHARE
 
 
 def test_steps_that_cost_next_to_nothing_do_not_hold_up_a_turn():
@@ -89,33 +89,33 @@ def test_steps_that_cost_next_to_nothing_do_not_hold_up_a_turn():
 def test_the_share_falls_to_a_floor_at_which_work_is_still_done():
     world = World()
     world.background.wake(Counted(10**12))
-    world.run(JUDGE_INTERVAL, AIM + 1)
+    world.run(ADJUST_INTERVAL_US, AIM + 1)
     assert world.background.share == MOST // 2
     world.run(10 * SECOND, AIM + 1)
     assert world.background.share == FLOOR
     spent = world.background.spent
     world.run(SECOND, AIM + 1)
-    assert (world.background.spent - spent) / SECOND > 0.5 * FLOOR / WHOLE
+    assert (world.background.spent - spent) / SECOND > 0.5 * FLOOR / FULL_SHARE
     assert world.background.p99 == AIM + 1
 
 
 def test_the_share_is_cut_in_proportion_where_latencies_are_far_too_high():
     world = World()
     world.background.wake(Counted(10**12))
-    world.run(JUDGE_INTERVAL, 4 * AIM)
+    world.run(ADJUST_INTERVAL_US, 4 * AIM)
     assert world.background.share == MOST // 4
 
 
 def test_the_share_rises_by_quarters_and_by_sixteenths_once_latencies_have_risen():
     world = World()
     world.background.wake(Counted(10**12))
-    world.run(2 * JUDGE_INTERVAL, AIM + 1)
+    world.run(2 * ADJUST_INTERVAL_US, AIM + 1)
     share = world.background.share
     assert share == MOST // 4
-    world.run(JUDGE_INTERVAL, LOW)
+    world.run(ADJUST_INTERVAL_US, LOW)
     assert world.background.share == share + share // 4
     share = world.background.share
-    world.run(JUDGE_INTERVAL, LOW + 1)
+    world.run(ADJUST_INTERVAL_US, LOW + 1)
     assert world.background.share == share + share // 16
     world.run(4 * SECOND, LOW)
     assert world.background.share == MOST
@@ -157,7 +157,7 @@ def test_what_work_causes_besides_is_earned_and_taken_too():
     world.background.share = MOST // 4
     world.background.wake(Asking())
     world.run(SECOND // 4, LOW)
-    share = world.background.spent * (10 + caused) // 10 * 4 * WHOLE // SECOND
+    share = world.background.spent * (10 + caused) // 10 * 4 * FULL_SHARE // SECOND
     assert 0.8 * MOST // 4 < share < 1.1 * MOST // 4
     world.run(SECOND // 2, LOW)
     assert world.background.share > MOST // 4, "it is taken, so it may grow"
@@ -166,8 +166,8 @@ def test_what_work_causes_besides_is_earned_and_taken_too():
 def test_after_a_rest_work_begins_at_the_floor_if_there_are_clients():
     world = World()
     world.background.wake(Counted(10))
-    world.run(JUDGE_INTERVAL)
-    world.run(2 * REST, LOW)
+    world.run(ADJUST_INTERVAL_US)
+    world.run(2 * IDLE_RESET_US, LOW)
     assert world.background.share == MOST
     world.background.wake(Counted(10**12))
     assert world.background.share == FLOOR
@@ -180,5 +180,5 @@ def test_the_share_rises_from_the_lowest_floor_there_is():
     world.background.wake(Counted(10**12))
     world.run(10 * SECOND, AIM + 1)
     assert world.background.share == 10
-    world.run(3 * JUDGE_INTERVAL, AIM)
+    world.run(3 * ADJUST_INTERVAL_US, AIM)
     assert 10 < world.background.share <= 13

@@ -6,7 +6,7 @@ from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import KEY_LEASE
-from kvorum.protocol.node import SWEEP_INTERVAL
+from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
 from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER
 from kvorum.wire.framing import FrameInvalid
@@ -62,7 +62,7 @@ def test_a_peer_that_is_mute_for_too_long_is_dropped() -> None:
     one = OneNode().connect()
     one.put(durability=0)
     one.answers(3, OK)
-    one.advance(UNRESPONSIVE_AFTER + SWEEP_INTERVAL)
+    one.advance(UNRESPONSIVE_AFTER + SWEEP_INTERVAL_US)
     assert not one.env.links[2].alive
     assert one.env.dropped == []
     one.advance(PEER_DEAD - UNRESPONSIVE_AFTER + PROBE_INTERVAL)
@@ -77,9 +77,9 @@ def test_whoever_hears_of_a_slow_member_may_turn_to_one_on_call() -> None:
 
     one = OneNode().connect(2)
     del one.env.links[3], one.env.large_links[3]
-    one.env.on_call = {3: None}
+    one.env.on_demand = {3: None}
     one.env.links[2].get(one.key(), 1, 0, Turning())
-    one.node.look_after_requests()
+    one.node.schedule_sweep()
     one.end_turn().advance(UNRESPONSIVE_AFTER)
     assert 3 in one.env.links
 
@@ -88,11 +88,11 @@ def test_only_links_with_requests_are_looked_after() -> None:
     one = OneNode().connect()
     env = one.env
     env.large_links[3].get(one.key(), 1, 0, RecordingHandler())
-    one.node.look_after_requests()
-    one.end_turn().advance(SWEEP_INTERVAL)
-    assert env.used_of(env.large_links) == [env.large_links[3]]
+    one.node.schedule_sweep()
+    one.end_turn().advance(SWEEP_INTERVAL_US)
+    assert env.links_in_use(env.large_links) == [env.large_links[3]]
     env.large_links[3].close()
-    one.advance(SWEEP_INTERVAL)
+    one.advance(SWEEP_INTERVAL_US)
     assert not env.in_use
 
 
@@ -176,7 +176,7 @@ def test_a_machine_that_boots_hours_ahead_does_not_write_at_those_times_after_a_
 
 def test_status_tells_unequal_from_not_compared() -> None:
     one = OneNode().connect()
-    exchange = one.node.exchange
+    exchange = one.node.anti_entropy
 
     def equal_for() -> int:
         return {peer.member: peer.equal_for for peer in one.node.status(1).peers}[2]
@@ -195,9 +195,9 @@ def test_status_tells_unequal_from_not_compared() -> None:
 def test_a_node_owes_an_answer_to_whoever_changes_a_table_by_whatever_port() -> None:
     """A node that stops owes it over HTTP too."""
     one = OneNode(durable=False).connect()
-    assert not one.node.owes_answers
+    assert not one.node.has_pending_requests
     one.question(TableCreate(1, "carts", durability="none"))
-    assert one.node.owes_answers
+    assert one.node.has_pending_requests
     one.advance(CONFIRM_PATIENCE)
     assert isinstance(one.client.message(), TableAnswer)
-    assert not one.node.owes_answers
+    assert not one.node.has_pending_requests

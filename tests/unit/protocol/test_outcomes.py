@@ -83,7 +83,7 @@ def test_leader_that_loses_the_partition_does_not_refuse_a_write_in_its_log() ->
     cluster[1].put(table=table, sloppy=DEFAULT)
     wait_for_response(cluster, 1)
     leader = cluster[cluster[1].client.stored().coordinator]
-    seats = leader.node.part(AtomicTables).seats
+    seats = leader.node.feature(AtomicTables).seats
     ((partition, lead),) = seats.leads.items()
     leader.put(table=table, sloppy=DEFAULT, flags=FORWARDED)
     seats.home.owned = [-1] * leader.ring.partitions

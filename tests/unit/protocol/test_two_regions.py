@@ -9,7 +9,7 @@ from kvorum.features.tombstones.feature import Deletes
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Word
-from kvorum.protocol.node import SWEEP_INTERVAL
+from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.partition_state import ANYBODY
 from kvorum.protocol.replicas.reap_generations import ADOPTION_PATIENCE
 from kvorum.wire.batch_client import NOTHING_BEHIND, OP_GET
@@ -30,7 +30,7 @@ def a_node(is_whole: bool = True) -> OneNode:
     one = OneNode(topology=TWO)
     if is_whole:
         partitions = range(one.ring.partitions)
-        one.node.catch_up.settle(2, list(partitions), whole=partitions)
+        one.node.catch_up.on_synced(2, list(partitions), whole=partitions)
     return one.connect()
 
 
@@ -69,9 +69,9 @@ def test_a_new_copy_is_behind_until_it_has_met_one_that_is_complete() -> None:
     one = a_node(is_whole=False)
     number = one.partition_of()
     assert one.node.partitions.get(number).awaited == (ANYBODY,)
-    one.node.catch_up.settle(4, [number])  # That one is new, too.
+    one.node.catch_up.on_synced(4, [number])  # That one is new, too.
     assert one.node.partitions.behind[number]
-    one.node.catch_up.settle(4, [number], whole=[number])
+    one.node.catch_up.on_synced(4, [number], whole=[number])
     assert not one.node.partitions.behind[number]
 
 
@@ -146,7 +146,7 @@ def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
 
 def test_copies_are_compared_with_the_owner_that_has_the_same_place_there() -> None:
     one = a_node()
-    sessions = one.node.exchange.sessions
+    sessions = one.node.anti_entropy.sessions
     assert {*THERE} & {*sessions}
     for member in {*THERE} & {*sessions}:
         for number in sessions[member].partitions:
@@ -178,7 +178,7 @@ def test_a_region_of_which_nobody_answers_is_cut_off_and_not_dead() -> None:
     one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
     one.node.members.gone.update(dict.fromkeys(HERE + THERE))
-    planning = one.node.part(Moves).planning
+    planning = one.node.feature(Moves).planning
     assert planning.find_dead() == HERE
 
 
@@ -188,9 +188,9 @@ def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_
     """As in a large cluster, where members that have nothing yet may have no neighbours here."""
     one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
-    one.env.on_call = {6: None}
+    one.env.on_demand = {6: None}
     one.node.members.gone.update(dict.fromkeys((*HERE, 2, 4)))
-    assert one.node.part(Moves).planning.find_dead() == HERE
+    assert one.node.feature(Moves).planning.find_dead() == HERE
 
 
 def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
@@ -226,16 +226,16 @@ def test_a_delete_is_kept_while_the_other_region_does_not_answer() -> None:
     for member in THERE:
         one.disconnect(member)
     one.advance(200_000_000)
-    blocked = one.node.part(Deletes).reaping.blockers
+    blocked = one.node.feature(Deletes).reaping.blockers
     assert {*blocked} == {*THERE}
 
 
 def test_a_probe_on_its_way_to_the_other_region_keeps_nobody_awake() -> None:
     def sleeps(member: int) -> bool:
         one = OneNode(topology=TWO).connect(member)
-        one.advance(2 * NodeConfig().probe_interval_ms * 1000 + 2 * SWEEP_INTERVAL)
+        one.advance(2 * NodeConfig().probe_interval_ms * 1000 + 2 * SWEEP_INTERVAL_US)
         assert one.unanswered[(member, False)], "it was probed"
-        return one.node.next_deadline() > one.env.now + SWEEP_INTERVAL
+        return one.node.next_deadline() > one.env.now + SWEEP_INTERVAL_US
 
     assert sleeps(THERE[0])
     assert not sleeps(HERE[0])

@@ -9,7 +9,7 @@ import pytest
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.feature import UNSERVED
+from kvorum.protocol.feature import UNSUPPORTED_KIND
 from kvorum.wire.messages import ControlRefused, TableCreate, Welcome
 from tests.support.fakes import recording
 from tests.support.fakes.recording import OneNode, Refusal
@@ -36,4 +36,4 @@ def test_it_refuses_tables_that_a_part_serves(spine: OneNode) -> None:
     spine.node.registry.merge(SEATS)  # Another member has made one.
     for ask in (spine.put, spine.get):
         ask(table=SEATS.id)
-        assert spine.client.refused() == Refusal(BAD_REQUEST, UNSERVED)
+        assert spine.client.refused() == Refusal(BAD_REQUEST, UNSUPPORTED_KIND)

@@ -28,7 +28,7 @@ def test_a_traced_request_is_answered_as_ever_and_tells_its_steps(
     assert reply.status == {"GET": 200, "HEAD": 200}.get(method, 204)
     assert reply.body == (b"book" if method == "GET" else b"")
     assert reply.headers["x-kvorum-context"]
-    assert client.http.one.node.part(Tracer).open == {}
+    assert client.http.one.node.feature(Tracer).open == {}
     untraced = client.ask("GET", KEY, X_Kvorum_Trace="0")
     assert "x-kvorum-trace" not in untraced.headers
 
@@ -56,7 +56,7 @@ def test_more_traces_than_there_may_be_are_refused_and_none_outlives_its_connect
     one.accepts(2)
     one.accepts(3)
     one.advance(PATIENCE)
-    assert one.node.part(Tracer).open == {}
+    assert one.node.feature(Tracer).open == {}
 
 
 def test_a_put_that_cannot_be_traced_keeps_no_other_from_being_forgotten() -> None:

@@ -16,14 +16,14 @@ def test_a_long_computation_runs_in_another_thread_and_ends_in_a_turn() -> None:
     turns: SimpleQueue[object] = SimpleQueue()
     env.call_turn = turns.put
     found: list[int] = []
-    env.work_out(threading.get_ident, found.append)
+    env.run_in_thread(threading.get_ident, found.append)
     end = turns.get()
     assert found == []
     assert callable(end)
     end()
     assert found != [threading.get_ident()]
 
-    env.work_out(lambda: 1 // 0, found.append)
+    env.run_in_thread(lambda: 1 // 0, found.append)
     fail = turns.get()
     assert callable(fail)
     with pytest.raises(ZeroDivisionError):

@@ -396,17 +396,17 @@ class Catalog:
         Empty while some node is of an earlier release, which knows neither the order of changes
         nor the sequence numbers and iterators that come with it.
         """
-        ring, seats = self._node.ring, self._node.part(AtomicTables).seats
+        ring, seats = self._node.ring, self._node.feature(AtomicTables).seats
         return ring.cluster_id.hex() if seats.take_any_row([*ring.member_ids]) else ""
 
     @property
     def _is_upgraded(self) -> bool:
         """Whether every other node has said that it is of no earlier release.
 
-        Those on call need not say so (``Abilities.resolutions_of``).
+        Those on call need not say so (``PeerFeatures.resolutions_of``).
         """
         node = self._node
-        on_call, any_row = node.env.on_call, node.abilities.any_row
+        on_call, any_row = node.env.on_demand, node.peer_features.any_first_index
         others = [member for member in node.ring.member_ids if member != node.me]
         return all(any_row.get(member, member in on_call) for member in others)
 

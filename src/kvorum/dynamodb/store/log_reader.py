@@ -48,7 +48,7 @@ class RowReader:
 
         Raises ``Failure`` if an owner that may have more rows does not answer.
         """
-        home = self._call.connection.turns.node.part(AtomicTables).seats.home
+        home = self._call.connection.turns.node.feature(AtomicTables).seats.home
         owners = [range(1, 1 + len(home.owners(partition))) for partition, _, _ in asked]
         questions = [
             log_question(self._table, *span, owner)

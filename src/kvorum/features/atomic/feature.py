@@ -18,7 +18,7 @@ from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.quorum import Resolution
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import FromMember, NodePart, TableKind, TakeEntry
+from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
 from kvorum.protocol.request_handlers import Question, readers
 from kvorum.wire.batch_client import LATER, OP_LOG, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
@@ -26,7 +26,7 @@ from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote, LogWake
 
 
-class AtomicTables(NodePart):
+class AtomicTables(Feature):
     """The part of a node that serves atomic tables."""
 
     __slots__ = ("_replica", "_ring", "feeds", "relay", "requests", "seats")
@@ -41,10 +41,10 @@ class AtomicTables(NodePart):
         if not (self.seats.home.is_here or self.seats.home.comes):
             self.seats.follow_home()  # A crash may have come before the logs were dropped.
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {ChangesQuery: Question(self._follow, readers)}
 
-    def messages(self) -> Mapping[type[Message], FromMember]:
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         take = self.seats.on_message
         return {
             LogClaim: take,
@@ -56,7 +56,7 @@ class AtomicTables(NodePart):
             ControlRefused: self.relay.on_refused,
         }
 
-    def entries(self) -> Mapping[int, TakeEntry]:
+    def batch_handlers(self) -> Mapping[int, BatchHandler]:
         return {OP_LOG: self._on_rows}
 
     def kinds(self) -> Mapping[int, TableKind]:
@@ -77,7 +77,7 @@ class AtomicTables(NodePart):
     def on_partition_left(self, partition: int) -> None:
         self.seats.drop(partition)
 
-    def on_forgotten(self, partitions: list[int] | None) -> None:
+    def on_data_lost(self, partitions: list[int] | None) -> None:
         self.seats.on_forgotten(partitions)
 
     def is_ready(self, partition: int) -> bool:
@@ -97,7 +97,7 @@ class AtomicTables(NodePart):
         self.relay.end()
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_requests(self) -> bool:
         return self.requests.in_flight > 0
 
     def describe(self, status: StatusAnswer) -> None:

@@ -57,7 +57,7 @@ from kvorum.model.records.record import (
 )
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, partition_key_of, record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, note_latency
+from kvorum.protocol.environment import ClientPort, record_latency
 from kvorum.protocol.feature import TableKind
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.version_writer import NotWritten
@@ -521,7 +521,7 @@ class AtomicRequests(TableKind):
             found = self._found(request, lead, holders)[LENGTH_BYTES:]
             self.finish(request, refused_with(number, CONFLICT, request.refusal, found))
             return
-        note_latency(self.env, self.env.now - request.started_at)
+        record_latency(self.env, self.env.now - request.started_at)
         if put is None:
             counters.gets_ok += 1
         else:

@@ -97,8 +97,8 @@ class LastBackup:
             )
         if merged != own:
             self._store(merged)
-            for other in self._core.others:
-                if other != member and other not in self._core.env.on_call:
+            for other in self._core.peer_ids:
+                if other != member and other not in self._core.env.on_demand:
                     self.tell(other)
 
     def _is_in_future(self, seconds: int) -> bool:

@@ -19,7 +19,7 @@ from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
 from kvorum.protocol.request_handlers import Question
 from kvorum.storage.engine import EngineFailed
@@ -38,7 +38,7 @@ PAGE_BYTES_MAX: Final = 512 << 10
 PAGES_MAX: Final = 64  # under way at a time
 
 
-class BackupReader(Task, NodePart):
+class BackupReader(Task, Feature):
     """Answers the queries of clients that take a backup."""
 
     __slots__ = ("_allowance", "_core", "_last", "_pages")
@@ -49,10 +49,10 @@ class BackupReader(Task, NodePart):
         self._allowance = 0  # units for the present step
         self._last = LastBackup(core)
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {HashesQuery: Question(self.on_query), CopyQuery: Question(self.on_query)}
 
-    def messages(self) -> Mapping[type[Message], FromMember]:
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {TablesUpdate: self._last.on_told}
 
     def on_connected(self, member: int) -> None:

@@ -28,8 +28,8 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid, check_layout, holds_value, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, count_duration, note_latency, refused
-from kvorum.protocol.feature import NodePart
+from kvorum.protocol.environment import ClientPort, count_duration, record_latency, refused
+from kvorum.protocol.feature import Feature
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST
 from kvorum.protocol.request_handlers import Question, readers
@@ -301,7 +301,7 @@ class SliceRead(GetCoordinator):
     # Ends.
 
     def _deliver(self) -> None:
-        note_latency(self.env, self.env.now - self.started_at)
+        record_latency(self.env, self.env.now - self.started_at)
         flags = self._judge_answer()
         answered = self.answered_mask
         if answered.bit_count() < self.r:
@@ -363,7 +363,7 @@ class SliceRead(GetCoordinator):
                     self._repair(peer, key, record)
 
 
-class Ranges(NodePart):
+class Ranges(Feature):
     """Takes the range queries of clients for one node."""
 
     __slots__ = ("_armed", "_core", "_read_at", "_waiting", "open")
@@ -375,11 +375,11 @@ class Ranges(NodePart):
         self._armed = False
         self.open = 0  # pages that have no answer yet
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {RangeQuery: Question(self.on_query, readers, is_counted=True)}
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_requests(self) -> bool:
         return self.open > 0
 
     def on_sweep(self) -> bool:
@@ -398,7 +398,7 @@ class Ranges(NodePart):
         page = RangePage(self, client, query, key)
         page.received_at = self._core.env.now
         self.go_on(page)
-        self._core.look_after_requests()
+        self._core.schedule_sweep()
 
     def _check(self, client: ClientPort, query: RangeQuery) -> None:
         """Raise ``Refused`` for a query that cannot be answered."""
@@ -459,7 +459,7 @@ class Ranges(NodePart):
             return
         partition = core.ring.partition_of_engine_key(page.start)
         replicas = requests.replica_sets.of(page.start)
-        if core.env.on_call and not page.has_connected and self._connect(page, replicas):
+        if core.env.on_demand and not page.has_connected and self._connect(page, replicas):
             return
         if core.ring.far and not replicas.regions:
             # Unlike a get, a range is not forwarded, so any node may have to read another region.

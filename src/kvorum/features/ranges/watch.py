@@ -19,7 +19,7 @@ from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.model.merkle import leaf_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import NodePart
+from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import Question, readers
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
@@ -41,7 +41,7 @@ class Wait(NamedTuple):
     until: int
 
 
-class Waits(NodePart):
+class Waits(Feature):
     """All clients that wait at one node."""
 
     __slots__ = ("_core", "_open", "_stopping")
@@ -51,7 +51,7 @@ class Waits(NodePart):
         self._open: list[Wait] = []
         self._stopping = False
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {WaitQuery: Question(self.on_query, readers)}
 
     def on_query(self, client: ClientPort, query: WaitQuery) -> None:

@@ -195,7 +195,7 @@ class Planning:
         In a large cluster this node's neighbours tell. Others there may have no neighbour here who
         would notice that they are silent.
         """
-        on_call, members = self._core.env.on_call, self._core.ring.topology.members
+        on_call, members = self._core.env.on_demand, self._core.ring.topology.members
         neighbours = [each for each in members if each.id not in on_call]
         known = {each.region: None for each in neighbours}
         neighbours += [each for each in members if each.region not in known]
@@ -207,8 +207,8 @@ class Planning:
         env, gone = core.env, core.members.gone
         heard = {
             each: None for each, link in env.links.items() if link.connected and not link.silent
-        } | env.on_call
-        silent = [each for each in core.others if each in gone or each not in heard]
+        } | env.on_demand
+        silent = [each for each in core.peer_ids if each in gone or each not in heard]
         there = self._regions_in_reach(silent)
         return {
             each.id: None
@@ -223,7 +223,7 @@ class Planning:
         core = self._core
         if member == core.me:
             self.words[member] = word
-        elif core.abilities.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
+        elif core.peer_features.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
             core.env.send(member, WordTold(word))  # Older software knows no words.
 
     def on_word(self, member: int, told: WordTold) -> None:
@@ -253,7 +253,7 @@ class Planning:
     def outdated(self, wanted: int = TOPOLOGY_FORMAT) -> str:
         """Return the names of the members whose software cannot read a topology of this format."""
         core = self._core
-        formats = core.abilities.formats
+        formats = core.peer_features.formats
         return ", ".join(
             member.name
             for member in core.ring.topology.members
@@ -335,7 +335,7 @@ class Planning:
             if edit.is_made(topology):
                 self._edits.remove(edit)
                 # Their answers say which topology they have. In a large cluster neighbours do.
-                near = [each for each in core.others if each not in core.env.on_call]
+                near = [each for each in core.peer_ids if each not in core.env.on_demand]
                 asked = [each for each in near if core.membership.probe_member(each)]
                 until = core.env.now + CONFIRM_PATIENCE
                 made = _Made(edit, edit.answer(topology), topology.epoch, until, asked)
@@ -348,7 +348,7 @@ class Planning:
         Whoever asks any of them afterwards is told of the change, too.
         """
         core = self._core
-        epochs = core.following.epochs
+        epochs = core.topology_sync.epochs
         for made in self._made[:]:
             known = all(epochs.get(member, 0) >= made.epoch for member in made.others)
             if known or core.env.now >= made.until:
@@ -410,7 +410,7 @@ class Planning:
             return
         check_removal(topology, regions, core.me, self._find_answering())
         # The first topology needs all voters, and those a word from each other region.
-        if core.standing.by is None and is_decided(topology):
+        if core.fencing.by is None and is_decided(topology):
             self._call_voters(recovery)
         else:
             client.in_flight += 1
@@ -431,7 +431,7 @@ class Planning:
         core.when_durable.then(partial(self._on_recovered, recovery, noted))
 
     def _on_recovered(self, recovery: Recovery, topology: Topology) -> None:
-        self._core.following.spread(topology, self._core.others)
+        self._core.topology_sync.spread(topology, self._core.peer_ids)
         if recovery.wish.regions:
             self._finish_when_known(recovery, topology)
         else:

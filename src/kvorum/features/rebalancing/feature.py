@@ -16,7 +16,7 @@ from kvorum.features.rebalancing.paxos import Decree
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.request_handlers import Question
 from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.membership_changes import (
@@ -29,7 +29,7 @@ from kvorum.wire.messages.membership_changes import (
 from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
 
 
-class Moves(NodePart):
+class Moves(Feature):
     """The part of a node that has a say in who the members are, and what each of them owns."""
 
     __slots__ = ("_core", "decree", "edited_file", "planning")
@@ -37,16 +37,16 @@ class Moves(NodePart):
     def __init__(self, core: Core) -> None:
         self._core = core
         self.decree = Decree(core)
-        self.edited_file = EditedFile(core, core.given)
+        self.edited_file = EditedFile(core, core.initial_topology)
         self.planning = Planning(core, self.decree, self.edited_file)
 
-    def questions(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], Question]:
         return {
             kind: Question(self._on_question, is_change=True)
             for kind in (JoinQuery, MemberChange, RecoverQuery)
         }
 
-    def messages(self) -> Mapping[type[Message], FromMember]:
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         planning = self.planning
         return {
             **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.decree.on_message),
@@ -59,21 +59,21 @@ class Moves(NodePart):
         self.edited_file.on_topology()
         self.planning.on_topology(changed)
 
-    def on_message_taken(self) -> None:
+    def on_message_handled(self) -> None:
         self.planning.tell_made()
 
     def on_probe_interval(self) -> None:
         self.planning.look_after_dead()
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_requests(self) -> bool:
         return self.planning.busy
 
     def describe(self, status: StatusAnswer) -> None:
         logs = self.planning.logs_coming()
         status.partitions_coming = len(self.planning.coming()) + len(logs)
         status.partitions_filled = len(self.planning.coming(filled=True)) + sum(
-            self._core.has_all_of(number) for number in logs
+            self._core.features_are_ready(number) for number in logs
         )
         status.partitions_kept = len(self.planning.kept())
 

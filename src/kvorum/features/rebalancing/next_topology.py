@@ -1,7 +1,7 @@
 """Makes the next epoch, a slice at a time: clients and members wait for every turn.
 
 **Targets.** Where each partition should get to follows from the members. That takes a second in a
-large cluster, so it is worked out beside the turns (``Environment.work_out``).
+large cluster, so it is worked out beside the turns (``Environment.run_in_thread``).
 
 **Rounds.** The planner then looks at the partitions that are not where they should be, some in each
 turn, and collects the steps that they can take. An epoch changes few entries, since every member
@@ -153,7 +153,7 @@ class Planner:
         wanted = (without_disks(topology), dead)
         if self._wanted != wanted:
             self._wanted = wanted
-            self._core.env.work_out(partial(Targets, topology, dead), self._take_targets)
+            self._core.env.run_in_thread(partial(Targets, topology, dead), self._take_targets)
         return self._targets is not None and self._targets.made_for == wanted
 
     def _take_targets(self, targets: Targets) -> None:

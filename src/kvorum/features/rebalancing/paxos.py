@@ -206,7 +206,7 @@ class Decree:
     def _has_heard_all(self) -> bool:
         """Whether no other member knows a newer topology."""
         core = self._core
-        epochs, present = core.following.epochs, core.ring.epoch
+        epochs, present = core.topology_sync.epochs, core.ring.epoch
         others = [each for each in core.ring.member_ids if each != core.me]
         return bool(others) and all(each in epochs and epochs[each] <= present for each in others)
 
@@ -217,7 +217,7 @@ class Decree:
         Where all disks of a region are new, only they can know one, and a cut may last for long.
         """
         core = self._core
-        epochs, present = core.following.epochs, core.ring.epoch
+        epochs, present = core.topology_sync.epochs, core.ring.epoch
         return all(
             any(
                 epochs.get(each.id, present + 1) <= present
@@ -298,4 +298,4 @@ class Decree:
         attempt.accepted_by[member] = None
         if self.are_enough(attempt.accepted_by):
             self._attempt = None
-            self._core.following.spread(attempt.topology, self._core.others)
+            self._core.topology_sync.spread(attempt.topology, self._core.peer_ids)

@@ -48,7 +48,7 @@ class _Confirmation(Delivery):
     __slots__ = ("_farewell",)
 
     def __init__(self, core: Core, farewell: _Farewell, owner: int, key: bytes) -> None:
-        has_disk = not core.abilities.volatile.get(owner, False)
+        has_disk = not core.peer_features.volatile.get(owner, False)
         super().__init__(core, owner, key, farewell.epoch, wants_disk=has_disk)
         self._farewell = farewell
 
@@ -109,7 +109,7 @@ class Reporter:
             if visited % VISITS_MAX == VISITS_MAX - 1:
                 core.timers.at(core.env.now + SLICE_PAUSE, self._go_on)
                 yield
-            has_logs = has_logs and core.has_all_of(number)
+            has_logs = has_logs and core.features_are_ready(number)
         if has_logs:
             ready.append(
                 core.ring.partitions
@@ -129,7 +129,7 @@ class Reporter:
             return None
         lacking = list(dict.fromkeys(partition.unmet + partition.awaited))
         if core.me in core.ring.next_owners(number):
-            return lacking if core.has_all_of(number) else None
+            return lacking if core.features_are_ready(number) else None
         if not lacking and partition.part == Part.KEEPER and self.is_clean(partition):
             return lacking
         return None

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from kvorum.features.tombstones.reap_rounds import Reaping
 from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.protocol.core import Core
-from kvorum.protocol.feature import FromMember, NodePart
+from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.record_store import NOW
 from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.reaping import (
@@ -28,7 +28,7 @@ from kvorum.wire.messages.reaping import (
 )
 
 
-class Deletes(NodePart):
+class Deletes(Feature):
     """The part of a node that removes tombstones."""
 
     __slots__ = ("_core", "reaping", "scan")
@@ -38,7 +38,7 @@ class Deletes(NodePart):
         self.scan = ReapScan(core)
         self.reaping = Reaping(core, self.scan)
 
-    def messages(self) -> Mapping[type[Message], FromMember]:
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         reaping = self.reaping
         return {
             GenerationStates: reaping.on_met,

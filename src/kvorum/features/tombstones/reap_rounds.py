@@ -37,7 +37,7 @@ from kvorum.model.records.reapable import dead_actors, without_actors
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import NO_OWN, own_dot, record_offset
 from kvorum.model.records.version_vector import ACTOR_BYTES
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_TAKEN, Task
+from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by
 from kvorum.wire.messages import Message
@@ -499,7 +499,7 @@ class Reaping(Task):
             or not core.store.writable
         ):
             return
-        core.background.charge(len(drop.reaped) * RECORD_TAKEN)
+        core.background.charge(len(drop.reaped) * RECORD_RECEIVED)
         for reaped in drop.reaped:
             if core.ring.partition_of_engine_key(reaped.key) == partition:
                 self._apply(reaped)

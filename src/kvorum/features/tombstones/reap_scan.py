@@ -19,7 +19,7 @@ from typing import Final
 from kvorum.model.records.reapable import NEVER, gone_at
 from kvorum.model.records.record import EXPIRES
 from kvorum.model.records.stored_record import record_of
-from kvorum.protocol.background_scheduler import RECORD_TAKEN, Task
+from kvorum.protocol.background_scheduler import RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import Part
 from kvorum.protocol.replicas.record_store import NOW
@@ -122,7 +122,7 @@ class ReapScan(Task):
         for key, held in rows:
             copy = records.drop_data(key, held) if drops else held
             if copy is not held:
-                cost += RECORD_TAKEN
+                cost += RECORD_RECEIVED
             records.note_scanned(key, copy, expired_by)
             if record_of(copy)[1] & EXPIRES:
                 kind = core.kind_of(key)

@@ -7,7 +7,7 @@ from kvorum.model.cluster.regions import region_at
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.anti_entropy.watermark import Watermark
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import first_number
+from kvorum.protocol.environment import first_request_number
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
 PROBE_INTERVAL_US: Final = 250_000
@@ -30,7 +30,7 @@ class LagMonitor:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._tasks = count(first_number(core.env) + 1)
+        self._tasks = count(first_request_number(core.env) + 1)
         self._watermarks: dict[str, Watermark] = {}  # by target region
         self._region_of: dict[int, str] = {}  # by member
         # By member: its last report, and when that arrived.
@@ -81,10 +81,12 @@ class LagMonitor:
             watermark.advance(env.now)
         for member in self._region_of:
             if member == core.me:
-                self.on_report(member, core.exchange.lag.on_probe(member, self._probe_for(member)))
-            elif core.abilities.reports_lag.get(member):
+                self.on_report(
+                    member, core.anti_entropy.lag.on_probe(member, self._probe_for(member))
+                )
+            elif core.peer_features.reports_lag.get(member):
                 env.send(member, self._probe_for(member))
-            elif member in env.on_call and (link := env.link_to(member)) is not None:
+            elif member in env.on_demand and (link := env.link_to(member)) is not None:
                 link.call()  # The handshake will tell whether the member understands probes.
         self._schedule()
 

@@ -34,12 +34,12 @@ from kvorum.model.merkle import LEAVES, Trees, entry_hash, leaf_of, leaf_start, 
 from kvorum.protocol.anti_entropy.repair_batch import Shipment
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
+    FULL_SHARE,
     RECORD_READ,
+    RECORD_RECEIVED,
     RECORD_SENT,
-    RECORD_TAKEN,
+    RUN_RECEIVED,
     RUN_SENT,
-    RUN_TAKEN,
-    WHOLE,
 )
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.scanner import Walk
@@ -181,7 +181,7 @@ class Reading:
         return key[17:25] in self.core.registry.dropped_ids
 
     def charge_received(
-        self, records: int, most: int = 2 * KEYS_MAX, units: int = RECORD_TAKEN
+        self, records: int, most: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
     ) -> None:
         """Charge the background budget for records that an exchange makes peers send here."""
         # The number is a peer's, so it is bounded: it must not stop this node's background work.
@@ -283,7 +283,7 @@ class Descent:
         if isinstance(answer, BlocksAnswer | LeavesAnswer):
             self._round_trip = self.heard_at - self._asked_at
         elif isinstance(answer, EntriesAnswer) and self._fills:
-            self._reading.charge_received(answer.sent, self._most, RUN_TAKEN)
+            self._reading.charge_received(answer.sent, self._most, RUN_RECEIVED)
         elif isinstance(answer, EntriesAnswer):
             self._reading.charge_received(answer.sent)
 
@@ -444,8 +444,8 @@ class Descent:
                 del some[bisect_left(some, leaf_of(end) + (end > leaf_start(leaf_of(end)))) :]
             hashes = [entry_hash(key, copy) for key, copy in rows]
             keys = [key for key, _ in rows]
-            earned = reading.core.background.share * max(self._round_trip, FILL_TIME) // WHOLE
-            self._most = max(earned // RUN_TAKEN, KEYS_MAX) if self._fills else 0
+            earned = reading.core.background.share * max(self._round_trip, FILL_TIME) // FULL_SHARE
+            self._most = max(earned // RUN_RECEIVED, KEYS_MAX) if self._fills else 0
             query = EntriesQuery(self.number, some, start, end, keys, packed(hashes), self._most)
             answer = yield from self._query(query, EntriesAnswer, QUESTION_COST + cost)
             self.found += answer.sent

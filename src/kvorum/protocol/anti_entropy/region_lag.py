@@ -191,7 +191,7 @@ class Lag:
     def _drain(self, number: int) -> _Task:
         """Wait until the writes that this node keeps as hints or in logs are stored as records."""
         hints = self._core.hints
-        pending = [part.drain_writes() for part in self._core.parts]
+        pending = [part.drain_writes() for part in self._core.features]
         pending.append(lambda: hints.loaded and hints.count == 0)
 
         def is_done() -> bool:
@@ -214,14 +214,14 @@ class Lag:
         there = {member.id for member in core.ring.topology.members if member.region == region}
         return {
             partition: tuple(
-                peer for peer in core.exchange.counterparts(partition) if peer in there
+                peer for peer in core.anti_entropy.counterparts(partition) if peer in there
             )
             for partition in core.ring.partitions_of(core.me)
         }
 
     def _compare(self, number: int, peers: dict[int, tuple[int, ...]]) -> _Task:
         comparison = Comparison(peers)
-        self._core.exchange.hasten(comparison)
+        self._core.anti_entropy.hasten(comparison)
         return _Task(number, comparison.is_done, comparison)
 
     def _sync(self, number: int) -> _Task:

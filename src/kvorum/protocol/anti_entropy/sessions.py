@@ -29,7 +29,7 @@ from kvorum.protocol.anti_entropy.region_lag import Lag
 from kvorum.protocol.anti_entropy.responder import Answerer
 from kvorum.protocol.background_scheduler import Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import first_number
+from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.replicas.partition_state import Part, is_set
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
@@ -170,7 +170,7 @@ class Exchange(Task):
         self.timers = core.timers
         self._reading = Reading(core)
         self._interval = core.config.exchange_interval_ms * 1000
-        self._number = first_number(core.env)
+        self._number = first_request_number(core.env)
         self._ready: deque[Descent] = deque()  # descents with a step to do
         self._answerer = Answerer(self._reading)
         self.sessions: dict[int, Session] = {}
@@ -530,7 +530,7 @@ class Exchange(Task):
     def _caught_up(self, session: Session, partitions: list[int], losses: int, epoch: int) -> None:
         whole = self._find_whole(session, partitions)
         catch_up = self._core.catch_up
-        done = catch_up.settle(session.member, partitions, losses, epoch, whole)
+        done = catch_up.on_synced(session.member, partitions, losses, epoch, whole)
         if done:
             self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
 

@@ -227,7 +227,7 @@ class Access:
                 number = getattr(question, "request", 0)  # What only members send has none.
                 client.refuse(number, NotAllowed(text))
                 return False
-        asked = self._node.questions.get(type(question))
+        asked = self._node.request_handlers.get(type(question))
         if asked is not None and asked.is_change and needs[0].level > Level.READ:
             what = f"{type(question).__name__} {getattr(question, 'what', '')}".rstrip()
             self.note(caller, what, getattr(question, "name", ""))
@@ -243,7 +243,7 @@ class Access:
 
     def needs(self, question: Any) -> list[Need]:
         """Return what a question of a client needs."""
-        asked = self._node.questions.get(type(question))
+        asked = self._node.request_handlers.get(type(question))
         return (owners if asked is None else asked.needs)(self._node, question)
 
     def need_to_create(self, name: str) -> Need:

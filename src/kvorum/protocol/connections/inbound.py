@@ -78,7 +78,7 @@ class AcceptedSessions:
         self.closing = False  # the node is stopping
         self.access: Access | None = None  # of a secure cluster, whose clients log in
         node.on_new_owners = self.tell_clients
-        node.end_accepted = self.end_greeted
+        node.close_inbound = self.end_greeted
 
     def tell_clients(self) -> None:
         """Send the epoch of a newer topology to the clients that follow it."""
@@ -364,7 +364,7 @@ class AcceptedSession(Session):
             self._role = _CONTROL
             assert hello.start is not None
             handshakes.on_control_open(hello.member, hello.start)
-            self.node.exchange.on_new_path(hello.member)
+            self.node.anti_entropy.on_new_path(hello.member)
         else:
             assert hello.role in (ROLE_DATA, ROLE_LARGE)
             self._role = _BATCHES
@@ -470,9 +470,9 @@ class CleanStop:
         now = node.env.now
         if self._deadline < 0:
             self._deadline = now + self._timeout
-            for part in node.parts:
+            for part in node.features:
                 part.on_stop()
-        if now < self._deadline and (busy or sessions.busy or node.owes_answers):
+        if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
             sessions.let_go()
             return PAUSE
         sessions.let_go(forwarders=True)  # before members hear that it leaves, and close them

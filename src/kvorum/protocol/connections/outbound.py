@@ -66,7 +66,7 @@ class OpenedSession(Session):
             self.node.on_reject(self.target, reply)
             # After a region was given up, the next attempt is made with the newer topology. Who
             # stands still has no connections, and has said why.
-            if self.node.standing.by is None:
+            if self.node.fencing.by is None:
                 self._connector.complain(reply.text, at_once=reply.code != GIVEN_UP)
         else:
             problem = self.node.handshakes.on_welcome(self.target, reply, self._opened_at)
@@ -140,7 +140,7 @@ class ControlSession(OpenedSession):
 
     def on_welcomed(self, welcome: Welcome) -> None:
         self.node.on_control_open(self.target)
-        following = self.node.following
+        following = self.node.topology_sync
         if welcome.topology_epoch < following.newest.epoch:
             # It may know nobody whom it could ask.
             newer = following.topology_since(welcome.topology_epoch, self.target)

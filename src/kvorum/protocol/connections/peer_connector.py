@@ -142,7 +142,7 @@ class Connector:
 
     def rest_when_idle(self) -> None:
         """End some time after the last message, if the member is on call."""
-        if not self._is_watched and self.member.id in self.peers.env.on_call:
+        if not self._is_watched and self.member.id in self.peers.env.on_demand:
             self._is_watched = True
             self.peers.later(self.used_at + REST_AFTER - self.peers.env.now, self._rest)
 
@@ -151,14 +151,14 @@ class Connector:
         if self._is_over:
             return
         is_idle = self.peers.env.now - self.used_at >= REST_AFTER
-        if is_idle and self.member.id in self.peers.env.on_call:
+        if is_idle and self.member.id in self.peers.env.on_demand:
             self.peers.forget(self)
         else:
             self.rest_when_idle()
 
     def hold(self, message: Message) -> bool:
         """Keep a message for a member on call until it greets; return False if it cannot wait."""
-        if self.member.id not in self.peers.env.on_call or len(self._held) >= HELD_MAX:
+        if self.member.id not in self.peers.env.on_demand or len(self._held) >= HELD_MAX:
             return False
         self._held.append(encode(message))
         return True
@@ -309,7 +309,7 @@ class Peers(ABC):
         for connector in self._connectors.values():
             connector.rest_when_idle()
         for member in others:
-            if member.id in self.env.on_call:
+            if member.id in self.env.on_demand:
                 continue
             for role in (ROLE_DATA, ROLE_LARGE, ROLE_CONTROL):
                 if (member.id, role) not in self._connectors:
@@ -317,12 +317,12 @@ class Peers(ABC):
 
     def knows(self, member: int) -> bool:
         """Return whether the topology that is followed names a member."""
-        return member in self.env.links or member in self.env.on_call
+        return member in self.env.links or member in self.env.on_demand
 
     def _connector(self, target: int, role: str) -> Connector | None:
         """Return the connector for a role; to a member on call it is made now."""
         connector = self._connectors.get((target, role))
-        if connector is None and target in self.env.on_call and target in self._members:
+        if connector is None and target in self.env.on_demand and target in self._members:
             connector = self._connectors[target, role] = Connector(
                 self, self._members[target], role
             )
@@ -354,7 +354,7 @@ class Peers(ABC):
 
     def send(self, target: int, message: Message) -> bool:
         """Send a control message; return False if there is no connection for it."""
-        if target in self.env.on_call and target in self.node.members.gone:
+        if target in self.env.on_demand and target in self.node.members.gone:
             return False
         connector = self._connector(target, ROLE_CONTROL)
         if connector is None:

@@ -14,7 +14,7 @@ from typing import Final
 from kvorum.model.records.record import LWW, order_of, supersedes, values_offset
 from kvorum.model.records.stored_record import HEAD_BYTES, record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import first_number
+from kvorum.protocol.environment import first_request_number
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
 
 ASKED_AT_ONCE: Final = 64  # hints in one query
@@ -55,7 +55,7 @@ class Eviction:
         self._core = core
         self._bytes_max = core.config.hint_bytes_max
         self._per_peer_max = core.config.hint_bytes_per_peer_max
-        self._number = first_number(core.env)
+        self._number = first_request_number(core.env)
         # Of each key in the open query: the hint's copy then, and what owners have answered.
         self._asked: dict[bytes, tuple[bytes, list[int]]] = {}
         self._waiting: dict[int, list[bytes]] = {}  # owner that has not answered -> its keys

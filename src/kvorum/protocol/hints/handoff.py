@@ -80,7 +80,7 @@ class HintDelivery(Delivery):
     def __init__(
         self, handoff: "Handoff", core: Core, owner: int, key: bytes, epoch: int, size: int
     ) -> None:
-        has_disk = not core.abilities.volatile.get(owner, False)
+        has_disk = not core.peer_features.volatile.get(owner, False)
         super().__init__(core, owner, key, epoch, hinted=True, wants_disk=has_disk)
         self._handoff = handoff
         self.size = size  # of the first attempt, which the owner's credit counts
@@ -164,7 +164,11 @@ class Handoff(Task):
         if held is None:
             return not core.store.buffer.away  # Else it is damaged, and found by ``_send``.
         is_dropped = key[17:25] in core.registry.dropped_ids
-        if is_mine and not is_dropped and not core.merger.keep(key, with_own(held.copy, NO_OWN)):
+        if (
+            is_mine
+            and not is_dropped
+            and not core.merger.merge_received(key, with_own(held.copy, NO_OWN))
+        ):
             return False
         core.hints.reassign(key, held)
         return True
@@ -316,7 +320,7 @@ class Handoff(Task):
         if before is not None and before.entries > offer.entries:
             elapsed = min(now - before.offered_at, CREDIT_LASTS)
             taken = before.entries - offer.entries
-            self._core.background.charge_taken(taken, elapsed // (len(offerers) + 1))
+            self._core.background.charge_received(taken, elapsed // (len(offerers) + 1))
         if offer.entries <= 0:
             return HandoffCredit(0, 0)
         offerers[member] = Offerer(offer.entries, now)

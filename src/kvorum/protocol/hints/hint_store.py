@@ -198,7 +198,7 @@ class Hints:
             held = decode_hint(stored)
             own = own_dot(held.copy)
             if own != NO_OWN:
-                core.minter.check_received(own, copy[record_offset(copy) :])
+                core.version_writer.check_received(own, copy[record_offset(copy) :])
             try:
                 made = joined(held, made)
             except OtherKey:
@@ -239,14 +239,14 @@ class Hints:
         stored = core.store.get(SPACE_HINTS + key[1:])
         held = decode_hint(stored) if stored else None
         if held is None and stored is not None:
-            core.minter.check_readable()
+            core.version_writer.check_readable()
         copy = held.copy if held is not None else b""
         owners = tuple(sorted(core.ring.takers(core.ring.partition_of_engine_key(key))))
         if not self.has_room(key, owners, len(copy) + len(put.payload) + MINTED_EXTRA):
             self.note_refusal()
             text = "no owner of the key answers, and no more hints fit here"
             raise NotWritten(REFUSED, text)
-        version = core.minter.mint_beside(copy, key, table, context, ttl, put)
+        version = core.version_writer.mint_beside(copy, key, table, context, ttl, put)
         created = core.env.wall
         if held is not None:
             w, disks = max(w, held.w), max(disks, held.disks)

@@ -109,7 +109,7 @@ class FailureDetector:
 
     def on_topology(self) -> None:
         """Adapt to other members than before."""
-        on_call = self._core.env.on_call
+        on_call = self._core.env.on_demand
         self._order = [
             each.member for each in self._members.beliefs() if each.member not in on_call
         ]
@@ -194,7 +194,7 @@ class FailureDetector:
 
     def probe_soon(self, member: int) -> None:
         """Probe a member in one of the next rounds, because its connection has ended."""
-        known = member not in self._core.env.on_call and self._members.of(member) is not None
+        known = member not in self._core.env.on_demand and self._members.of(member) is not None
         if known and member not in self._members.gone:
             self._urgent[member] = None
 

@@ -71,7 +71,7 @@ class Gossip:
             return  # This node's topology does not name the member.
         if self._members.merge_belief(belief, self._core.env.now):
             if held.incarnation or held.state or not old:
-                self._core.rumours.enqueue(belief.member, belief)
+                self._core.broadcasts.enqueue(belief.member, belief)
             self._core.membership.on_belief(held, belief)
         elif (
             belief.state == State.SUSPECT
@@ -79,7 +79,7 @@ class Gossip:
             and belief.incarnation == held.incarnation
             and self._core.membership.detector.on_same(belief)
         ):
-            self._core.rumours.enqueue(belief.by << MEMBER_BITS | belief.member, belief)
+            self._core.broadcasts.enqueue(belief.by << MEMBER_BITS | belief.member, belief)
 
     def merge_news(self, member: int, news: News) -> None:
         """Merge the news in a message of ``member``, and compare versions."""
@@ -93,13 +93,13 @@ class Gossip:
         self._learn_versions(member, news)
         if news.tables_version != self._core.tables.version:
             self._compare(member, news, self.pull)
-        elif news.topology_epoch > self._core.following.newest.epoch:
+        elif news.topology_epoch > self._core.topology_sync.newest.epoch:
             self._compare(member, news, self._ask_for_topology)
 
     def _learn_versions(self, member: int, news: News) -> None:
         """Merge tables and users, and note which topology the member has."""
         self._core.tables.learn(news.tables, news.users)
-        self._core.following.epochs[member] = news.topology_epoch
+        self._core.topology_sync.epochs[member] = news.topology_epoch
 
     def _correct(self, teller: int, belief: Belief) -> None:
         """Send the teller a newer belief with the next message, if this node has one.
@@ -118,7 +118,7 @@ class Gossip:
     def _news(self, beliefs: list[Belief]) -> News:
         """Return news that name this node's versions of topology and tables."""
         core = self._core
-        return News(self.own, core.following.newest.epoch, core.tables.version, beliefs, [])
+        return News(self.own, core.topology_sync.newest.epoch, core.tables.version, beliefs, [])
 
     def news_for(self, member: int) -> News:
         news = self._news([])
@@ -128,7 +128,7 @@ class Gossip:
             news.beliefs.extend(corrections.values())
         if held is not None and held.state != State.ALIVE and held not in news.beliefs:
             news.beliefs.append(held)  # A suspect must learn of it, to refute it.
-        self._core.rumours.piggyback(news, member)
+        self._core.broadcasts.piggyback(news, member)
         return news
 
     # Push-pull.
@@ -141,7 +141,7 @@ class Gossip:
 
     def pull_again(self) -> None:
         """Make the regular push-pull with a random member."""
-        on_call = self._core.env.on_call
+        on_call = self._core.env.on_demand
         candidates = [
             belief.member
             for belief in self._members.beliefs()
@@ -167,7 +167,7 @@ class Gossip:
             news.tables_version,
             news.topology_epoch,
             core.tables.version,
-            core.following.newest.epoch,
+            core.topology_sync.newest.epoch,
         )
         now = core.env.now
         tried = self._compared.get(pair)
@@ -181,9 +181,9 @@ class Gossip:
     def _ask_for_topology(self, member: int) -> bool:
         """Ask a member for its newer topology; return False if there is no connection to it."""
         core = self._core
-        if core.abilities.formats.get(member, 0) < TOPOLOGY_FORMAT:
+        if core.peer_features.formats.get(member, 0) < TOPOLOGY_FORMAT:
             return self.pull(member)  # It knows no changes.
-        return core.env.send(member, TopologyWanted(core.following.newest.epoch))
+        return core.env.send(member, TopologyWanted(core.topology_sync.newest.epoch))
 
     def fetch_topology(self, member: int) -> bool:
         """Ask a member that requests have shown to be ahead; return False if it is too early."""
@@ -211,7 +211,7 @@ class Gossip:
             everything.tables, everything.users = self._core.tables.everything()
         answer = PushPulled(asked.number, everything)
         if asked.news.topology_epoch < everything.topology_epoch:
-            newer = self._core.following.topology_since(asked.news.topology_epoch, member)
+            newer = self._core.topology_sync.topology_since(asked.news.topology_epoch, member)
             if isinstance(newer, TopologyTold):
                 answer.document = newer.document
             else:
@@ -224,7 +224,7 @@ class Gossip:
         Returns what there is to ask on the same connection, if anything.
         """
         core = self._core
-        following = core.following
+        following = core.topology_sync
         self._learn_all(member, answer.news)
         core.tables.on_told(member)
         if answer.document:

@@ -51,7 +51,7 @@ class Membership:
     def on_topology(self, others: Sequence[int]) -> None:
         """Watch exactly these members."""
         self._core.members.on_topology(others, self._core.env.now)
-        self._core.rumours.on_topology()
+        self._core.broadcasts.on_topology()
         self.detector.on_topology()
 
     def on_control(self, member: int, message: GossipMessage) -> Message | None:
@@ -78,12 +78,12 @@ class Membership:
                 detector.on_message(member, message.news.own.nonce)
                 return self.gossip.on_pulled(member, message)
             case TopologyChanged():
-                return self._core.following.learn_change(message)
+                return self._core.topology_sync.learn_change(message)
             case TopologyWanted():
-                return self._core.following.topology_since(message.epoch, member)
+                return self._core.topology_sync.topology_since(message.epoch, member)
             case _:
                 assert isinstance(message, TopologyTold)
-                self._core.following.learn_topology(message.document)
+                self._core.topology_sync.learn_topology(message.document)
         return None
 
     # Connections.
@@ -115,7 +115,7 @@ class Membership:
             return
         self.gossip.own = msgspec.structs.replace(own, state=State.LEFT)
         informed = 0
-        on_call = self._core.env.on_call
+        on_call = self._core.env.on_demand
         for belief in self._core.members.beliefs():
             if (
                 informed < FAREWELLS
@@ -130,7 +130,7 @@ class Membership:
         self.detector.on_belief(held, belief)
         if held.state < State.DEAD <= belief.state:
             self._close(belief.member, belief.state == State.LEFT)
-        if belief.member in self._core.env.on_call:
+        if belief.member in self._core.env.on_demand:
             link = self._core.env.links.get(belief.member)
             if link is not None:
                 link.on_call = belief.state < State.DEAD

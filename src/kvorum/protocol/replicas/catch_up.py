@@ -33,7 +33,7 @@ from kvorum.storage.store import Store
 
 # Minimum size of a partition's bit mask of owners. It is larger with more than 15 owners.
 MASK_BYTES: Final = 2
-LATEST: Final = 1 << 62  # A value greater than any real epoch.
+LATEST_EPOCH: Final = 1 << 62  # A value greater than any real epoch.
 
 
 class Checkpoint(msgspec.Struct, array_like=True):
@@ -66,14 +66,14 @@ def decode_checkpoint(encoded: bytes) -> Checkpoint:
         return Checkpoint()
 
 
-def note_first_store(store: Store, ring: Ring) -> None:
+def mark_first_store(store: Store, ring: Ring) -> None:
     """Declare that ``store`` is the member's first store, so that it has nothing to catch up on.
 
     This has no effect on a store that existed before the current start.
     """
     if store.start_count == 1:
-        nobody = bytes(_mask_bytes(ring) * ring.partitions)
-        store.checkpoint = encode_checkpoint(Checkpoint(awaited=nobody))
+        empty_masks = bytes(_mask_bytes(ring) * ring.partitions)
+        store.checkpoint = encode_checkpoint(Checkpoint(awaited=empty_masks))
 
 
 def _mask_bytes(ring: Ring) -> int:
@@ -96,8 +96,8 @@ class CatchUp:
         size = self._mask_bytes = _mask_bytes(ring)
         if len(awaited) == size * ring.partitions:
             for partition in partitions.held():
-                place = size * partition.number
-                mask = int.from_bytes(awaited[place : place + size], "little")
+                offset = size * partition.number
+                mask = int.from_bytes(awaited[offset : offset + size], "little")
                 owners = partition.owners
                 if partition.awaited or partition.part < Part.TAKER:
                     # Either the partition's owners have changed since the shutdown, so it already
@@ -106,8 +106,8 @@ class CatchUp:
                 if mask >> len(owners):
                     partitions.await_all(partition)
                 else:
-                    left = [each for place, each in enumerate(owners) if mask >> place & 1]
-                    partitions.await_members(partition, tuple(left))
+                    remaining = [owner for offset, owner in enumerate(owners) if mask >> offset & 1]
+                    partitions.await_members(partition, tuple(remaining))
             partitions.keep_complete()
         else:
             self.await_all()
@@ -119,24 +119,24 @@ class CatchUp:
         for partition in self._core.partitions.held():
             self._core.partitions.await_all(partition)
 
-    def forget_marks(self) -> None:
+    def clear_complete_flags(self) -> None:
         """Clear all complete flags, because this store may lack records that it once held."""
         self._core.partitions.forget_complete(self._core.partitions.held())
         self.await_all()
 
-    def forget(self, number: int) -> None:
+    def clear_complete_flag(self, number: int) -> None:
         """Clear the complete flag of a partition whose stale replica has been set aside."""
         self._core.partitions.forget_complete([self._core.partitions.get(number)])
-        self.miss(number)
+        self.on_record_lost(number)
 
-    def miss(self, number: int) -> None:
+    def on_record_lost(self, number: int) -> None:
         """Make a partition catch up, because it has lost a record."""
         self.losses += 1
         partition = self._core.partitions.get(number)
         partition.lost_at = self.losses
         self._core.partitions.await_all(partition)
 
-    def meet(self, number: int, members: tuple[int, ...]) -> None:
+    def require_sync_with(self, number: int, members: tuple[int, ...]) -> None:
         """Require an anti-entropy run with each of these members that starts after this call."""
         self.losses += 1
         partition = self._core.partitions.get(number)
@@ -152,9 +152,9 @@ class CatchUp:
         """Return whether any partition still needs an anti-entropy run with this member."""
         partitions = self._core.partitions
         return any(
-            each.awaits(member)
-            for some in (partitions.awaiting, partitions.unmet)
-            for each in some.values()
+            partition.awaits(member)
+            for partitions_by_number in (partitions.awaiting, partitions.unmet)
+            for partition in partitions_by_number.values()
         )
 
     @property
@@ -162,12 +162,12 @@ class CatchUp:
         """Whether any partition still needs an anti-entropy run."""
         return bool(self.count or self._core.partitions.unmet)
 
-    def settle(
+    def on_synced(
         self,
         member: int,
         numbers: list[int],
         losses: int = -1,
-        epoch: int = LATEST,
+        epoch: int = LATEST_EPOCH,
         whole: Collection[int] = (),
     ) -> int:
         """Record that partitions were synced with ``member``, and return how many have caught up.
@@ -214,9 +214,11 @@ class CatchUp:
         masks = bytearray(size * self._core.partitions.ring.partitions)
         for partition in self._core.partitions.held():
             owners = partition.owners
-            mask = sum(1 << place for place, each in enumerate(owners) if each in partition.awaited)
+            mask = sum(
+                1 << position for position, owner in enumerate(owners) if owner in partition.awaited
+            )
             if mask.bit_count() < len(partition.awaited):
                 mask = 1 << len(owners)
-            place = size * partition.number
-            masks[place : place + size] = mask.to_bytes(size, "little")
+            position = size * partition.number
+            masks[position : position + size] = mask.to_bytes(size, "little")
         return bytes(masks)

@@ -21,9 +21,9 @@ class Merger:
         self._buffer = core.store.buffer
         self._records = core.records
         self._generations = core.generations
-        self._minter = core.minter
+        self._minter = core.version_writer
 
-    def keep(self, key: bytes, copy: bytes) -> bool:
+    def merge_received(self, key: bytes, copy: bytes) -> bool:
         """Merge a received record into the local one. Returns False if that cannot be read now."""
         held = self._records.get(key)
         if held is not None and not held and self._buffer.away:
@@ -66,8 +66,8 @@ class Merger:
                 self._records.write(key, held, merged)
             return
         if supersedes_at(copy, offset, held, offset):
-            kept = copy if own == NO_OWN else with_own(copy, own)
-            self._records.write(key, held, kept)
+            stored = copy if own == NO_OWN else with_own(copy, own)
+            self._records.write(key, held, stored)
             return
         if supersedes_at(held, offset, copy, offset):
             if copy[offset + 1] & LWW:

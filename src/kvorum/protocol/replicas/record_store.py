@@ -99,7 +99,7 @@ class Records:
             self._buffer.put(key, copy)
         if held is not None and len(held) == 0:
             # This copy has lost something, and does not count for reads until it has caught up.
-            self._core.catch_up.miss(self._core.ring.partition_of_engine_key(key))
+            self._core.catch_up.on_record_lost(self._core.ring.partition_of_engine_key(key))
             kind = self._core.kind_of(key)
             if kind is not None:
                 kind.repair(key)

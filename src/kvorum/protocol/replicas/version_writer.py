@@ -591,7 +591,7 @@ class Minter:
         self.confirmed = False
         self._overdue = reason
         if lost:
-            self._core.catch_up.forget_marks()
+            self._core.catch_up.clear_complete_flags()
         self._store.renew(reason)
         self._overdue = ""
         self.confirmed = True  # A new id is unique.

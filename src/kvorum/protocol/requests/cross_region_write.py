@@ -45,7 +45,7 @@ class Crossing(Delivery):
         self._retries = 0
         self._was_sent = False
         self._began_at = core.env.now
-        self._stream = core.exchange.lag.stream_to(owners[0].member)
+        self._stream = core.anti_entropy.lag.stream_to(owners[0].member)
         self._stream.begin(self._began_at)
 
     def begin(self, copy: bytes, generation: int) -> None:
@@ -74,7 +74,7 @@ class Crossing(Delivery):
         link = links.get(self.peer)
         if link is None:
             return False  # The owner has left the cluster.
-        self.wants_disk = not self._core.abilities.volatile.get(self.peer, False)
+        self.wants_disk = not self._core.peer_features.volatile.get(self.peer, False)
         entry = pack_put(self.key, copy, self._epoch, generation, OP_CROSSING)
         if not link.put_entry(entry, self):
             return False

@@ -159,7 +159,7 @@ class Replica(Answers):
             return OK
         if self._generations.reaped_lately or self._holds_any(rows[0][0], rows[-1][0]):
             for key, copy in rows:
-                if not self._merger.keep(key, copy):
+                if not self._merger.merge_received(key, copy):
                     self._refusal = self._buffer.away
                     return self._refuse(key, generation, epoch)
         else:
@@ -238,7 +238,7 @@ class Replica(Answers):
         if self._refusal:
             self.payload = self._refusal.encode()
             return UNWRITABLE
-        take = self._core.entries.get(OP_LOG)
+        take = self._core.batch_handlers.get(OP_LOG)
         if take is None:
             return MALFORMED
         status, self.payload = take(partition, epoch, body)
@@ -307,7 +307,7 @@ class Replica(Answers):
             and not self._buffer.refusal
             and key[17:25] not in self._dropped
         ):
-            self._merger.keep(key, copy)
+            self._merger.merge_received(key, copy)
 
     def _cannot_read(self) -> bool:
         """Return whether a record that looks damaged may be whole, as the engine is away."""

@@ -115,7 +115,7 @@ class Limits:
 
     def counts(self, question: Any) -> bool:
         """Return whether limits hold for a question as for a get or put."""
-        asked = self._core.questions.get(type(question))
+        asked = self._core.request_handlers.get(type(question))
         return asked is not None and asked.is_counted
 
     def close(self, gate: Gate) -> None:

@@ -58,7 +58,7 @@ class Counting:
         self._copies = {}
         self._asked = core.env.now
         question = TablesUpdate(0, [], counts=True)
-        near = [each for each in core.others if not core.ring.is_far(each)]
+        near = [each for each in core.peer_ids if not core.ring.is_far(each)]
         self._awaited = {each: None for each in near if core.env.send(each, question)}
         inventory = core.records.inventory
         self._is_rough = inventory.is_rough

@@ -33,7 +33,7 @@ from kvorum.model.tables import (
 from kvorum.model.users import Register, UserRegistry, register_problem
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.feature import UNSERVED, Unserved
+from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
 from kvorum.protocol.replicas.scanner import Walk
 from kvorum.protocol.tables.drop_cleanup import Dropped
 from kvorum.protocol.tables.record_counts import Counting
@@ -166,7 +166,7 @@ class Tables:
     def next_version(self, held: TableSettings | Register | None) -> tuple[int, int]:
         """Return a version for what this node changes, above that of what is there."""
         core = self._core
-        clock = core.minter.plain_clock.tick(core.env.wall)
+        clock = core.version_writer.plain_clock.tick(core.env.wall)
         return max(clock, held.version[0] + 1 if held is not None else 0), core.me
 
     def _merge(self, settings: TableSettings) -> bool:
@@ -181,7 +181,7 @@ class Tables:
         if not self._merge(settings):
             return False
         self._core.store.put(SPACE_TABLES + settings.id, _encode(settings))
-        self._core.rumours.enqueue(settings.id, settings)
+        self._core.broadcasts.enqueue(settings.id, settings)
         self._core.lease.renew()
         self.dropped.wake()
         return True
@@ -226,7 +226,7 @@ class Tables:
                 assert held is not None
                 name = f"{register.user}\0{register.tables}".encode()
                 core.store.put(SPACE_USERS + name, _encode(held))
-                core.rumours.enqueue(name, held)
+                core.broadcasts.enqueue(name, held)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
         """Take a member's confirmation.
@@ -364,10 +364,10 @@ class Tables:
 
         A member that does not would treat the table's values as plain ones.
         """
-        if isinstance(self._core.kinds.get(resolution), Unserved):
-            return UNSERVED
+        if isinstance(self._core.kinds.get(resolution), UnsupportedKind):
+            return UNSUPPORTED_KIND
         for member in self._core.ring.topology.members:
-            known = self._core.abilities.resolutions_of(member.id)
+            known = self._core.peer_features.resolutions_of(member.id)
             if member.id != self._core.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
                 kind = resolution.name.lower()
                 why = (
@@ -538,7 +538,7 @@ class Tables:
         core = self._core
         self._number += 1
         update = TablesUpdate(self._number, tables, list(users))
-        change = _Change(client, update, answer, dict.fromkeys(core.others))
+        change = _Change(client, update, answer, dict.fromkeys(core.peer_ids))
         for member in change.waiting:
             core.env.send(member, update)
         self._changes[self._number] = change
@@ -562,7 +562,7 @@ class Tables:
 
     def _is_in_reach(self, member: int) -> bool:
         core = self._core
-        if member in core.env.on_call:
+        if member in core.env.on_demand:
             return member not in core.members.gone
         link = core.env.links.get(member)
         return link is not None and link.connected  # Else it has left the cluster meanwhile.

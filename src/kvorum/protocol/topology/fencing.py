@@ -75,7 +75,7 @@ class Standing:
             return
         self._halt(by)
         core.env.report("stands_still", reason=self.reason)
-        core.part_company()
+        core.disconnect_all()
 
     def _halt(self, by: Topology) -> None:
         self.by = by

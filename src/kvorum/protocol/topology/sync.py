@@ -74,7 +74,7 @@ class Following:
 
     def topology_since(self, epoch: int, member: int) -> TopologyTold | TopologyChanged:
         """Return a message that brings a member from the topology of an epoch to the newest one."""
-        formats = (self.newest.format, self._core.abilities.formats.get(member, 0))
+        formats = (self.newest.format, self._core.peer_features.formats.get(member, 0))
         if epoch not in self._members or min(formats) < TOPOLOGY_FORMAT:
             return TopologyTold(encode_topology(self.newest))
         change = self._changes.get(epoch)
@@ -108,12 +108,12 @@ class Following:
     def _pass_on(self) -> None:
         """Tell some neighbours of what is new, in a cluster where nobody tells all members."""
         env, epochs, newest = self._core.env, self.epochs, self.newest.epoch
-        if not env.on_call or not self.is_new:
+        if not env.on_demand or not self.is_new:
             return
         behind = [
             each
             for each in env.links
-            if each not in env.on_call and epochs.get(each, newest) < newest
+            if each not in env.on_demand and epochs.get(each, newest) < newest
         ]
         for member in self._random.sample(behind, min(PASSED_ON, len(behind))):
             env.send(member, self.topology_since(epochs[member], member))
@@ -126,15 +126,15 @@ class Following:
         if topology.removals != newest.removals:
             core = self._core
             if is_given_up(topology, newest, core.me):
-                core.standing.begin(topology)
+                core.fencing.begin(topology)
                 return
             if not is_active(topology, core.me):
                 if all(member.id != core.me for member in newest.members):
                     # Voters that would hear of its farewell may stand still.
                     core.env.leave("it has left the cluster")
                 return  # Or it was lost alone, and hears that as it always did.
-            if core.standing.by is not None:
-                core.standing.end()
+            if core.fencing.by is not None:
+                core.fencing.end()
             self._members.clear()  # A change says nothing of the regions that were given up before.
         self._members[self.newest.epoch] = self.newest.members
         if len(self._members) > CHANGES_SINCE:
@@ -150,7 +150,7 @@ class Following:
         if not is_newer(topology, self.newest):
             return  # Another proposer has finished the same ballot, and tells it.
         self._take(topology)
-        on_call = self._core.env.on_call
+        on_call = self._core.env.on_demand
         for member in members:
             if member not in on_call:
                 self._core.env.send(member, self.topology_since(before, member))

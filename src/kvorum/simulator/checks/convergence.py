@@ -74,7 +74,7 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
             found.append(f"{machine.name} has counted the records of its tables wrongly")
     if process.env.counters.leaves_mended:
         found.append(f"{machine.name} had leaves that were wrong, and did not know it")
-    for session in node.exchange.sessions.values():
+    for session in node.anti_entropy.sessions.values():
         if session.equal_since < 0:
             other = world.ring.member(session.member)
             name = "a former member" if other is None else other.name

@@ -58,7 +58,7 @@ class LagChecker:
     def _lags(self) -> Iterator[tuple["Process", str, str, int | None]]:
         """Yield each reported lag, with its reporter, source region and target region."""
         for process in self._world.running:
-            ring, lag = process.node.ring, process.node.exchange.lag
+            ring, lag = process.node.ring, process.node.anti_entropy.lag
             if ring.epoch != self._world.ring.epoch:
                 continue  # It may mean an earlier region of the same name.
             for other in ring.topology.regions:

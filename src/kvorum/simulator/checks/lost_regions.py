@@ -118,7 +118,7 @@ class GivenUp:
         return any(region in removals for region in self._world.ring.topology.regions)
 
     def _wrong(self, process: "Process") -> str:
-        stands_still = process.node.standing.by is not None
+        stands_still = process.node.fencing.by is not None
         if self._goes_on(process):
             return "stands still, though its region goes on by itself" if stands_still else ""
         return "" if stands_still else "serves clients, though others go on without its region"

@@ -167,7 +167,7 @@ def recover(world: "World") -> None:
         each
         for each in voters
         if each.process is not None
-        and each.process.node.part(Moves).decree.disk == disks[each.member]
+        and each.process.node.feature(Moves).decree.disk == disks[each.member]
     ]
     if not topology.voters or 2 * len(able) > len(topology.voters):
         return

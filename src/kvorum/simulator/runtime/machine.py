@@ -13,7 +13,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG
-from kvorum.protocol.replicas.catch_up import note_first_store
+from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
@@ -186,7 +186,7 @@ class Machine:
             return
         topology = newest_topology(store, self.topology)
         if self.founding:
-            note_first_store(store, Ring(topology))
+            mark_first_store(store, Ring(topology))
             self.founding = False
         if all(each.id != self.member for each in topology.members):
             self.tell("does not start: it has left the cluster")

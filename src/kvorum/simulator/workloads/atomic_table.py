@@ -301,7 +301,7 @@ class Atomic:
         return [
             each.machine.name
             for each in self._world.running
-            if each.node.part(AtomicTables).requests.in_flight
+            if each.node.feature(AtomicTables).requests.in_flight
         ]
 
     @property

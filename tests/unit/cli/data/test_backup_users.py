@@ -29,7 +29,9 @@ def new_cluster(monkeypatch):
                 node = cluster._machine(name).process.node
                 accounts = Accounts(node.tables, secret, b"")
                 for kind in (UserList, UserChange):
-                    node.questions[kind] = node.questions[kind]._replace(take=accounts.on_question)
+                    node.request_handlers[kind] = node.request_handlers[kind]._replace(
+                        take=accounts.on_question
+                    )
             yield cluster
 
     return start

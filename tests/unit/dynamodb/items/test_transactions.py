@@ -118,7 +118,7 @@ def test_a_repeated_token_is_known_in_any_form_of_its_contents(
     node = DynamoNode()
     create(node.boto3())
     if older is not None:  # The cluster has a node of an older version, which is asked, too.
-        node.one.node.abilities.any_row[node.one.node.me] = False
+        node.one.node.peer_features.any_first_index[node.one.node.me] = False
     sets = {"tags": {"SS": ["b", "a"]}, "sizes": {"NS": ["10", "9.0"]}}
     more = sets | {"m": {"M": {"x": {"N": "1"}, "a": {"S": ""}}}}
     items = [change(0, -30), {"Put": {"TableName": "bank", "Item": account(9) | more}}]

@@ -84,7 +84,7 @@ def test_a_copy_that_is_good_for_nothing_is_not_backed_up() -> None:
     one = OneNode(count=5)
     foreign = next(number for number in PARTITIONS if 1 not in one.ring.owners(number))
     owned = [number for number in PARTITIONS if 1 in one.ring.owners(number)]
-    one.node.catch_up.miss(owned[0])
+    one.node.catch_up.on_record_lost(owned[0])
     one.node.records.trees.mark_stale(owned[1] << one.ring.shift)
     told = hashes_of(one, [-1, *PARTITIONS, 8])
     assert told.partitions == [owned[0], *owned[2:]]

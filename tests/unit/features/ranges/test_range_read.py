@@ -270,7 +270,7 @@ def test_a_page_ends_early_when_owners_fall_silent() -> None:
     cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
     refused = one.client.message(ControlRefused)
     assert refused.code == QUORUM_NOT_MET
-    assert one.client.in_flight == one.node.part(Ranges).open == 0
+    assert one.client.in_flight == one.node.feature(Ranges).open == 0
 
 
 # What peers answer, played by the test.

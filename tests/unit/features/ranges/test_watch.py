@@ -43,7 +43,7 @@ def test_a_wait_ends_in_time_though_nothing_changes() -> None:
         assert not one.client.payloads
         one.advance(watch.LOOK_INTERVAL)
         assert mark_of(one) == mark
-    assert not one.node.part(Waits)._open, "nobody is looked after"
+    assert not one.node.feature(Waits)._open, "nobody is looked after"
 
 
 def test_a_node_without_the_key_answers_after_a_second() -> None:

@@ -89,7 +89,7 @@ def test_removed_member_stops_and_keeps_its_data_when_most_voters_reject_it(
     for refusing in (1, 2):
         assert not gone.env.stopped
         gone.node.on_reject(refusing, Reject("left", "you have left"))
-        gone.node.part(Moves).planning.wake()
+        gone.node.feature(Moves).planning.wake()
         gone.advance(SECOND)
     assert gone.env.stopped
     assert gone.store.get(gone.key()) == record
@@ -263,7 +263,7 @@ def test_what_a_client_asks_for_in_vain_is_refused_at_once() -> None:
     older = JoinQuery(1, "z", "127.0.0.1", 7500)
     assert "z runs an older kvorum, without the resolution map of 'carts'" in refusal_of(one, older)
     assert "no member 'z'" in refusal_of(one, MemberChange(1, "z", "stay"))
-    one.node.abilities.formats[2] = 1
+    one.node.peer_features.formats[2] = 1
     assert "b runs an older version" in refusal_of(one, MemberChange(1, "d", "leave"))
 
 
@@ -271,13 +271,13 @@ def test_while_a_member_runs_an_older_version_nothing_is_planned() -> None:
     cluster = Cluster(count=4)
     decide(cluster)
     for one in cluster.nodes.values():
-        one.node.abilities.formats[1] = 1
+        one.node.peer_features.formats[1] = 1
     before = topology_at(cluster).epoch
-    cluster[1].node.abilities.formats[2] = 1
-    assert not cluster[1].node.part(Moves).planning.may_plan()
-    cluster[1].node.part(Moves).planning._planner.on_timer()
+    cluster[1].node.peer_features.formats[2] = 1
+    assert not cluster[1].node.feature(Moves).planning.may_plan()
+    cluster[1].node.feature(Moves).planning._planner.on_timer()
     cluster[2].env.sent.clear()
-    cluster[2].node.part(Moves).planning.tell(1, Word(before))
+    cluster[2].node.feature(Moves).planning.tell(1, Word(before))
     assert cluster[2].env.sent == [], "it would not understand"
     cluster.settle()
     assert topology_at(cluster).epoch == before
@@ -290,7 +290,7 @@ def test_a_plan_that_its_judge_convicts_is_not_carried_out(monkeypatch: pytest.M
     targets = next_topology.Targets(present, ())
     assert [each.owners for each in targets.placed] == [each.owners for each in present.partitions]
     assert targets.open == []
-    one.node.part(Moves).planning._planner.plan()
+    one.node.feature(Moves).planning._planner.plan()
     assert ("plan_refused", {"reason": "it moves too much"}) in one.env.reported
 
 

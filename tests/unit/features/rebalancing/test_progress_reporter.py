@@ -28,11 +28,11 @@ class Keeping:
             cluster.sync()
         moved = with_entry(topology, self.number, owners=(1, 4, 5), fallbacks=(), keepers=(2, 3))
         self.follow(encode_topology(moved))
-        self.reporter = Reporter(cluster[2].node, cluster[2].node.part(Moves).planning)
+        self.reporter = Reporter(cluster[2].node, cluster[2].node.feature(Moves).planning)
 
     def follow(self, document: bytes) -> None:
         for one in self.cluster.nodes.values():
-            one.node.following.learn_topology(document)
+            one.node.topology_sync.learn_topology(document)
             one.node.reconfiguration.apply_newest()
         self.cluster.settle()
 

@@ -67,7 +67,7 @@ def crowded(cluster: Cluster, one: OneNode) -> bytes:
     for _ in range(5):
         one.put(value=b"book", context=context(one) if one.store.get(one.key()) else b"", w=2)
         cluster.settle()
-        one.node.minter.renew_store_id("for the test")
+        one.node.version_writer.renew_store_id("for the test")
     one.put(value=b"last", context=context(one), w=2)
     cluster.settle()
     cluster.sync()
@@ -81,8 +81,8 @@ def test_a_round_that_dies_before_it_drops_leaves_the_next_one_its_keys() -> Non
     one = cluster[1]
     crowded(cluster, one)
     partition = one.partition_of()
-    one.node.part(Deletes).reaping._begin(partition)
-    while one.node.part(Deletes).reaping._rounds[partition].phase != COMMITTING:
+    one.node.feature(Deletes).reaping._begin(partition)
+    while one.node.feature(Deletes).reaping._rounds[partition].phase != COMMITTING:
         cluster.sync()
         cluster.settle()
     one.node.on_control(2, GenerationStates([]))  # It has connected anew.
@@ -185,7 +185,7 @@ def test_a_tombstone_that_is_damaged_here_is_no_matter_for_a_round() -> None:
     one.advance(20 * SECOND)
     assert one.env.counters.reap_rounds == 0
     assert one.node.records.noted == 0
-    one.node.merger.keep(one.key(), tombstone)
+    one.node.merger.merge_received(one.key(), tombstone)
     assert one.node.records.noted == 1
 
 
@@ -198,10 +198,10 @@ def test_a_delete_stays_noted_while_the_engine_is_away(monkeypatch: pytest.Monke
 
     with monkeypatch.context() as away:
         away.setattr(one.store.buffer, "_engine_get", fail)
-        one.node.part(Deletes).reaping._begin(partition)
+        one.node.feature(Deletes).reaping._begin(partition)
     assert one.node.records.unreaped == {partition: {one.key(): None}}
     assert one.env.counters.reap_rounds == 0
-    one.node.part(Deletes).reaping._begin(partition)
+    one.node.feature(Deletes).reaping._begin(partition)
     assert one.env.counters.reap_rounds == 1
 
 
@@ -232,7 +232,7 @@ def test_no_more_is_read_for_one_round_than_one_step_may_take() -> None:
         one.put(name, w=1, durability=0, value=bytes(BYTES_MAX // 2))
         one.put(name, w=1, durability=0, flags=TOMBSTONE, value=b"")
     assert one.node.records.noted == 5
-    assert one.node.part(Deletes).reaping._begin(partition) == 2
+    assert one.node.feature(Deletes).reaping._begin(partition) == 2
     assert one.node.records.noted == 3
 
 
@@ -258,14 +258,14 @@ def test_a_drop_touches_nothing_of_another_partition_and_nothing_that_is_not_hel
 @pytest.mark.parametrize("refuses", [False, True])
 def test_a_holder_that_takes_no_part_ends_the_round_and_is_named(refuses: bool) -> None:
     one, partition = with_a_delete()
-    one.node.part(Deletes).reaping._begin(partition)
+    one.node.feature(Deletes).reaping._begin(partition)
     one.node.on_control(2, GenerationState(partition, 0, 0))
     if refuses:
         one.node.on_control(3, GenerationState(partition, 0, 0, adopted=False))
     else:
         one.advance(ROUND_PATIENCE + 2 * SECOND)
     assert one.env.counters.reap_rounds_void == 1
-    assert one.node.part(Deletes).reaping.blockers == {3: 1}
+    assert one.node.feature(Deletes).reaping.blockers == {3: 1}
 
 
 def test_a_retired_actor_of_an_earlier_store_id_is_continued_no_more() -> None:

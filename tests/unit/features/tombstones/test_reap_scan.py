@@ -137,7 +137,7 @@ def walking() -> tuple[OneNode, int]:
     for key in list(noted)[: ROOM_MIN + 1]:
         del noted[key]
     one.advance(5 * SECOND)
-    assert list(one.node.part(Deletes).scan.walks) == [partition]
+    assert list(one.node.feature(Deletes).scan.walks) == [partition]
     assert one.node.records.room(partition) < ROOM_MIN
     return one, partition
 
@@ -149,9 +149,9 @@ def make_room(one: OneNode, partition: int) -> None:
 
 def test_a_walk_goes_on_where_it_stood() -> None:
     one, partition = walking()
-    at = one.node.part(Deletes).scan.walks[partition].at
+    at = one.node.feature(Deletes).scan.walks[partition].at
     make_room(one, partition)
-    assert one.node.part(Deletes).scan.walks[partition].at > at
+    assert one.node.feature(Deletes).scan.walks[partition].at > at
 
 
 def broken(*_: object) -> list[tuple[bytes, bytes]]:
@@ -174,7 +174,7 @@ def test_a_walk_that_meets_trouble_is_begun_anew_later(
     scan, owned = one.store.scan, one.node.partitions.owned[partition]
     trouble(one, partition)
     make_room(one, partition)
-    assert one.node.part(Deletes).scan.walks == {}
+    assert one.node.feature(Deletes).scan.walks == {}
     assert one.node.records.due == {partition: NOW}
     one.store.scan = scan
     one.node.partitions.owned[partition] = owned

@@ -45,7 +45,7 @@ class Story:
 
     @property
     def exchange(self) -> Exchange:
-        return self.one.node.exchange
+        return self.one.node.anti_entropy
 
     def ask(self, *questions: Exchanging, member: int = 2) -> None:
         for question in questions:

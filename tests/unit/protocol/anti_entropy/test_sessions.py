@@ -6,7 +6,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.merkle import leaf_of, spans_of
 from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, KEYS_MAX, packed
 from kvorum.protocol.anti_entropy.sessions import SOON, STEP_PATIENCE, Session
-from kvorum.protocol.background_scheduler import RECORD_TAKEN, RUN_TAKEN
+from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
     BlocksAnswer,
@@ -42,11 +42,11 @@ class Story:
 
     @property
     def session(self) -> Session:
-        return self.one.node.exchange.sessions[2]
+        return self.one.node.anti_entropy.sessions[2]
 
     @property
     def open_descents(self) -> int:
-        sessions = self.one.node.exchange.sessions.values()
+        sessions = self.one.node.anti_entropy.sessions.values()
         return sum(session.descent is not None for session in sessions)
 
     @property
@@ -216,9 +216,9 @@ def test_a_peer_that_cannot_be_asked_is_tried_less_and_less_often() -> None:
 @pytest.mark.parametrize(
     ("fills", "sent", "units"),
     [
-        (True, 50, 50 * RUN_TAKEN), (False, 50, 50 * RECORD_TAKEN),
+        (True, 50, 50 * RUN_RECEIVED), (False, 50, 50 * RECORD_RECEIVED),
         (True, -(1 << 60), 0), (False, -(1 << 60), 0),
-        (False, 1 << 60, 2 * KEYS_MAX * RECORD_TAKEN),
+        (False, 1 << 60, 2 * KEYS_MAX * RECORD_RECEIVED),
     ],
     ids=["in runs", "one by one", "less than none", "none of an older peer", "too many"],
 )  # fmt: skip

@@ -68,7 +68,7 @@ class Pair:
 
     @property
     def sessions(self) -> list[Session]:
-        return [self.cluster[member].node.exchange.sessions[3 - member] for member in (1, 2)]
+        return [self.cluster[member].node.anti_entropy.sessions[3 - member] for member in (1, 2)]
 
 
 def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:

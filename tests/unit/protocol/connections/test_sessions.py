@@ -202,7 +202,7 @@ def test_nobody_waits_for_an_answer_that_had_no_connection_to_come_on(
     there = Accepting()
     there.one.connect(1).node.on_control(1, ExchangeDigest(TOPOLOGY.epoch, 7))
     there.one.advance(20_000)
-    session = there.one.node.exchange.sessions[1]
+    session = there.one.node.anti_entropy.sessions[1]
     assert session.descent is not None
     there.line(OneNode(1, topology=TOPOLOGY).node.handshakes.hello(2, role))
     assert (session.descent is not None) is waits
@@ -222,7 +222,7 @@ class Forwarding:
             self.get()
         self.old = self.greet()
         first, *self.owed = self.old.take()
-        self.one.node.look_after_requests()
+        self.one.node.schedule_sweep()
         self.one.advance(300_000)
         self.answer(first)
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
-from kvorum.protocol.background_scheduler import RECORD_TAKEN
+from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
 from kvorum.wire.batch_client import NOT_TAKEN, OK, UNRESPONSIVE_AFTER, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
@@ -145,7 +145,7 @@ def test_what_comes_after_a_delivery_changes_nothing(
     """An owner without a disk has it when it says so; its mark, or its end, is no news."""
     monkeypatch.setattr(handoff, "AHEAD_ENTRIES", 1)
     story = Story(hints=2)
-    story.node.abilities.volatile[2] = True
+    story.node.peer_features.volatile[2] = True
     story.back(entries=1)
     story.accepts(2)
     assert story.hints.count == 1
@@ -191,15 +191,15 @@ def test_what_was_taken_since_the_last_offer_counts_as_background_work_of_the_ta
     assert charged(one) == 0, "nothing has come yet"
     one.advance(1_000_000)
     one.node.on_control(2, HandoffOffer(300, 1_000))
-    assert charged(one) == 700 * RECORD_TAKEN
+    assert charged(one) == 700 * RECORD_RECEIVED
     one.advance(1_000_000)
     one.node.on_control(2, HandoffOffer(310, 1_000))  # There are more hints than before.
-    assert charged(one) == 700 * RECORD_TAKEN
+    assert charged(one) == 700 * RECORD_RECEIVED
     one.advance(1_000_000)
     one.node.on_control(2, HandoffOffer(0, 0))
-    assert charged(one) == 1_010 * RECORD_TAKEN
+    assert charged(one) == 1_010 * RECORD_RECEIVED
     one.node.on_control(2, HandoffOffer(5, 1_000))
-    assert charged(one) == 1_010 * RECORD_TAKEN, "what it says now is another story"
+    assert charged(one) == 1_010 * RECORD_RECEIVED, "what it says now is another story"
 
 
 @pytest.mark.parametrize("offerers", [(2,), (2, 3, 4, 5)])

@@ -26,6 +26,6 @@ def test_whether_and_why_no_write_is_taken_come_from_one_look(
 
 def test_members_of_another_region_that_are_on_call_need_no_link() -> None:
     one = OneNode(topology=some_topology(4, 2, regions=("eu", "us")))
-    one.env.on_call = {4: None}
+    one.env.on_demand = {4: None}
     del one.env.links[4], one.env.large_links[4]
     assert [each.name for each in one.node.status(1).regions] == ["us"]

@@ -153,7 +153,7 @@ def test_whoever_is_dead_is_probed_beside_the_rounds_and_not_by_them() -> None:
 
 def test_a_node_of_a_large_cluster_probes_its_neighbours_alone() -> None:
     one = OneMember(members=30)
-    one.env.on_call = dict.fromkeys(range(6, 31))
+    one.env.on_demand = dict.fromkeys(range(6, 31))
     one.detector.on_topology()
     one.detector.probe_soon(17)
     probed = []
@@ -167,7 +167,7 @@ def test_a_node_of_a_large_cluster_probes_its_neighbours_alone() -> None:
 def test_a_member_that_has_left_its_cluster_probes_nobody() -> None:
     one = OneMember(members=30)
     one.next_probe()
-    one.env.on_call = dict.fromkeys(range(2, 31))
+    one.env.on_demand = dict.fromkeys(range(2, 31))
     one.detector.on_topology()
     one.advance(5 * SECOND)
     assert one.env.counters.probes == 1
@@ -177,7 +177,7 @@ def test_who_is_no_neighbour_any_more_is_not_brought_forward() -> None:
     """When a region leaves, its nodes lose connections and all neighbours at the same time."""
     one = OneMember(members=30)
     one.detector.probe_soon(17)
-    one.env.on_call = dict.fromkeys(range(2, 31))
+    one.env.on_demand = dict.fromkeys(range(2, 31))
     one.detector.on_topology()
     one.advance(5 * SECOND)
     assert one.env.counters.probes == 0

@@ -55,7 +55,7 @@ def test_a_newer_topology_is_kept_passed_on_and_reported() -> None:
     newer = msgspec.structs.replace(one.topology, epoch=one.topology.epoch + 1)
     one.learn(newer)
     assert "topology_learned" in one.env.events
-    assert one.node.following.newest == newer
+    assert one.node.topology_sync.newest == newer
     assert one.ring.epoch == one.topology.epoch, "this node goes on as it was started"
 
 
@@ -65,5 +65,5 @@ def test_a_topology_that_is_older_foreign_or_none_is_not_taken() -> None:
     foreign = msgspec.structs.replace(one.topology, epoch=9, cluster_id=b"another!")
     for document in (same, encode_topology(foreign), b"nonsense"):
         one.node.on_control(2, TopologyTold(document))
-    assert one.node.following.newest == one.topology
+    assert one.node.topology_sync.newest == one.topology
     assert one.env.events == ["topology_refused"]

@@ -9,7 +9,7 @@ from kvorum.protocol.replicas.catch_up import (
     Checkpoint,
     decode_checkpoint,
     encode_checkpoint,
-    note_first_store,
+    mark_first_store,
 )
 from kvorum.protocol.replicas.partition_state import Partitions
 from tests.support.fakes.recording import OneNode
@@ -52,11 +52,11 @@ class Story:
 def test_a_partition_has_caught_up_when_it_was_exchanged_with_each_of_the_other_owners() -> None:
     story = Story()
     before = story.one.env.counters.caught_up
-    assert story.catch_up.settle(2, [0, 1]) == 0
+    assert story.catch_up.on_synced(2, [0, 1]) == 0
     assert story.behind == ALL, "member 3 may hold the only copy that had reached a disk"
-    assert story.catch_up.settle(3, [1, 2]) == 1
+    assert story.catch_up.on_synced(3, [1, 2]) == 1
     assert story.behind == [0, 2, 3, 4, 5, 6, 7]
-    assert story.catch_up.settle(3, [0]) == story.catch_up.settle(2, [2]) == 1
+    assert story.catch_up.on_synced(3, [0]) == story.catch_up.on_synced(2, [2]) == 1
     assert story.behind == [3, 4, 5, 6, 7]
     assert story.catch_up.count == 5
     assert story.one.env.counters.caught_up - before == 3
@@ -77,7 +77,7 @@ def test_what_is_owed_to_more_than_sixteen_owners_is_kept_as_well() -> None:
     partition = story.mine[0]
     last = story.ring.owners(partition)[-1]
     for member in everybody - {last}:
-        story.catch_up.settle(member, ALL)
+        story.catch_up.on_synced(member, ALL)
     story.begin(story.catch_up.encoded())
     assert [m for m in story.one.others if story.catch_up.waits_for(m)] == [last]
 
@@ -86,7 +86,7 @@ def test_the_first_store_of_a_founder_owes_nothing_and_is_complete() -> None:
     story = Story()
     story.one.store.delete(KEY_COMPLETE)
     assert story.one.store.start_count == 1
-    note_first_store(story.one.store, story.ring)
+    mark_first_store(story.one.store, story.ring)
     story.begin(decode_checkpoint(story.one.store.checkpoint).awaited)
     assert story.behind == []
     assert story.one.store.get(KEY_COMPLETE) == b"\xff"
@@ -127,9 +127,9 @@ def test_whoever_has_met_all_owners_notes_that_it_is_complete() -> None:
     story.one.store.delete(KEY_COMPLETE)
     story.begin()
     assert story.complete == 0
-    story.catch_up.settle(2, ALL)
+    story.catch_up.on_synced(2, ALL)
     assert story.one.store.get(KEY_COMPLETE) is None
-    story.catch_up.settle(3, [0, 2])
+    story.catch_up.on_synced(3, [0, 2])
     assert story.one.store.get(KEY_COMPLETE) == b"\x05"
     assert story.complete == 2
     story.begin()
@@ -139,7 +139,7 @@ def test_whoever_has_met_all_owners_notes_that_it_is_complete() -> None:
 def test_a_disk_that_has_lost_something_has_no_mark_any_more() -> None:
     story = Story()
     assert story.complete == PARTITIONS
-    story.catch_up.forget_marks()
+    story.catch_up.clear_complete_flags()
     assert story.complete == 0
     assert story.behind == ALL
     story.begin()
@@ -156,7 +156,7 @@ def test_whoever_waits_for_members_that_own_nothing_waits_for_all_after_a_clean_
     former = next(each for each in story.one.others if each not in partition.owners)
     for each in story.mine:
         for owner in story.one.others:
-            story.catch_up.settle(owner, [each])
+            story.catch_up.on_synced(owner, [each])
     story.partitions.await_members(partition, (former,))
     again = story.begin(story.catch_up.encoded())
     assert story.behind == [partition.number]

@@ -33,7 +33,7 @@ def data_of(one: OneNode, key: bytes) -> list[bytes]:
 
 
 def receive(one: OneNode, key: bytes, record: bytes) -> None:
-    assert one.node.merger.keep(key, pack_copy(NO_OWN, b"alice", record))
+    assert one.node.merger.merge_received(key, pack_copy(NO_OWN, b"alice", record))
 
 
 def test_a_map_that_got_another_field_elsewhere_has_all_its_fields() -> None:
@@ -59,7 +59,7 @@ def test_data_that_went_an_hour_after_its_end_does_not_come_back(
     receive(one, key, whole)
     assert data_of(one, key) == [b""]
     other = one.hold(b"bob", whole)
-    assert one.node.merger.keep(other, pack_copy(NO_OWN, b"bob", without_data(whole)))
+    assert one.node.merger.merge_received(other, pack_copy(NO_OWN, b"bob", without_data(whole)))
     assert data_of(one, other) == [b""], "it goes where another owner has dropped it"
 
 

@@ -155,7 +155,7 @@ def test_a_store_that_has_lost_something_counts_for_no_read_until_it_has_caught_
     one = OneNode()
     catch_up = one.node.catch_up
     for member in one.others:
-        catch_up.settle(member, list(range(one.ring.partitions)))
-    one.node.minter.renew_store_id_soon("a replica sent a later write of this store's own")
+        catch_up.on_synced(member, list(range(one.ring.partitions)))
+    one.node.version_writer.renew_store_id_soon("a replica sent a later write of this store's own")
     assert all(one.node.partitions.behind)
     assert not any(each.complete for each in one.node.partitions.held())

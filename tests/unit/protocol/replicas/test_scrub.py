@@ -6,7 +6,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, Trees, leaf_of
 from kvorum.model.records.record import first_record
-from kvorum.protocol.background_scheduler import SLICE
+from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, Scrub
 from kvorum.storage import write_buffer
 from kvorum.storage.engine import EngineFailed
@@ -87,7 +87,7 @@ def test_an_engine_that_fails_is_left_alone_until_the_next_timer(
 ) -> None:
     story = Story(config=NodeConfig(scrub_interval_s=1_024)).killed()
     asked = story.fail_reads(monkeypatch)
-    assert story.scan.work_for(SLICE) == 0
+    assert story.scan.work_for(STEP_UNITS_MAX) == 0
     assert asked
     story.one.advance(SECOND // 2)
     assert len(asked) <= 3, "no busy loop"

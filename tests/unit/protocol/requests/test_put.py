@@ -13,7 +13,7 @@ from kvorum.errors import BAD_REQUEST, TOO_LARGE
 from kvorum.model.records.record import first_record, lww_record
 from kvorum.model.records.stored_record import NO_OWN, own_dot, partition_key_of, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.node import SWEEP_INTERVAL
+from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.storage.flush import sync_now
 from kvorum.wire.batch_client import OK, UNWRITABLE
@@ -129,12 +129,12 @@ def test_a_put_that_found_a_full_queue_is_sent_when_there_is_room() -> None:
     one = OneNode(config=config).connect()
     for number in range(3):
         one.put(key=b"%d" % number, value=LARGE, w=3, durability=NONE)
-    one.advance(SWEEP_INTERVAL)
+    one.advance(SWEEP_INTERVAL_US)
     for member in one.others:
         assert len(one.asked(member, large=True)) == 2
         one.accepts(member, large=True)
     assert len(one.client.outcomes()) == 2
-    one.advance(2 * SWEEP_INTERVAL)
+    one.advance(2 * SWEEP_INTERVAL_US)
     for member in one.others:
         one.accepts(member, large=True)
     assert len(stored(one).acks) == 3

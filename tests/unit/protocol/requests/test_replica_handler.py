@@ -137,11 +137,11 @@ def test_an_owner_that_may_lack_something_says_so_where_it_holds_nothing() -> No
     """Nothing is a lie from an owner that has lost what it held: a get has to ask others."""
     one = OneNode()
     partition = one.ring.partition_of_engine_key(one.key())
-    one.node.catch_up.miss(partition)
+    one.node.catch_up.on_record_lost(partition)
     assert read(one) == NOTHING_BEHIND
     assert (one.node.replica.payload, one.node.replica.generation) == (b"", 0)
     for owner in (2, 3):
-        one.node.catch_up.settle(owner, [partition])
+        one.node.catch_up.on_synced(owner, [partition])
     assert read(one) == OK
 
 
@@ -161,19 +161,19 @@ def test_a_damaged_copy_that_is_written_over_does_not_count_for_reads(way: str) 
     """It may have been the only one of an acknowledged write here: any other owner may have it."""
     one = OneNode()
     for owner in (2, 3):
-        one.node.catch_up.settle(owner, list(range(one.ring.partitions)))
+        one.node.catch_up.on_synced(owner, list(range(one.ring.partitions)))
     given(one, sent(OLD))
     assert read(one) == RECORD
     one.damage(one.key())
     if way == "put":
         one.connect().put(ALICE, durability=0)
     else:
-        one.node.merger.keep(one.key(), sent(NEW))
+        one.node.merger.merge_received(one.key(), sent(NEW))
     partition = one.ring.partition_of_engine_key(one.key())
     assert one.node.partitions.behind[partition]
     assert read(one) == RECORD_BEHIND
     for owner in (2, 3):
-        one.node.catch_up.settle(owner, [partition])
+        one.node.catch_up.on_synced(owner, [partition])
     assert read(one) == RECORD
 
 
@@ -199,13 +199,13 @@ def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
 
     def adopt() -> bool:
         with pytest.raises(NotWritten) as refusal:
-            one.node.minter.adopt(one.key(), ALICE, BESIDE)
+            one.node.version_writer.adopt(one.key(), ALICE, BESIDE)
         return refusal.value.code == OVERLOADED
 
     for write in (
         lambda: given(one, sent(BESIDE)) == UNWRITABLE,
         lambda: run() == UNWRITABLE,
-        lambda: not one.node.merger.keep(one.key(), sent(BESIDE)),
+        lambda: not one.node.merger.merge_received(one.key(), sent(BESIDE)),
         adopt,
         lambda: put() == Refusal(OVERLOADED, "the server is gone"),
     ):

@@ -68,7 +68,7 @@ def test_a_node_that_has_started_hears_of_all_tables_before_it_creates_one() -> 
     one = OneNode(1, adopts=False)
     one.question(TableCreate(5, "carts"))
     assert one.client.take() == []
-    assert one.node.owes_answers
+    assert one.node.has_pending_requests
     one.node.on_control_open(2)
     (pull,) = (message for _, message in one.env.sent if isinstance(message, PushPull))
     told = other.node.on_control(1, pull)

@@ -11,7 +11,7 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
-from kvorum.protocol.background_scheduler import Background
+from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.replicas.record_store import Records
 from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
 from kvorum.storage.engines.memory import MemoryEngine
@@ -26,7 +26,7 @@ RING = Ring(make_topology((Member(1, "a", "127.0.0.1", 7401),), 1, 8, bytes(24))
 
 def tables_on(store: Store) -> Tables:
     core = core_on(store, ring=RING)
-    core.background = Background(core)
+    core.background = BackgroundScheduler(core)
     core.records = Records(core)
     ignored: Any = SimpleNamespace(renew=lambda: None)
     core.lease = ignored

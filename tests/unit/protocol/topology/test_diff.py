@@ -72,7 +72,7 @@ def test_a_change_of_another_topology_is_not_applied() -> None:
 
 def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:
     one = OneNode(topology=topology, adopts=False)
-    one.node.abilities.formats[2] = TOPOLOGY_FORMAT if takes_changes else FOUNDING_FORMAT
+    one.node.peer_features.formats[2] = TOPOLOGY_FORMAT if takes_changes else FOUNDING_FORMAT
     return one
 
 
@@ -85,9 +85,9 @@ def test_a_member_gets_the_document_only_if_it_takes_no_changes_or_is_far_behind
     for one in (new, old):
         one.learn(*epochs[1:])
     late, latest = epochs[1].epoch, epochs[-1].epoch
-    assert isinstance(new.node.following.topology_since(late, 2), TopologyChanged)
+    assert isinstance(new.node.topology_sync.topology_since(late, 2), TopologyChanged)
     for one, epoch in ((new, late - 1), (new, 0), (old, late)):
-        assert one.node.following.topology_since(epoch, 2) == TopologyTold(
+        assert one.node.topology_sync.topology_since(epoch, 2) == TopologyTold(
             encode_topology(epochs[-1])
         )
     asked = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
@@ -103,14 +103,14 @@ def test_a_node_without_the_base_of_a_change_asks_for_what_it_lacks() -> None:
     teller, behind, forked = node_at(joined), node_at(joined), node_at(joined)
     teller.learn(filled, turned, settled, last)
     forked.learn(with_entry(joined, 7, owners=(4, 1, 2), fallbacks=()))
-    change = teller.node.following.topology_since(settled.epoch, 2)
+    change = teller.node.topology_sync.topology_since(settled.epoch, 2)
     wanted = behind.node.on_control(2, change)
     assert wanted == TopologyWanted(joined.epoch)
     answer = teller.node.on_control(2, wanted)
     assert isinstance(answer, TopologyChanged)
     assert behind.node.on_control(2, answer) is None
 
-    since = teller.node.following.topology_since(filled.epoch, 2)
+    since = teller.node.topology_sync.topology_since(filled.epoch, 2)
     wanted = forked.node.on_control(2, PushPulled(1, news_of(2), b"", since))
     assert wanted == TopologyWanted(0), "it has another topology of that epoch"
     answer = teller.node.on_control(2, wanted)

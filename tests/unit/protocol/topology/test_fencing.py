@@ -56,7 +56,7 @@ def give_up(one: OneNode, region: str) -> None:
 
 
 def stands(one: OneNode) -> bool:
-    return one.node.standing.by is not None
+    return one.node.fencing.by is not None
 
 
 def test_who_was_given_up_stands_still_and_keeps_everything(four: Four) -> None:
@@ -95,7 +95,7 @@ def test_it_answers_only_with_the_reason_and_who_goes_on(four: Four) -> None:
     told = a.answer_to(TopologyQuery(2, 3), TopologyAnswer)
     assert decode_topology(told.document) == TOPOLOGY
     status = a.node.status(1)
-    assert (status.writable, status.unwritable_reason) == (False, a.node.standing.reason)
+    assert (status.writable, status.unwritable_reason) == (False, a.node.fencing.reason)
 
 
 @pytest.mark.parametrize("clean", [True, False])
@@ -173,7 +173,7 @@ def test_connections_end_when_regions_are_given_up(four: Four) -> None:
     """Each was made between nodes that had heard of the same removals."""
     a, b = four.a, four.b
     ended: list[int] = []
-    a.node.end_accepted = lambda: ended.append(a.me)
+    a.node.close_inbound = lambda: ended.append(a.me)
     a.connect(3)
     give_up(b, "eu")
     greet(a, b)

@@ -17,7 +17,7 @@ SECOND = 1_000_000
 def tell(cluster: Cluster, topology: Topology, *members: int) -> None:
     """Bring a topology to these nodes, or to all."""
     for member in members or tuple(cluster.nodes):
-        cluster[member].node.following.learn_topology(encode_topology(topology))
+        cluster[member].node.topology_sync.learn_topology(encode_topology(topology))
         cluster[member].node.reconfiguration.apply_newest()
     cluster.settle()
 
@@ -151,8 +151,8 @@ def test_a_member_that_cannot_be_asked_for_its_topology_is_asked_again_at_once()
 def test_a_new_topology_is_passed_on_where_nobody_tells_all_members() -> None:
     for on_call in ({}, {9: None}):
         one = OneNode(count=9)
-        one.env.on_call = on_call
-        following = one.node.following
+        one.env.on_demand = on_call
+        following = one.node.topology_sync
         following.epochs.update(dict.fromkeys(range(2, 9), 1))
         following.epochs[8] = 2
         following.learn_topology(encode_topology(next_epoch(one.topology)))

@@ -42,7 +42,7 @@ class Applying:
                 if not self._write(key, copy):
                     seat.note_applied(index)
                     if regions:  # The leader acknowledges committed entries, applied or not.
-                        self._core.exchange.lag.note_unsent()
+                        self._core.anti_entropy.lag.note_unsent()
                     return
                 if lead is not None and lead.newest.get(key) is copy:
                     del lead.newest[key]

@@ -87,7 +87,7 @@ class Seats:
         self._partitions = core.partitions
         self.home = Home(core)
         self._dropped = core.registry.dropped_ids
-        self._met = core.abilities.volatile  # has those that this process has met
+        self._met = core.peer_features.volatile  # has those that this process has met
         self.replica_sets = core.requests.replica_sets
         self._seats: dict[int, Seat] = {}  # by partition, those in use since the start
         self.used: dict[int, None] = {}  # partitions whose seats are watched until nothing is due
@@ -151,7 +151,7 @@ class Seats:
 
     def take_any_row(self, members: list[int]) -> bool:
         """Return whether members take a log that begins with any row; early releases want row 1."""
-        return all(self._core.abilities.any_row.get(member, True) for member in members)
+        return all(self._core.peer_features.any_first_index.get(member, True) for member in members)
 
     def epoch_of(self, number: int) -> int:
         """Return the epoch in which the holders of a partition's log were last changed."""
@@ -199,7 +199,7 @@ class Seats:
                     seat.begin(before)
                 else:
                     seat.begin_anew(before, before_term)
-                    self._core.catch_up.miss(number)  # Exchange brings what came before.
+                    self._core.catch_up.on_record_lost(number)  # Exchange brings what came before.
                 seat.store_rows(before, before_term, rows)
         except RecordInvalid as error:
             self.payload = str(error).encode()

@@ -94,14 +94,14 @@ class Home:
         if not core.ring.is_owner(core.me, number):
             return
         owners = self.owners(number)
-        there = tuple([each for each in core.exchange.counterparts(number) if each in owners])
+        there = tuple([each for each in core.anti_entropy.counterparts(number) if each in owners])
         unmet = core.partitions.get(number).unmet
         if anew or any(core.ring.is_far(each) and each not in there for each in unmet):
-            core.catch_up.meet(number, there)
+            core.catch_up.require_sync_with(number, there)
 
     def is_volatile(self, member: int) -> bool:
         """Return whether a member keeps its data in memory only."""
-        return self._core.abilities.volatile.get(member, False)
+        return self._core.peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, number: int) -> int:
         """Return the epoch under which rows must at least be sent."""

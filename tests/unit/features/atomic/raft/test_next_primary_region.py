@@ -34,14 +34,14 @@ def becoming(*, joint: bool = False) -> Topology:
 def node(member: int, topology: Topology) -> tuple[OneNode, Seat]:
     one = OneNode(member, topology=FOUNDED).connect()
     one.learn(topology, teller=5)
-    one.node.catch_up.settle(6 if member in EU else 5, [NUMBER], whole=[NUMBER])
-    one.node.abilities.volatile |= dict.fromkeys((*EU, *US), False)
-    return one, one.node.part(AtomicTables).seats.open(NUMBER)
+    one.node.catch_up.on_synced(6 if member in EU else 5, [NUMBER], whole=[NUMBER])
+    one.node.peer_features.volatile |= dict.fromkeys((*EU, *US), False)
+    return one, one.node.feature(AtomicTables).seats.open(NUMBER)
 
 
 def take(one: OneNode, before: int, term: int, flags: int, rows: list[bytes]) -> int:
     """Let the node take rows of a leader at home."""
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     body = pack_rows(make_generation(1, 1), before, term, 1 << 40, 0, flags, rows)
     return seats.on_rows(NUMBER, seats.epoch_of(NUMBER), body)
 
@@ -50,12 +50,12 @@ def test_a_learner_has_the_log_once_it_is_level_and_has_met_home() -> None:
     one, seat = node(2, becoming())
     term = make_generation(1, 1)
     rows = [pack_row(term, one.env.wall, FIRST_ROW), pack_row(term, one.env.wall, NO_PUT_ID)]
-    part = one.node.part(AtomicTables)
+    part = one.node.feature(AtomicTables)
     assert take(one, 70, 0, BASE | LEVEL, rows) == OK
     assert (seat.last, seat.counts, part.is_ready(NUMBER)) == (72, False, False)
     (met,) = one.node.partitions.get(NUMBER).unmet
     assert met in EU
-    one.node.catch_up.settle(met, [NUMBER])
+    one.node.catch_up.on_synced(met, [NUMBER])
     assert part.is_ready(NUMBER)
     assert not one.node.partitions.behind[NUMBER], "its copies go on to count for other tables"
 
@@ -70,7 +70,7 @@ def test_old_rows_are_kept_for_followers_and_write_nothing() -> None:
 def test_a_leader_counts_the_learners_only_in_the_joint_step() -> None:
     for joint in (False, True):
         one, seat = node(1, becoming(joint=joint))
-        part = one.node.part(AtomicTables)
+        part = one.node.feature(AtomicTables)
         part.seats.claim(seat)
         one.sync()
         lead = seat.lead
@@ -98,9 +98,9 @@ def test_a_former_home_drops_its_logs_even_if_it_crashes_before(
     with monkeypatch.context() as patch:
         patch.setattr(Seats, "follow_home", lambda self: None)
         one.learn(moved, teller=4)
-    assert one.node.part(AtomicTables).seats.find(NUMBER) is not None
+    assert one.node.feature(AtomicTables).seats.find(NUMBER) is not None
     one.ring = Ring(moved, 1)
-    assert one.restart().node.part(AtomicTables).seats.find(NUMBER) is None
+    assert one.restart().node.feature(AtomicTables).seats.find(NUMBER) is None
 
 
 def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_before() -> None:
@@ -115,7 +115,7 @@ def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_befor
     ]
     one.learn(recovered(topology, 4, lost), teller=4)
     one.sync()  # Only what is on the disk gives a region up.
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     assert seats.home.is_here
     seat = seats.open(NUMBER)
     assert seat.last == 0

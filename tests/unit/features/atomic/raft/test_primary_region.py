@@ -31,7 +31,7 @@ def cut_off(one: OneNode) -> None:
 
 def test_a_request_goes_to_the_first_owner_at_home_that_answers() -> None:
     one = in_us()
-    home = one.node.part(AtomicTables).seats.home
+    home = one.node.feature(AtomicTables).seats.home
     first, second, _ = home.owners(one.ring.partition_of_engine_key(one.key(table=SEATS.id)))
     ports = {member: RecordingPort() for member in HOME}
     one.env.forward_ports |= ports
@@ -96,7 +96,7 @@ def test_who_waits_at_home_for_another_region_is_answered_there() -> None:
 
 def test_other_regions_forget_deletes_without_a_log() -> None:
     one = in_us()
-    part = one.node.part(AtomicTables)
+    part = one.node.feature(AtomicTables)
     deleted = lww_record(pack_value(bytes(16), 5, 0, NO_PUT_ID, True, b"", b""))
     assert part.requests.may_reap(one.key(table=SEATS.id), deleted)
     assert part.seats.find(0) is None

@@ -22,7 +22,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import NO_PUT_ID, Value, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.node import SWEEP_INTERVAL
+from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.requests.forward import Forwarder
 from kvorum.storage.engine import EngineFull
@@ -41,20 +41,20 @@ HOUR = 3_600_000_000
 
 def follower(owners: int = 3) -> tuple[OneNode, Seat]:
     one = OneNode(count=owners, n=owners).connect()
-    one.node.abilities.volatile |= dict.fromkeys(one.others, False)
-    return one, one.node.part(AtomicTables).seats.open(NUMBER)
+    one.node.peer_features.volatile |= dict.fromkeys(one.others, False)
+    return one, one.node.feature(AtomicTables).seats.open(NUMBER)
 
 
 def take_rows(one: OneNode, flags: int, rows: int) -> None:
     """Let the node take so many first rows of node 2's log, of which none is decided."""
     term = make_generation(1, 2)
     body = pack_rows(term, 0, 0, 0, 0, flags, [pack_row(term, one.env.wall)] * rows)
-    one.node.part(AtomicTables).seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body)
+    one.node.feature(AtomicTables).seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body)
 
 
 def win(one: OneNode, seat: Seat) -> None:
     """Let the node lead the log with the vote of node 2."""
-    one.node.part(AtomicTables).seats.claim(seat)
+    one.node.feature(AtomicTables).seats.claim(seat)
     one.sync()
     vote = LogVote(NUMBER, one.ring.partition_epoch(NUMBER), seat.term, True, seat.term)
     one.node.on_control(2, vote)
@@ -93,7 +93,7 @@ def test_rows_of_earlier_leaders_are_decided_only_with_one_of_the_present_one(
 
 def test_a_seat_that_has_forgotten_counts_only_once_it_has_all_that_its_leader_has() -> None:
     one, seat = follower()
-    one.node.part(AtomicTables).seats.on_forgotten([NUMBER])
+    one.node.feature(AtomicTables).seats.on_forgotten([NUMBER])
     take_rows(one, 0, 1)
     assert not seat.counts
     take_rows(one, LEVEL, 2)
@@ -103,18 +103,18 @@ def test_a_seat_that_has_forgotten_counts_only_once_it_has_all_that_its_leader_h
 def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> None:
     one, seat = follower()
     claim = LogClaim(NUMBER, one.ring.partition_epoch(NUMBER), make_generation(1, 2), 0, 0)
-    one.node.catch_up.forget(NUMBER)
+    one.node.catch_up.clear_complete_flag(NUMBER)
     one.node.on_control(2, claim)
     assert (seat.term, seat.counts) == (0, False)
     for member in (2, 3):
-        one.node.catch_up.settle(member, [NUMBER])
+        one.node.catch_up.on_synced(member, [NUMBER])
     one.node.on_control(2, claim)
     assert (seat.term, seat.counts) == (claim.term, True)
 
 
 def win_with_all(one: OneNode, seat: Seat) -> None:
     """Let all other owners vote for the node; their disks have forgotten something."""
-    one.node.part(AtomicTables).seats.claim(seat)
+    one.node.feature(AtomicTables).seats.claim(seat)
     one.sync()
     epoch = one.ring.partition_epoch(NUMBER)
     for member in one.others:
@@ -127,7 +127,7 @@ def test_a_log_has_a_gap_only_if_a_majority_has_forgotten(owners: int, has_gap: 
     one, seat = follower(owners)
     take_first_rows(one, 2, WALL, rows=2, decided=WALL + 1)
     win_with_all(one, seat)
-    assert NUMBER in one.node.part(AtomicTables).seats.leads
+    assert NUMBER in one.node.feature(AtomicTables).seats.leads
     assert seat.is_whole is not has_gap
 
 
@@ -135,7 +135,7 @@ def test_a_log_goes_on_behind_a_gap_only_when_its_rows_are_applied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     one, seat = follower()
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     take_first_rows(one, 2, WALL, rows=2)
     with monkeypatch.context() as engine_is_away:
         engine_is_away.setattr(Applying, "apply", lambda *_: None)
@@ -152,10 +152,10 @@ def test_a_lead_that_has_ended_sends_nothing_more(monkeypatch: pytest.MonkeyPatc
     one, seat = follower()
     take_rows(one, LEVEL, 1)
     win(one, seat)
-    one.node.part(AtomicTables).seats.step_down(seat)
+    one.node.feature(AtomicTables).seats.step_down(seat)
     one.answers(2, a_record(pack_log_answer(LACKS, seat.term, 0)))
     assert not one.asked(2)
-    assert not one.node.part(AtomicTables).seats.restless
+    assert not one.node.feature(AtomicTables).seats.restless
 
 
 def test_a_malformed_row_takes_no_other_ones_place() -> None:
@@ -163,7 +163,7 @@ def test_a_malformed_row_takes_no_other_ones_place() -> None:
     take_rows(one, 0, 1)
     body = pack_rows(make_generation(2, 3), 0, 0, 0, 0, 0, [b"cut short"])
     epoch = one.ring.partition_epoch(NUMBER)
-    assert one.node.part(AtomicTables).seats.on_rows(NUMBER, epoch, body) == MALFORMED
+    assert one.node.feature(AtomicTables).seats.on_rows(NUMBER, epoch, body) == MALFORMED
     assert seat.last == 1
 
 
@@ -171,8 +171,8 @@ def test_a_seat_whose_last_row_is_damaged_counts_only_once_it_has_it_again() -> 
     one, _ = follower()
     take_rows(one, LEVEL, 2)
     one.damage(log_key(NUMBER, 2))
-    one.restart().node.abilities.volatile |= {2: False, 3: False}
-    seat = one.node.part(AtomicTables).seats.open(NUMBER)
+    one.restart().node.peer_features.volatile |= {2: False, 3: False}
+    seat = one.node.feature(AtomicTables).seats.open(NUMBER)
     take_rows(one, 0, 1)
     assert not seat.counts
     take_rows(one, LEVEL, 2)
@@ -183,7 +183,7 @@ def test_a_node_writes_on_whose_last_row_is_damaged() -> None:
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann")
-    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    (led,) = one.node.feature(AtomicTables).seats.leads.values()
     led.seat.save()
     one.damage(log_key(led.seat.number, led.seat.last))
     one.restart()
@@ -201,10 +201,10 @@ def test_a_delete_is_not_reaped_while_its_row_can_be_sent_again() -> None:
     key = one.key(table=SEATS.id)
     copy = one.node.records.get(key)
     assert copy
-    (led,) = one.node.part(AtomicTables).seats.leads.values()
-    assert not one.node.part(AtomicTables).requests.may_reap(key, record_of(copy))
+    (led,) = one.node.feature(AtomicTables).seats.leads.values()
+    assert not one.node.feature(AtomicTables).requests.may_reap(key, record_of(copy))
     led.seat.trim(0, -1)
-    assert one.node.part(AtomicTables).requests.may_reap(key, record_of(copy))
+    assert one.node.feature(AtomicTables).requests.may_reap(key, record_of(copy))
 
 
 def test_a_damaged_record_is_written_anew_from_the_log_and_not_from_who_is_behind() -> None:
@@ -219,7 +219,7 @@ def test_a_damaged_record_is_written_anew_from_the_log_and_not_from_who_is_behin
     assert older
     assert older != newer
     one.damage(key)
-    one.node.merger.keep(key, older)
+    one.node.merger.merge_received(key, older)
     assert one.node.records.get(key) == newer
 
 
@@ -240,7 +240,7 @@ def test_a_put_whose_row_is_gone_is_unknown_when_it_comes_again() -> None:
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann", counter=7)
-    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    (led,) = one.node.feature(AtomicTables).seats.leads.values()
     number = led.seat.number
     one.store.drop_range(log_key(number, 0), log_key(number, led.seat.last + 1))
     answer = put(one, b"ann", counter=7)
@@ -257,10 +257,10 @@ def test_a_put_that_a_row_may_have_is_not_refused_when_it_cannot_be_passed_on(
         one.sync()
         one.advance(100_000)
     one.put(table=SEATS.id, sloppy=DEFAULT)
-    (lead,) = one.node.part(AtomicTables).seats.leads.values()
+    (lead,) = one.node.feature(AtomicTables).seats.leads.values()
     monkeypatch.setattr(Seats, "led_by", lambda seats, seat: 2)
     monkeypatch.setattr(Forwarder, "is_full", lambda forwarder, size: True)
-    one.node.part(AtomicTables).seats.step_down(lead.seat)
+    one.node.feature(AtomicTables).seats.step_down(lead.seat)
     assert "too many requests" in one.client.unknown().text
     one.put(table=SEATS.id, sloppy=DEFAULT)
     assert "too many requests" in one.client.refused().text
@@ -268,7 +268,7 @@ def test_a_put_that_a_row_may_have_is_not_refused_when_it_cannot_be_passed_on(
 
 def test_a_next_owner_is_not_ready_without_the_log_that_an_owner_has() -> None:
     one = OneNode(me=4, count=4, n=3)
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     number = next(each for each in range(one.ring.partitions) if 4 not in one.ring.takers(each))
     owner = one.ring.owners(number)[0]
     assert seats.is_ready(number)
@@ -282,16 +282,16 @@ def test_owners_tell_of_their_logs_when_a_partition_moves() -> None:
     one = OneNode(count=3, n=3)
     one.node.tables.learn([SEATS])
     one.put(table=SEATS.id, sloppy=DEFAULT)
-    (number,) = one.node.part(AtomicTables).seats._seats
+    (number,) = one.node.feature(AtomicTables).seats._seats
     one.env.sent.clear()
-    one.node.part(AtomicTables).seats.on_topology([number])
+    one.node.feature(AtomicTables).seats.on_topology([number])
     told = {to: message for to, message in one.env.sent if isinstance(message, LogTerms)}
     assert {to: message.terms[0][0] for to, message in told.items()} == {2: number, 3: number}
 
 
 def test_no_turn_looks_after_all_of_many_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     one = OneNode(topology=some_topology(1, 1, 256))
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     for number in range(256):
         seats.open(number)
     turns: dict[int, list[int]] = {}
@@ -317,12 +317,12 @@ def test_old_changes_stay_while_all_partitions_together_have_room(
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     for number in range(one.ring.partitions):
-        one.node.part(AtomicTables).seats.open(number)
+        one.node.feature(AtomicTables).seats.open(number)
 
     def old_bytes_after(puts: int) -> int:
         for _ in range(puts):
             put(one, bytes(1000))
-        (led,) = one.node.part(AtomicTables).seats.leads.values()
+        (led,) = one.node.feature(AtomicTables).seats.leads.values()
         led.seat.trim(0, -1)
         one.advance(10_000_000)
         return led.seat.old_bytes
@@ -336,7 +336,9 @@ def take_first_rows(one: OneNode, leader: int, origin: int, rows: int = 1, decid
     term = make_generation(leader, leader)
     made = [pack_row(term, one.env.wall, FIRST_ROW)] + [pack_row(term, one.env.wall)] * (rows - 1)
     body = pack_rows(term, origin, 0, decided, 0, LEVEL | BASE, made)
-    return one.node.part(AtomicTables).seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body)
+    return one.node.feature(AtomicTables).seats.on_rows(
+        NUMBER, one.ring.partition_epoch(NUMBER), body
+    )
 
 
 def test_a_log_begins_with_the_time() -> None:
@@ -344,12 +346,12 @@ def test_a_log_begins_with_the_time() -> None:
     one.node.tables.learn([SEATS])
     begun = one.env.wall
     put(one, b"ann")
-    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    (led,) = one.node.feature(AtomicTables).seats.leads.values()
     assert begun < led.seat.last < one.env.wall
     assert led.seat.is_whole
     one.restart()
     assert put(one, b"ben", counter=7)[0] == PUT_OK, "none of its puts is forgotten"
-    assert one.node.part(AtomicTables).seats.open(led.seat.number).last == led.seat.last + 2
+    assert one.node.feature(AtomicTables).seats.open(led.seat.number).last == led.seat.last + 2
 
 
 def test_a_log_of_an_early_release_goes_on_with_its_rows() -> None:
@@ -373,7 +375,7 @@ def test_what_later_releases_add_to_the_state_of_a_log_changes_nothing() -> None
 
 def test_a_log_begins_with_row_1_beside_an_early_release() -> None:
     one, seat = follower()
-    one.node.abilities.any_row[3] = False
+    one.node.peer_features.any_first_index[3] = False
     win(one, seat)
     assert seat.last == 1
 
@@ -399,7 +401,7 @@ def test_a_program_follows_the_log_that_is_decided_in_place_of_another(
     begun: int, shift: int
 ) -> None:
     one, seat = follower()
-    feeds = one.node.part(AtomicTables).feeds
+    feeds = one.node.feature(AtomicTables).feeds
     take_first_rows(one, 2, WALL)
     place = feeds.read(1, SEATS.id, [begun]).position
     assert place == [0]
@@ -414,7 +416,7 @@ def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> N
     take_first_rows(one, 2, WALL)
     term = make_generation(3, 3)
     body = pack_rows(term, WALL - HOUR, term, 0, 0, LEVEL, [pack_row(term, one.env.wall)])
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     assert seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body) == RECORD
     assert seats.payload == pack_log_answer(LACKS, term, 0)
 
@@ -435,14 +437,14 @@ def test_a_restored_lock_counts_on_from_its_index(gone: bool) -> None:
     assert copy
     assert Value(split_values(record_of(copy))[0]).data == b"cleo"
     put(one, b"", flags=TOMBSTONE)
-    (led,) = one.node.part(AtomicTables).seats.leads.values()
+    (led,) = one.node.feature(AtomicTables).seats.leads.values()
     led.seat.trim(0, -1)
     key = one.key(table=SEATS.id)
-    assert one.node.part(AtomicTables).requests.may_reap(
+    assert one.node.feature(AtomicTables).requests.may_reap(
         key, record_of(one.node.records.get(key) or b"")
     )
     one.store.delete(key)
-    one.restart().node.part(AtomicTables).seats.open(led.seat.number)
+    one.restart().node.feature(AtomicTables).seats.open(led.seat.number)
     one.advance(1000)
     assert decode_stored(put(one, b"dan"), b"").index == old + 6, "though the delete is forgotten"
 
@@ -453,7 +455,7 @@ def test_no_log_is_loaded_while_the_engine_is_away() -> None:
     one.node.tables.learn([SEATS])
     put(one, b"ann")
     one.restart()
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
     one.engine.away = "the database server is away"
     for _ in range(3):
         seats.watch()
@@ -473,7 +475,7 @@ def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
     put(one, b"ann")
     number = one.ring.partition_of_engine_key(one.key(table=SEATS.id))
     one.restart()
-    seats = one.node.part(AtomicTables).seats
+    seats = one.node.feature(AtomicTables).seats
 
     def away(*_: object) -> None:
         raise EngineFull("the database server is away")
@@ -499,7 +501,7 @@ def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
 def test_a_restored_record_waits_until_no_owner_expects_its_row_as_its_index() -> None:
     one, seat = follower()
     one.node.tables.learn([SEATS])
-    one.node.abilities.any_row[3] = False
+    one.node.peer_features.any_first_index[3] = False
     win(one, seat)
     keys = [b"%d" % each for each in range(1000)]
     key = next(
@@ -522,5 +524,5 @@ def test_a_request_that_waits_for_a_leader_follows_its_partition_to_other_owners
     ports = {member: RecordingPort() for member in (2, 3, 4)}
     one.env.forward_ports |= ports
     one.learn(with_entry(topology, number, owners=(2, 3, 4), fallbacks=()))
-    one.advance(SWEEP_INTERVAL)
+    one.advance(SWEEP_INTERVAL_US)
     assert len([port for port in ports.values() if port.payloads]) == 1
