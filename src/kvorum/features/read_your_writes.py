@@ -1,20 +1,21 @@
-"""Reads a key so that the answer has seen a write that its reader knows of.
+"""Read-your-writes: a get whose result includes a write that the reader knows about.
 
-Another node may have acknowledged the write, and a get with a small ``r`` may miss it for a moment.
-So the reader passes on the context that the writer was given. The node reads as for any get, and
-answers if what it has found has seen all that the context has. Otherwise the read goes on, in
-*rounds*: each asks everybody who may have the write, and waits for members that are away. After
-``request_timeout_ms`` the read is refused.
+A get with a small ``r`` can briefly miss a write that another node has acknowledged. To prevent
+that, the reader passes the causal context that the writer received (``after=``). The node performs
+an ordinary quorum read, and responds if the merged record covers that context. Otherwise the read
+continues in *rounds*. Each round queries all nodes that may have the write, and waits for
+unavailable members. The read is refused after ``request_timeout_ms``.
 
-What a context has seen may be gone for good: a delete that was reaped, an actor that was retired,
-or a write that was lost with the disks of all who had it. To wait for that would be of no use. It
-is gone if everybody whom a reap round would ask (``features/tombstones/reap_rounds.py``) answers, twice, and
-nobody has seen it. Once is not enough: a fallback may have handed the write to an owner that had
-answered before.
+The write may be permanently gone: it was a delete whose tombstone has been reaped, its actor was
+retired, or all disks that stored it were lost. Waiting for it would be pointless. The write is
+considered gone if, in two consecutive rounds, all nodes that take part in reaping
+(``features/tombstones/reap_rounds.py``) respond and none has seen it. One round is not enough,
+because a fallback node may hand the write off to an owner that has already responded.
 
-A context names its key and its table's id, so one from before the table was dropped, or from
-another cluster, is refused. Restored records have the dots that they had. Clocks matter only in
-tables with last-write-wins, as for all their reads: of two writes in one microsecond either counts.
+A context is bound to its key and its table's id, so a context from a dropped table or from another
+cluster is refused. Restored records keep their dots. Clocks matter only in last-write-wins tables,
+as for all reads of such tables: of two writes in the same microsecond, either one satisfies the
+read.
 """
 
 from collections.abc import Mapping
@@ -39,24 +40,25 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
-PAUSE_LEAST: Final = 25_000  # microseconds between the beginnings of two rounds
+# The interval between the starts of two rounds doubles from the minimum to the maximum.
+PAUSE_LEAST: Final = 25_000
 PAUSE_MOST: Final = 400_000
-SHOWN_MAX: Final = 100  # characters of a key in an error
+SHOWN_MAX: Final = 100  # Maximum number of characters of a key that are shown in an error message.
 
 
 class FarHolders(ReplyHandler):
-    """The question of one round to all who may have the write in other regions."""
+    """One round's reads from all nodes in other regions that may have the write."""
 
     __slots__ = ("awaited", "get", "missing")
 
     def __init__(self, get: "GetAfter") -> None:
         self.wants_disk = False
         self.get = get
-        self.awaited: dict[int, None] = {}  # members that may still answer
-        self.missing: dict[int, None] = {}  # those that have not said what they have
+        self.awaited: dict[int, None] = {}  # Members whose responses are still expected.
+        self.missing: dict[int, None] = {}  # Members that failed to give a conclusive response.
 
     def ask_all(self, members: list[int]) -> None:
-        """Ask all members that can be reached."""
+        """Send the read to all of the given members that are reachable."""
         for member in members:
             link = self.get.env.link_to(member)
             if link is not None and self._ask_holder(link):
@@ -65,7 +67,10 @@ class FarHolders(ReplyHandler):
                 self.missing[member] = None
 
     def _ask_holder(self, link: Link) -> bool:
-        """Ask a member, or have one on call connected, so that the next round can ask it."""
+        """Send the read to a member, or start connecting to it for the next round.
+
+        Return whether the read was sent.
+        """
         if link.alive:
             return self.get.ask_far(link, self.get.core.ring.epoch, self)
         if link.in_reach:
@@ -83,14 +88,15 @@ class FarHolders(ReplyHandler):
         self._end(peer, False)
 
     def _take(self, peer: int, generation: int, record: bytes) -> bool:
-        """Merge a record, unless its region was given up meanwhile; return whether it counts."""
+        """Merge a record, unless its region has been declared lost. Return whether it counts."""
         return self.get.core.ring.is_far(peer) and self.get.take_far(generation, record)
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == ELSEWHERE and self._ask_holder(self.get.env.large_links[peer]):
             return
         if status == STALE_GENERATION and self.get.far is self:
-            self.get.on_refusal(peer, status, payload)  # The round begins anew under a higher one.
+            # The round restarts under the higher reap generation.
+            self.get.on_refusal(peer, status, payload)
         else:
             self._end(peer, False)
 
@@ -109,7 +115,7 @@ class FarHolders(ReplyHandler):
 
 
 class GetAfter(GetCoordinator):
-    """One round of a read that must have seen what ``context`` has."""
+    """One round of a get whose result must cover ``context``."""
 
     __slots__ = ("began_at", "context", "far", "is_last", "next_at", "pause", "rests")
 
@@ -126,12 +132,12 @@ class GetAfter(GetCoordinator):
     ) -> None:
         super().__init__(core, client, request, table, key, partition_key, replicas)
         self.context = context
-        self.began_at = self.started_at  # of the first round
+        self.began_at = self.started_at  # The start time of the first round.
         self.pause = PAUSE_LEAST
-        self.next_at = self.started_at + self.pause  # when the next round may begin
-        self.rests = False  # until a timer begins the next round
-        self.far: FarHolders | None = None  # once other regions are asked
-        # Everybody has answered the round before, and nobody has seen it.
+        self.next_at = self.started_at + self.pause  # The earliest start time of the next round.
+        self.rests = False  # Whether this round has ended, and a timer will start the next one.
+        self.far: FarHolders | None = None  # Set when the reads from other regions have been sent.
+        # Whether all nodes responded in the previous round, and none had seen the write.
         self.is_last = False
 
     def _anew(self, replicas: ReplicaSet) -> GetCoordinator:
@@ -151,7 +157,7 @@ class GetAfter(GetCoordinator):
         return successor
 
     def _answer(self) -> None:
-        """Answer if what was found has seen enough; else ask further."""
+        """Respond if the merged record covers the context, and otherwise query more nodes."""
         if self.answered:
             return
         if has_seen(self.merged, self.context):
@@ -160,7 +166,9 @@ class GetAfter(GetCoordinator):
             self._look_further()
 
     def _finish(self) -> None:
-        if not self.sloppy:  # A fallback may have helped, but did not count.
+        # A fallback node may have supplied the write, but must not be reported as part of the
+        # quorum.
+        if not self.sloppy:
             self.answered_mask &= ~self.replicas.substitute_mask
         self.started_at = self.began_at
         super()._answer()
@@ -172,8 +180,10 @@ class GetAfter(GetCoordinator):
             super()._judge()
 
     def _look_further(self) -> None:
-        """Ask other owners, then who stands in for owners, then other regions; end the round."""
-        self.order = []  # All are asked at once.
+        """Query the other owners, then their substitutes, then other regions, then
+        end the round.
+        """
+        self.order = []  # The remaining owners are all queried at once below.
         for others in (self.replicas.readers, self.replicas.substitutes):
             for other in others:
                 if not self.asked & other.bit:
@@ -192,11 +202,11 @@ class GetAfter(GetCoordinator):
 
     @property
     def _is_awaited(self) -> bool:
-        """Whether anybody in this region who was asked may still answer."""
+        """Whether a response from a node in this region is still expected."""
         return self.asked & ~(self.answered_mask | self.behind | self.failed) != 0
 
     def take_far(self, generation: int, record: bytes) -> bool:
-        """Merge what another region has; return False if that says nothing."""
+        """Merge a record from another region. Return False if it is malformed or outdated."""
         try:
             if record:
                 check_layout(record, 0)
@@ -209,7 +219,7 @@ class GetAfter(GetCoordinator):
         return True
 
     def on_far(self) -> None:
-        """Answer, or look further, now that another region has answered or failed."""
+        """Continue the read after a node in another region has responded or failed."""
         if not self.answered:
             self._answer()
 
@@ -218,9 +228,12 @@ class GetAfter(GetCoordinator):
         super()._restart(stale)
 
     def _end_round(self) -> None:
-        """Answer if the write is gone; else wait for members that are away, or for a new round."""
+        """Respond if the write is gone. Otherwise wait for unavailable members or
+        the next round.
+        """
         if self.rests:
-            return  # A member has answered late, and has not seen it either.
+            # The round has already ended, and this late response did not contain the write either.
+            return
         now = self.env.now
         is_complete = self._is_complete
         if is_complete and self.is_last:
@@ -239,7 +252,7 @@ class GetAfter(GetCoordinator):
 
     @property
     def _is_complete(self) -> bool:
-        """Whether everybody who may have the write has answered, and can tell."""
+        """Whether all nodes that may have the write have given a conclusive response."""
         ring = self.core.ring
         if self._unheard or (self.far is not None and self.far.missing):
             return False
@@ -247,7 +260,7 @@ class GetAfter(GetCoordinator):
 
     @property
     def _unheard(self) -> int:
-        """The members that may have the write, and have not said that they have not."""
+        """The mask of members that may have the write and have not responded conclusively."""
         replicas = self.replicas
         heard = self.answered_mask
         if self.own != EMPTY:
@@ -255,7 +268,7 @@ class GetAfter(GetCoordinator):
         return (replicas.taker_mask | replicas.fallback_mask) & ~heard
 
     def _begin_next(self) -> None:
-        """Begin the next round, unless the client has its answer."""
+        """Start the next round, unless the read has finished."""
         if self.answered:
             return
         if self.env.now >= self._deadline or self.client.closed:
@@ -265,11 +278,11 @@ class GetAfter(GetCoordinator):
         successor = self.again(self.replicas)
         assert isinstance(successor, GetAfter)
         successor.is_last = is_last
-        successor.started_at = self.env.now  # Open requests are queued in this order.
+        successor.started_at = self.env.now  # The queue of open requests is ordered by start time.
         self.core.requests.begin_get(successor)
 
     def expire(self) -> None:
-        """End the read: its time is up."""
+        """End the read because it has timed out."""
         if self._reached:
             unheard, members = self._unheard, self.core.ring.topology.members
             bits, far = self.replicas.bits, self.far.missing if self.far is not None else {}
@@ -280,18 +293,19 @@ class GetAfter(GetCoordinator):
                 "no node that answers has seen the write that was asked for; "
                 f"{' or '.join(names) or 'another node'} may have it: try again, or read without it"
             )
-            # As to a question: that a node reaches too few others is what a refused get says.
+            # Use the refusal of a control request, because a refused get would tell the client that
+            # this node reaches too few other nodes.
             self._end_refused(text, refused(self.request, QuorumNotMet(text)))
         else:
             super().expire()
 
     def _repair_own(self, key: bytes, record: bytes) -> None:
-        if self.replicas.my_bit:  # Else this node has no copy.
+        if self.replicas.my_bit:  # Otherwise this node has no replica to repair.
             super()._repair_own(key, record)
 
 
 class After(Feature):
-    """Takes such reads of clients for one node, which need not own the key."""
+    """The node feature that serves gets with ``after=``. The node need not own the key."""
 
     __slots__ = ("_core",)
 
@@ -307,7 +321,7 @@ class After(Feature):
                 each.expire()
 
     def on_query(self, client: ClientPort, query: AfterQuery) -> None:
-        """Begin a read. Raises ``Refused``."""
+        """Start a read. Raises ``Refused``."""
         core = self._core
         requests, config = core.requests, core.config
         settings = core.tables.live(query.table_id)
@@ -329,7 +343,7 @@ class After(Feature):
             text = f"{error}; asked for was key {shown!r} of table {settings.name}"
             raise BadContext(text) from None
         table = requests.plain_tables.get(query.table_id)
-        if table is None:  # An atomic table's gets see every acknowledged write.
+        if table is None:  # The table is atomic, so an ordinary get sees every acknowledged write.
             frame = get_frame(
                 query.request, 0, query.table_id, partition_key, sort_key, query.r, query.sloppy
             )
@@ -354,7 +368,9 @@ class After(Feature):
         core.schedule_sweep()
 
     def _replicas(self, key: bytes) -> ReplicaSet:
-        """Return the key's replica set; a fallback's own hints count there."""
+        """Return the key's replica set. On a fallback node, use the view that
+        includes local hints.
+        """
         core = self._core
         replicas = core.requests.replica_sets.of(key)
         partition = core.ring.partition_of_engine_key(key)

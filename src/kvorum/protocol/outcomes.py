@@ -1,9 +1,9 @@
-"""The outcome that a client is told, and how it is counted.
+"""Determines the outcome that is reported to a client, and counts it in the metrics.
 
-**A refusal means that nothing was written.** A node's refusal speaks only for one attempt. Every
+**A refusal means that nothing was written.** A node's refusal applies only to one attempt. Every
 component that can make several attempts at one write therefore remembers whether an earlier attempt
-may have been applied, and passes each response through ``allowing_for_write`` in the single method
-that sends it.
+may have been applied. If so, it passes the response through ``allowing_for_write``, in the single
+method that sends its responses.
 
 **Each request is counted once**, by the node that received it from the client. Only that node knows
 the final outcome, because a forwarded request can be refused by one owner and served by the next,
@@ -41,18 +41,18 @@ from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOW
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
-# Writes that also carry ``TOMBSTONE``, so that nodes which do not know them refuse them.
+# These writes also set ``TOMBSTONE``, so that older nodes that do not support them refuse them.
 NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD
-# A call of a leader's function counts as a delete if the name of the function ends like this.
+# A call of a leader-side function is counted as a delete if its name has this suffix.
 DELETING_FUNCTION: Final = b".delete"
 
 
 def allowing_for_write(frame: bytes) -> bytes:
     """Return the response to send for a write that an earlier attempt may have applied.
 
-    A refusal becomes an unknown outcome. So does an unknown outcome with a code, which would tell
-    the client that the write is safe to send as a new one. A conflict stays, because the leader
-    decides it for all attempts with the same put id.
+    A refusal is converted to an unknown outcome. An unknown outcome loses its error code, because
+    the code would tell the client that it can safely send the write as a new one. A conflict is
+    returned unchanged, because the leader's decision applies to all attempts with the same put id.
     """
     kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + 1]
     if kind not in (REFUSED, UNKNOWN) or code == CONFLICT:
@@ -80,8 +80,9 @@ def count_response(
     kind = frame[LENGTH_BYTES]
     if kind == REFUSED:
         code = frame[LENGTH_BYTES + 1]
-        # A change has no context. A leader's function uses this code to make its caller prepare
-        # the write and send it again, as for every new entry of a DynamoDB index.
+        # A change request has no context that could be bad. Leader-side functions use this code to
+        # make the caller prepare the write and send it again, for example for each new entry of a
+        # DynamoDB index.
         is_retry = code == BAD_CONTEXT and payload[0] == PUT and payload[1] & CHANGE != 0
         _add_refusal(counts, CONFLICT if is_retry else code)
     elif kind == UNKNOWN:
@@ -114,7 +115,7 @@ def _add_refusal(counts: OperationCounts, code: int) -> None:
 
 
 def _counts_of(core: Core, payload: bytes) -> OperationCounts | None:
-    """Return the counters of a request's table and operation; None if it is not counted."""
+    """Return the counters for a request's table and operation, or None if it is not counted."""
     kind = payload[0]
     if kind == CONTROL:
         return _counts_of_query(core, decode_control(payload))
@@ -143,9 +144,9 @@ def _counts_of_query(core: Core, query: object) -> OperationCounts | None:
 
 
 def _probes_log(payload: bytes) -> bool:
-    """Return whether a get asks one particular owner for old entries of a change log.
+    """Return whether a get asks one particular owner for old entries of a Raft log.
 
-    The reader tries the owners in turn, so a refusal is not a failed request.
+    The reader tries the owners one after another, so a refusal is not a failed request.
     """
     is_of_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
     return payload[1] & SLICE != 0 and is_of_log and payload[8] != 0

@@ -1,20 +1,21 @@
-"""Reads the records between two sort keys of one partition key, page by page.
+"""Range reads: return the records between two sort keys of a partition key, page by page.
 
-A page is read in slices (``features/atomic/leader_scan.py``), one after the other. Each slice is a get of up to 64
-records at once: the coordinator reads its own slice, asks as many of the other owners as ``r``
-needs to compare theirs, merges, and repairs what differs. So each row is as fresh as a get with the
-same ``r``, and is read from another region whenever the get would be. The page as a whole is not a
-snapshot, because its slices are read at different times.
+A page is read as a sequence of chunks (``protocol/requests/range_chunks.py``). Reading a chunk
+works like a get of up to 64 records at once. The coordinator reads its local chunk, asks as many
+other owners as ``r`` requires to compare it with theirs, merges the results, and repairs any
+differences. Each row is therefore as fresh as a get with the same ``r``, and is read from another
+region whenever that get would be. A page is not a snapshot, because its chunks are read at
+different times.
 
-Equal owners answer with a few bytes, so a range costs the network little more than the values that
-the client receives.
+An owner that has the same records responds with only a few bytes, so a range read causes little
+more network traffic than the values that the client receives.
 
-Ranges are foreground work with bounds of their own: a node reads one slice of its own in a turn,
-whatever the number of ranges under way, and a page ends at ``PAGE_ROWS_MAX`` rows or
-``PAGE_BYTES_MAX``.
+Range reads are foreground work, but have their own limits. A node starts at most one chunk per
+event loop iteration, however many range reads are in progress, and a page ends at ``PAGE_ROWS_MAX``
+rows or ``PAGE_BYTES_MAX`` bytes.
 
-Nothing is kept between two slices. So a table that was dropped is refused from the next slice on,
-restored records are there like all others, and clocks matter only for values that expire.
+No storage state is kept between two chunks. If the table is dropped, the next chunk is refused.
+Restored records are read like any others, and clocks matter only for values that expire.
 """
 
 from collections import deque
@@ -55,12 +56,13 @@ from kvorum.wire.messages.ranges import (
 )
 
 PAGE_ROWS_MAX: Final = 1000
-PAGE_BYTES_MAX: Final = 1 << 20  # a page ends with the row that brings it past this size
-EXAMINED_MAX: Final = 4096  # records read for one page, deleted ones included
+PAGE_BYTES_MAX: Final = 1 << 20  # A page ends with the row that makes it larger than this size.
+# Maximum number of records that are read for one page, including deleted records.
+EXAMINED_MAX: Final = 4096
 
 
 class RangePage:
-    """One query of a client, until its page is complete."""
+    """A client's range query, and the rows that have been collected for its response."""
 
     __slots__ = (
         "client", "end", "examined", "flags", "generation", "has_connected", "prefix", "query",
@@ -73,19 +75,22 @@ class RangePage:
         self.ranges = ranges
         self.client = client
         self.query = query
-        self.prefix = prefix  # the engine key of all records, without their sort keys
-        self.start = prefix + query.start  # what is left to be read: from here ...
-        self.end = end_of_key(prefix) if query.end is None else prefix + query.end  # ... to here
-        self.generation = FIRST  # the highest reap generation met so far
+        # The common prefix of the records' engine keys: everything except the sort key.
+        self.prefix = prefix
+        # The engine keys from ``start`` (inclusive) to ``end`` (exclusive) remain to be read.
+        self.start = prefix + query.start
+        self.end = end_of_key(prefix) if query.end is None else prefix + query.end
+        self.generation = FIRST  # The highest reap generation seen so far.
         self.rows: list[RangeRow] = []
         self.received_at = 0
         self.size = 0
         self.examined = 0
         self.flags = 0
-        self.has_connected = False  # see ``OwnerConnections``
+        # Whether missing connections to the owners were requested (see ``OwnerConnections``).
+        self.has_connected = False
 
     def add_slice(self, read: "SliceRead", flags: int, names: bytes) -> None:
-        """Add the rows of a slice; answer the client if that completes the page."""
+        """Add the rows of a chunk, then respond to the client or read the next chunk."""
         reverse = self.query.reverse
         wall = read.core.clocks.wall
         keys = [key for key in read.merged_keys() if read.low <= key < read.high]
@@ -115,11 +120,11 @@ class RangePage:
 
     @property
     def done(self) -> bool:
-        """Whether nothing more is read for the page."""
+        """Whether the page is ready to be sent."""
         return self.start >= self.end or self.is_full or self.examined >= EXAMINED_MAX
 
     def answer(self) -> RangeAnswer:
-        """Return the answer with all rows that have been read."""
+        """Return the response with all rows that have been read."""
         resume = None
         if self.start < self.end:
             resume = (self.end if self.query.reverse else self.start)[SORT_KEY_OFFSET:]
@@ -127,10 +132,11 @@ class RangePage:
 
 
 class OwnerConnections(ReplyHandler):
-    """Delays a page until the connections to its owners are open, or have failed.
+    """Delays a page until the connections to its owners are open or have failed.
 
-    In a large cluster, a node connects to most other nodes only on demand. A read that started at
-    once would take those owners for unavailable, and return the empty results of fallback nodes.
+    In a large cluster, a node connects to most other nodes only on demand. A read that started
+    immediately would consider those owners unavailable, and return the empty results of fallback
+    nodes.
     """
 
     __slots__ = ("_page", "_pending")
@@ -156,10 +162,11 @@ class OwnerConnections(ReplyHandler):
 
 
 class SliceRead(GetCoordinator):
-    """The read of one slice: a get of several records, until all that were asked have answered.
+    """Coordinates the quorum read of one chunk, and the read repair of its records.
 
-    ``base`` are this node's records, whose hashes the peers were sent. ``changed`` are those that
-    peers know better or alone, merged. Both are complete from ``low`` to ``high``.
+    ``base`` holds this node's records, whose hashes were sent to the peers. ``changed`` holds the
+    merged record of each key for which a peer had newer or additional data. Together they cover all
+    keys from ``low`` to ``high``.
     """
 
     __slots__ = (
@@ -189,13 +196,16 @@ class SliceRead(GetCoordinator):
         self.high = self._last = found.end
         self.base = {key: record_of(copy) for key, copy in found.copies.items()}
         self.changed: dict[bytes, bytes] = {}
-        self._repaired: dict[bytes, bytes] = {}  # what this node's own copy was brought to
-        self._heard: list[tuple[int, SliceAnswer | None]] = []  # peers still to be repaired
+        # The records that have already been written to the local replica by read repair.
+        self._repaired: dict[bytes, bytes] = {}
+        # Responses of the peers that have not been repaired yet. None means "same records".
+        self._heard: list[tuple[int, SliceAnswer | None]] = []
         self._question = encode_slice(SliceQuery(found.end, query.reverse, found.hashes()))
 
     def _ask_replica(self, link: Link) -> bool:
         replicas = self.replicas
-        if not link.ranges:  # It is away, or an older version, which would close the connection.
+        # The peer is unavailable, or runs an older version that would close the connection.
+        if not link.ranges:
             if link.alive:
                 self.refused |= replicas.bits[link.peer]
             return False
@@ -204,7 +214,7 @@ class SliceRead(GetCoordinator):
 
     def ask_far(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
         if link.on_call and not link.connected:
-            # Only the handshake tells whether the peer can read ranges.
+            # Connect first, because only the handshake shows whether the peer supports range reads.
             link.wait(handler, self.env.now)
             return True
         if not link.ranges:
@@ -214,7 +224,7 @@ class SliceRead(GetCoordinator):
         )
 
     def merge_remote(self, generation: int, record: bytes) -> bool:
-        """Merge the slice of an owner in another region; return False if it may be incomplete."""
+        """Merge the chunk of an owner in another region. Return False if it may be incomplete."""
         try:
             answer = decode_slice_answer(record)
             self._merge_rows(answer)
@@ -222,14 +232,14 @@ class SliceRead(GetCoordinator):
             return False
         return not answer.behind
 
-    # Answers.
+    # Responses of peers.
 
     def on_ok(self, peer: int) -> None:
-        """Count a peer that has the same records."""
+        """Count the response of a peer that has the same records as this node."""
         self._count(peer, None)
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Merge what a peer holds differently, and count it."""
+        """Merge the records in which a peer differs from this node, and count its response."""
         try:
             answer = decode_slice_answer(record)
             self._merge_rows(answer)
@@ -239,11 +249,11 @@ class SliceRead(GetCoordinator):
         self._count(peer, answer)
 
     def on_behind(self, peer: int, generation: int, record: bytes) -> None:
-        """Refuse the answer to a get, which nobody has asked for."""
+        """Treat the response as malformed, because this status is valid only for a single key."""
         self.on_refusal(peer, MALFORMED, b"")
 
     def _merge_rows(self, answer: SliceAnswer) -> None:
-        """Merge a peer's records. Raises ``SliceInvalid`` if they are not of this slice."""
+        """Merge a peer's records. Raises ``SliceInvalid`` if they are outside this chunk."""
         reverse = self.page.query.reverse
         reached = answer.start < self._last if reverse else answer.end > self._first
         if not reached or (answer.end < self._last if reverse else answer.start > self._first):
@@ -266,7 +276,7 @@ class SliceRead(GetCoordinator):
             self.high = min(self.high, answer.end)
 
     def _count(self, peer: int, answer: SliceAnswer | None) -> None:
-        """Count a peer's answer; end the read if that makes ``r``."""
+        """Count a peer's response, and finish the read if it completes the quorum."""
         self._heard.append((peer, answer))
         bit = self.replicas.bits[peer]
         behind = answer is not None and answer.behind
@@ -285,20 +295,20 @@ class SliceRead(GetCoordinator):
                 self._judge()
 
     def merged_keys(self) -> list[bytes]:
-        """Return the keys of all records that were found, in no order."""
+        """Return the keys of all records that were found, unsorted."""
         if not self.changed:
             return list(self.base)
         return list(self.base | self.changed)
 
     def merged_record(self, key: bytes) -> bytes:
-        """Return the merged record of a key; empty if none was found."""
+        """Return the merged record of a key, or empty bytes if no replica has one."""
         return self.changed.get(key) or self.base.get(key, EMPTY)
 
     def answer_for(self, flags: int, names: bytes, key: bytes, record: bytes) -> bytes:
-        """Return the payload with which a get of one of the keys would be answered."""
+        """Return the payload of the response that a get of ``key`` would receive."""
         return self._frame(flags, names, key, record)[LENGTH_BYTES:]
 
-    # Ends.
+    # Finishing the read.
 
     def _deliver(self) -> None:
         record_latency(self.env, self.env.now - self.started_at)
@@ -318,7 +328,7 @@ class SliceRead(GetCoordinator):
         self._repair_replicas()
 
     def _restart(self, stale: bytes) -> None:
-        """Read the slice again under a higher generation."""
+        """Read the chunk again under the higher reap generation that a peer has reported."""
         generations = self.core.generations
         _, generation = generations.read_again(self.key, stale, self.replicas.hinted)
         if generation > self.generation:
@@ -326,14 +336,14 @@ class SliceRead(GetCoordinator):
             self.read_again()
 
     def read_again(self) -> None:
-        """End this read, and begin anew with the same slice."""
+        """Abandon this read, and let the page read the same chunk again."""
         self.answered = True
         self.page.ranges.go_on(self.page)
 
-    # Repair.
+    # Read repair.
 
     def _repair_replicas(self) -> None:
-        """Send the merged records to all nodes that have answered with less."""
+        """Send the merged records to all replicas whose responses were out of date."""
         changed = self.changed
         if changed and self.replicas.my_bit and self.own is None:
             for key, record in changed.items():
@@ -364,16 +374,18 @@ class SliceRead(GetCoordinator):
 
 
 class Ranges(Feature):
-    """Takes the range queries of clients for one node."""
+    """The node feature that serves range queries."""
 
     __slots__ = ("_armed", "_core", "_read_at", "_waiting", "open")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._waiting: deque[RangePage] = deque()  # for their next slice
-        self._read_at = -1  # the turn in which this node has last read a slice of its own
+        # Pages that are waiting to read their next chunk.
+        self._waiting: deque[RangePage] = deque()
+        # The time of the event loop iteration in which the last chunk was started.
+        self._read_at = -1
         self._armed = False
-        self.open = 0  # pages that have no answer yet
+        self.open = 0  # The number of pages that have not been sent yet.
 
     def request_handlers(self) -> Mapping[type[Message], Question]:
         return {RangeQuery: Question(self.on_query, readers, is_counted=True)}
@@ -386,7 +398,7 @@ class Ranges(Feature):
         return self.open > 0
 
     def on_query(self, client: ClientPort, query: RangeQuery) -> None:
-        """Start a page."""
+        """Start reading a page. Raises ``Refused``."""
         try:
             self._check(client, query)
         except Refused:
@@ -401,12 +413,12 @@ class Ranges(Feature):
         self._core.schedule_sweep()
 
     def _check(self, client: ClientPort, query: RangeQuery) -> None:
-        """Raise ``Refused`` for a query that cannot be answered."""
+        """Raise ``Refused`` if the query is invalid or the node is overloaded."""
         core = self._core
         requests = core.requests
         config = requests.config
         key_length = len(query.partition_key)
-        # A page can begin right behind the longest sort key.
+        # A page may start just after a sort key of maximum length, which takes one more byte.
         sort_length = max(len(query.start), len(query.end or b"")) - 1
         core.tables.live(query.table_id)
         if (
@@ -421,7 +433,7 @@ class Ranges(Feature):
             raise Overloaded(FULL)
 
     def go_on(self, page: RangePage) -> None:
-        """Answer a page that is complete; read the next slice of another, perhaps next turn."""
+        """Send the page if it is complete, and otherwise schedule the read of its next chunk."""
         if page.done or page.client.closed:
             self._core.env.counters.range_pages += 1
             self._succeed(page)
@@ -437,14 +449,14 @@ class Ranges(Feature):
         self._core.timers.at(self._core.env.now + 1, self._on_turn)
 
     def _on_turn(self) -> None:
-        """Read one slice in this turn."""
+        """Start one chunk in this event loop iteration."""
         self._armed = False
         self._read_next()
         if self._waiting and not self._armed:
             self._arm()
 
     def _read_next(self) -> None:
-        """Read the next slice of the page that has waited longest."""
+        """Read the next chunk of the page that has waited longest."""
         core = self._core
         page = self._waiting.popleft()
         self._read_at = core.env.now
@@ -462,14 +474,16 @@ class Ranges(Feature):
         if core.env.on_demand and not page.has_connected and self._connect(page, replicas):
             return
         if core.ring.far and not replicas.regions:
-            # Unlike a get, a range is not forwarded, so any node may have to read another region.
+            # Unlike gets, range reads are not forwarded, so any node may have to read from another
+            # region.
             requests.replica_sets.add_remote_owners(replicas, partition)
         sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
         standing = replicas.fallback_view
         reads = core.partitions.owned[partition] >= 0
         if not reads and sloppy and standing is not None:
             reads = core.partitions.current[partition] >= 0
-            replicas = standing  # The hints here count if too few owners answer.
+            # The local hints count toward the quorum if too few owners respond.
+            replicas = standing
         generation = max(page.generation, core.partitions.current[partition])
         own: bytes | None = EMPTY
         found = Slice(page.start, page.end, {})
@@ -480,13 +494,13 @@ class Ranges(Feature):
                 )
                 own = None
             except EngineFailed:
-                pass  # As if the copy here were damaged: other owners are asked instead.
+                pass  # Treat the local replica as damaged, so that other owners are read instead.
         read = SliceRead(core, page, found, replicas, RequestSettings(table), generation)
         requests.open.append(read)
         read.start(own, core.replica.behind[partition] != 0 or found.damaged)
 
     def _connect(self, page: RangePage, replicas: ReplicaSet) -> bool:
-        """Open the missing connections to the owners; return whether the page must wait."""
+        """Open any missing connections to the owners. Return whether the page must wait."""
         page.has_connected = True
         links = [owner.link for owner in replicas.readers]
         links = [link for link in links if link.on_call and not link.connected]
@@ -496,7 +510,7 @@ class Ranges(Feature):
         return bool(links)
 
     def refuse(self, page: RangePage, error: Refused) -> None:
-        """Refuse a page, or answer it with the rows that it has already."""
+        """Refuse a page, unless it already has rows. In that case, send those rows."""
         if page.rows:
             self._succeed(page)
         else:

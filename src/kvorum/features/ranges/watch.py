@@ -1,15 +1,17 @@
-"""Tells clients that a record may have changed, so that they need not read it again and again.
+"""Watches: notify clients that a record may have changed, so that they need not poll it.
 
-A client that waits for a key asks for its **mark**, reads the key, and asks again with the mark.
-The node answers when the mark is another one. The mark is the leaf of the hash trees in which the
-key lies, which every write changes anyway. So waiting costs writers nothing, and the node a look at
-one number from time to time. A write of another key may change the leaf, too; the client then reads
-once in vain.
+A client first requests the key's change token (the ``mark`` field of the messages), then reads the
+key, and then sends a request with the token. The node responds when the token has changed.
 
-A node that does not own the key has no such leaf. It answers after a second.
+The token is the hash of the Merkle tree leaf that contains the key, which every write updates
+anyway. Watches therefore add no cost to writes, and the node only has to compare one number
+periodically. A write to another key in the same leaf also changes the token, which costs the client
+one unnecessary read.
 
-Restored records change the mark as those of any client. Waits are timed by the steady clock, which
-nobody can set.
+A node that does not own the key has no such leaf, so it responds after one second.
+
+Restoring a record changes the token like any other write. Timeouts use the monotonic clock, so a
+wrong wall clock does not affect them.
 """
 
 from collections.abc import Mapping
@@ -25,14 +27,17 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 
-LOOK_INTERVAL: Final = 200_000  # microseconds between two looks at all marks, while anybody waits
-LONGEST: Final = 5_000_000  # Then the client reads: a value may expire, this owner lack a write.
-LONGEST_ELSEWHERE: Final = 1_000_000  # at a node that does not own the key
+# Interval at which all change tokens are compared while there are watches.
+LOOK_INTERVAL: Final = 200_000
+# A watch ends after this time even if its token is unchanged, because a value may have expired, or
+# this owner may have missed a write.
+LONGEST: Final = 5_000_000
+LONGEST_ELSEWHERE: Final = 1_000_000  # The corresponding limit on a node that does not own the key.
 OPEN_MAX: Final = 50_000
 
 
 class Wait(NamedTuple):
-    """A client that waits for another mark of a key."""
+    """A client's request to be notified when the change token of a key changes."""
 
     client: ClientPort
     request: int
@@ -42,7 +47,7 @@ class Wait(NamedTuple):
 
 
 class Waits(Feature):
-    """All clients that wait at one node."""
+    """The node feature that serves watches."""
 
     __slots__ = ("_core", "_open", "_stopping")
 
@@ -55,7 +60,7 @@ class Waits(Feature):
         return {WaitQuery: Question(self.on_query, readers)}
 
     def on_query(self, client: ClientPort, query: WaitQuery) -> None:
-        """Answer at once if the mark has changed, or else later."""
+        """Respond immediately if the change token differs, and otherwise register a watch."""
         core = self._core
         core.tables.live(query.table_id)
         key = core.requests.locator.engine_key(query.table_id, query.partition_key, query.sort_key)
@@ -80,7 +85,7 @@ class Waits(Feature):
         return core.records.trees.leaves[leaf_of(key)]
 
     def _look(self) -> None:
-        """Answer the clients whose mark has changed or whose time is over."""
+        """Respond to the watches whose change token has changed or whose time is up."""
         now = self._core.env.now
         waiting, self._open = self._open, []
         for wait in waiting:
@@ -95,7 +100,7 @@ class Waits(Feature):
             self._core.timers.at(now + LOOK_INTERVAL, self._look)
 
     def on_stop(self) -> None:
-        """Refuse all who wait, now and later: the node stops."""
+        """Refuse all current and future watches, because the node is stopping."""
         self._stopping = True
         waiting, self._open = self._open, []
         for wait in waiting:

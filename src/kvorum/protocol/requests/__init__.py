@@ -1,1 +1,1 @@
-"""One request of a client, from its arrival to the last replica's answer."""
+"""The request path: coordination of gets and puts, and the replicas' side of them."""

@@ -1,8 +1,9 @@
-"""Asks another region for what the owners of this one may lack.
+"""Reads from another region when the owners in this region may be missing writes.
 
-A get needs this only if too few near owners count: their disks or the whole region are new, or they
-have just started. One far owner that lacks nothing is enough. What it says is merged, and does not
-count for ``r``, so the answer to the client says that it may miss acknowledged writes.
+This is needed only if too few local owners count toward the quorum, because their disks or the
+whole region are new, or because they have just started. One remote owner with a complete replica is
+enough. Its record is merged into the result but does not count toward ``r``, so the response tells
+the client that it may miss acknowledged writes.
 """
 
 from typing import TYPE_CHECKING
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class FarRead(ReplyHandler):
-    """The question of one get to the owners in other regions, one after the other."""
+    """Tries the owners in other regions one after another on behalf of a read."""
 
     __slots__ = ("_epoch", "_left", "_owner", "get")
 
@@ -25,10 +26,10 @@ class FarRead(ReplyHandler):
         self._epoch = epoch
         regions = get.replicas.regions
         self._left: list[Owner] = [owner for owners in regions for owner in owners]
-        self._owner: Owner | None = None  # who is asked now
+        self._owner: Owner | None = None  # The owner whose response is currently expected.
 
     def ask_next(self) -> None:
-        """Ask the next owner that answers; end the help if there is none."""
+        """Send the read to the next responsive owner, or report failure if none is left."""
         while self._left:
             owner = self._owner = self._left.pop(0)
             if owner.answers and self.get.ask_far(owner.link, self._epoch, self):
@@ -53,7 +54,7 @@ class FarRead(ReplyHandler):
         self.get.on_help()
 
     def on_later(self, peer: int) -> None:
-        """Ask a busy owner again. Giving up would let the read return without its records."""
+        """Retry a busy owner, because giving up would let the read return without its records."""
         owner = self._owner
         if owner is None or owner.member != peer or self.get.answered:
             return
@@ -70,7 +71,7 @@ class FarRead(ReplyHandler):
         ):
             return
         if status == STALE_GENERATION:
-            self._owner = None  # The get begins anew under the higher one.
+            self._owner = None  # The read restarts under the higher reap generation.
             self.get.on_refusal(peer, status, payload)
             return
         self._fail(peer)

@@ -1,9 +1,10 @@
-"""Streams a write to another region. No client waits for this.
+"""Replicates a write to other regions asynchronously. Clients never wait for this.
 
-A write crosses once. The first owner there that answers merges it into its record, and passes that
-on to the other owners of its region (``Replica.on_crossing``). No hints are kept for remote owners:
-if none of them confirms the write, anti-entropy delivers it later. The outcome of each write is
-noted for the replication lag (``protocol/anti_entropy/region_stream.py``).
+A write is sent to each remote region only once. The first owner there that responds merges it into
+its record, and passes the result on to the other owners in its region (see ``replica_handler.py``).
+No hints are stored for remote owners. If none of them confirms the write, anti-entropy delivers it
+later. The outcome of each write is recorded in order to compute the replication lag
+(``protocol/anti_entropy/region_stream.py``).
 """
 
 from typing import Final
@@ -15,16 +16,17 @@ from kvorum.protocol.replicas.record_sender import LOST, Delivery
 from kvorum.protocol.requests.replica_set import Owner
 from kvorum.wire.batch_client import OK, OP_CROSSING, STALE_GENERATION, pack_put
 
-TRIED_MAX: Final = 3  # owners that one write is sent to
-RETRIES_MAX: Final = 3  # of one write, after an owner has answered "later"
+TRIED_MAX: Final = 3  # Maximum number of owners that are tried for one write.
+# Maximum number of retries of one write after an owner has responded with ``LATER``.
+RETRIES_MAX: Final = 3
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Crossing(Delivery):
-    """One record on its way to the owners of another region, of which one is enough.
+    """Sends one record to any one of the key's owners in another region.
 
-    The record counts as delivered once it is on that owner's disk, so that a power loss there
-    cannot make the reported lag untrue.
+    The record counts as delivered only when it is on that owner's disk, so that a power loss there
+    cannot invalidate the reported lag.
     """
 
     __slots__ = (
@@ -41,7 +43,7 @@ class Crossing(Delivery):
         super().__init__(core, 0, key, core.ring.epoch)
         self._generation = 0
         self._owners = owners
-        self._tried = 0  # number of owners
+        self._tried = 0  # The number of owners that have been tried.
         self._retries = 0
         self._was_sent = False
         self._began_at = core.env.now
@@ -49,7 +51,7 @@ class Crossing(Delivery):
         self._stream.begin(self._began_at)
 
     def begin(self, copy: bytes, generation: int) -> None:
-        """Send ``copy``, read under ``generation``, to the next owner that answers, if any does."""
+        """Send the record, which was read under ``generation``, to the next responsive owner."""
         self.copy, self._generation = copy, generation
         while self._tried < len(self._owners) and self._tried < TRIED_MAX:
             owner = self._owners[self._tried]
@@ -58,8 +60,8 @@ class Crossing(Delivery):
             if owner.answers and self.send(copy, generation):
                 return
         if not self._was_sent:
-            # An owner that is only slow is better than none: a missed write stops the lag's
-            # watermark until the regions have been compared.
+            # Try even a slow owner, because a missed write holds back the replication watermark
+            # until anti-entropy has compared the regions.
             for owner in self._owners:
                 self.peer = owner.member
                 if owner.link.alive and self.send(copy, generation):
@@ -67,7 +69,7 @@ class Crossing(Delivery):
         self._finish(False)
 
     def send(self, copy: bytes, generation: int) -> bool:
-        """Send ``copy`` to the present owner; return whether the link has taken it."""
+        """Send the record to the current owner. Return whether the link accepted it."""
         env = self._core.env
         self.copy, self._generation = copy, generation
         links = env.large_links if len(copy) > env.large_bytes else env.links
@@ -96,14 +98,15 @@ class Crossing(Delivery):
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            # A record that is not here any more has not been delivered: it may be in a hint.
+            # If the record no longer exists here, it does not count as delivered, because it may be
+            # in a hint.
             held, generation = self._core.generations.read_again(self.key, payload, False)
             if held and not self._ended and self.send(held, generation):
                 return
         self.end(status)
 
     def on_later(self, peer: int) -> None:
-        """Ask the same owner again, which may have been waiting for a new reap generation."""
+        """Retry the same owner, which may have been waiting for a new reap generation."""
         self._retries += 1
         if self._ended or self._retries > RETRIES_MAX or not self.send(self.copy, self._generation):
             self.end(LOST)
@@ -114,6 +117,6 @@ class Crossing(Delivery):
 
 
 def cross(core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[Owner]]) -> None:
-    """Stream a record to each other region; ``regions`` has the owners in each."""
+    """Replicate a record to each remote region. ``regions`` lists the owners by region."""
     for owners in regions:
         Crossing(core, key, owners).begin(copy, generation)

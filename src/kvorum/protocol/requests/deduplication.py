@@ -1,61 +1,69 @@
-"""Remembers puts, so that one that arrives again is recognised and not written twice.
+"""Remembers recent puts, so that a retried put is recognized and not written twice.
 
-A put id is the client's id and a counter of that client. An id is accepted for one retry window
-after the put was first sent, and remembered for two, or until the client has *settled* it: each
-request names the lowest counter whose answer the client still needs. So whatever is accepted is
-also remembered. A client that settles its puts as it goes costs a few entries only.
+A put id consists of the client's id and a per-client counter. A node accepts an id for one retry
+window after the put was first sent. It remembers the id for two windows, or until the client has
+*settled* the put: each put carries the lowest counter for which the client still needs a response.
+Every put that can still be accepted is therefore also remembered. A client that settles its puts
+promptly needs only a few entries.
 """
 
 from collections import OrderedDict
 from typing import Final
 
-SWEEP_STEPS: Final = 1000  # clients and puts that one sweep examines at least
-SWEEP_SHIFT: Final = 7  # or 1/128 of all, which is more than arrive between two sweeps
-SETTLED_AT_ONCE: Final = 1000  # puts of one client forgotten in one call; later calls go on
+# One sweep examines up to this many clients and puts, or 1/128 of all puts if that is more. That
+# fraction exceeds the number of puts that arrive between two sweeps.
+SWEEP_STEPS: Final = 1000
+SWEEP_SHIFT: Final = 7
+# Maximum number of a client's settled puts that one call removes. Later calls remove the rest.
+SETTLED_AT_ONCE: Final = 1000
 
-# What ``recall`` returns besides a put.
-SETTLED: Final = object()  # the client has had its answer
-PUT_FORWARDED: Final = object()  # this node has forwarded the put to another owner
+# Values that ``recall`` can return instead of a put.
+SETTLED: Final = object()  # The client has already received the response.
+PUT_FORWARDED: Final = object()  # This node has forwarded the put to another owner.
 
 
 class _Client:
-    """The puts of one client. Most clients have one open at a time, which needs no dictionary."""
+    """The remembered puts of one client.
+
+    The latest put is stored outside the dictionary, because most clients have only one open put.
+    """
 
     __slots__ = ("added_at", "earlier", "latest", "lowest", "put")
 
     def __init__(self) -> None:
-        self.latest = 0  # counter of the latest put
-        self.added_at = 0  # when it was added
-        self.put: object | None = None  # the latest put itself, unless settled or too old
-        self.lowest = 0  # counters below are settled
-        # Counter -> (added at, put), oldest first. An ``OrderedDict`` finds its first entry at
-        # once; a plain dictionary would walk past all that was deleted before it.
+        self.latest = 0  # The counter of the latest put.
+        self.added_at = 0  # The time at which the latest put was added.
+        self.put: object | None = None  # The latest put, or None if it is settled or has expired.
+        self.lowest = 0  # All puts with lower counters are settled.
+        # Maps counters to (time added, put), oldest first. An ``OrderedDict`` finds its first entry
+        # in constant time, whereas a plain dictionary would have to skip all deleted entries.
         self.earlier: OrderedDict[int, tuple[int, object]] = OrderedDict()
 
 
 class PutIds:
-    """The puts of one node that their clients may repeat.
+    """The puts that clients may still retry on this node.
 
-    A client without open puts is kept until its latest put is two windows old, so that a late
-    repetition of a settled put is still recognised.
+    A client without open puts is kept until its latest put is two windows old, so that a delayed
+    duplicate of a settled put is still recognized.
     """
 
     __slots__ = ("_clients", "_round", "count", "puts_max", "window")
 
     def __init__(self, window: int, puts_max: int) -> None:
-        self.window = window  # microseconds
+        self.window = window
         self.puts_max = puts_max
         self.count = 0
         self._clients: dict[bytes, _Client] = {}
-        self._round: list[bytes] = []  # clients that the sweep has yet to come by
+        # The clients that the current pass of the sweep has not visited yet.
+        self._round: list[bytes] = []
 
     @property
     def full(self) -> bool:
-        """Whether no further put can be remembered."""
+        """Whether the limit on remembered puts has been reached."""
         return self.count >= self.puts_max
 
     def find(self, client: bytes, counter: int) -> object | None:
-        """Return the put remembered under this id, or None; forgets nothing."""
+        """Return the put with this id, or None. Unlike ``recall``, this settles nothing."""
         known = self._clients.get(client)
         if known is None:
             return None
@@ -77,7 +85,7 @@ class PutIds:
         self.count += 1
 
     def take_back(self, client: bytes, counter: int) -> None:
-        """Forget a forwarded put that the owner has refused: repeated, it counts as a new one."""
+        """Forget a forwarded put that the owner refused, so that a retry is treated as new."""
         known = self._clients.get(client)
         if known is None or self.find(client, counter) is not PUT_FORWARDED:
             return
@@ -88,9 +96,9 @@ class PutIds:
         self.count -= 1
 
     def recall(self, client: bytes, counter: int, lowest_open: int) -> object | None:
-        """Return the put remembered under this id, ``SETTLED``, ``PUT_FORWARDED``, or None.
+        """Return the put with this id, ``SETTLED``, ``PUT_FORWARDED``, or None if it is unknown.
 
-        First settles the client's puts below ``lowest_open``.
+        The client's puts with counters below ``lowest_open`` are settled first.
         """
         known = self._clients.get(client)
         if known is None:
@@ -110,7 +118,7 @@ class PutIds:
         return SETTLED if counter < known.lowest else None
 
     def _settle_earlier(self, puts: OrderedDict[int, tuple[int, object]], lowest_open: int) -> None:
-        # Puts arrive nearly in the order of their counters; the few others go by their age.
+        # Puts arrive almost in counter order. The sweep eventually removes the few that do not.
         for _ in range(min(len(puts), SETTLED_AT_ONCE)):
             if next(iter(puts)) >= lowest_open:
                 break
@@ -118,10 +126,10 @@ class PutIds:
             self.count -= 1
 
     def sweep(self, now: int) -> None:
-        """Forget puts that are older than two windows. Each call does a bounded part of the work.
+        """Forget puts that are older than two windows. Each call does a bounded amount of work.
 
-        It goes client by client. In one queue of all puts, a put that its client never settles
-        would keep all later ones.
+        The sweep proceeds client by client. With a single queue of all puts, one put that is never
+        settled would prevent the removal of all later puts.
         """
         limit = now - 2 * self.window
         if not self._round:
@@ -140,8 +148,9 @@ class PutIds:
                 self.count -= 1
                 steps += 1
             if puts and steps >= most:
-                return  # The next sweep goes on with this client.
+                return  # The next sweep continues with this client.
             if known.added_at <= limit:
                 self.count -= known.put is not None
-                del self._clients[client]  # What came before its latest is gone already.
+                # The client's earlier puts are older, so they have already been removed.
+                del self._clients[client]
             self._round.pop()

@@ -1,21 +1,24 @@
-"""Brings the record of a put to all owners of its key, also if some cannot be reached, or change.
+"""Replicates a put's record to all owners, including when owners are unreachable or change.
 
-An owner acks when the record is in its log, and sends a durability mark when it is on its disk.
-Replication goes on after the client has its answer, until each owner has the record or has refused
-it. If a connection ends before an owner's ack or mark, the record is sent again on the next
-connection; merging a record twice does no harm.
+An owner sends an ack when the record is in its write-ahead log, and a sync ack when the record is
+on its disk. Replication continues after the client has received its response, until each owner has
+stored or refused the record. If a connection closes before the owner's ack or sync ack arrives, the
+record is sent again over the next connection. That is safe because merging is idempotent.
 
-**Moves.** While the partition moves to other owners, both sets of owners must take the write. A put
-that is under way when the topology changes goes on under the new one (``on_topology``): who has
-acked has the record, and whoever has become an owner is asked as well.
+**Moving partitions.** While a partition moves, both the old and the new set of owners must accept
+the write. A put that is in progress when the topology changes continues under the new topology
+(``on_topology``). Acks that were already received still count, and the record is also sent to any
+new owners.
 
-**Fallbacks.** In a sloppy table an owner that is silent, loses its connection or refuses is
-replaced: the next listed fallback gets the record with a hint for that owner, and its ack counts
-like the owner's. A silent owner is still asked, too. A fallback that fails is replaced by the next
-one, for the same owner. Each is asked at most once for one put, so no node counts twice. They are
-asked in the order of the list, but those that are silent themselves come last. A fallback without
-room for hints for one owner is skipped, and may still be asked for another. In other tables
-fallbacks are neither asked nor counted. (Dynamo paper, sections 4.5 and 4.6.)
+**Fallback nodes.** For a sloppy quorum, an owner that is overdue, disconnects or refuses is
+replaced by the next fallback node in the preference list. The fallback stores the record as a hint
+for that owner, and its ack counts like the owner's. An overdue owner still receives the record too.
+If a fallback fails, the next fallback replaces it for the same owner. Each fallback is used at most
+once per put, so that no node is counted twice. Fallbacks are tried in list order, except that
+overdue ones come last. A fallback that has no space for one owner's hints is skipped, but may still
+be used for another owner. For a strict quorum, fallbacks are neither used nor counted.
+
+See sections 4.5 and 4.6 of the Dynamo paper.
 """
 
 from abc import abstractmethod
@@ -40,29 +43,35 @@ from kvorum.wire.batch_client import (
 if TYPE_CHECKING:
     from kvorum.protocol.requests.admission import Requests
 
-HINTS_REFUSED_FOR: Final = 1_000_000  # for so long a fallback without room is not asked again
-FALLBACK_ON: Final = (OVERLOADED, UNWRITABLE, NOT_READY)  # refusals after which a fallback is asked
-NOTHING_STALE: Final = bytes(16)  # for ``read_again``: no peer has reported a higher generation
+# How long a fallback node that has no space for an owner's hints is skipped.
+HINTS_REFUSED_FOR: Final = 1_000_000
+# Refusals after which the record is sent to a fallback node.
+FALLBACK_ON: Final = (OVERLOADED, UNWRITABLE, NOT_READY)
+# The payload to pass when rereading a record although no peer has reported a higher generation.
+NOTHING_STALE: Final = bytes(16)
 
 
 class PutFallbacks:
-    """The fallbacks of one put. It is made when the first owner fails."""
+    """Assigns fallback nodes to the failed owners of one put. Created when an owner first fails."""
 
     __slots__ = ("_myself_free", "_replaced", "_replicas", "absent_owner", "asked", "skipped")
 
     def __init__(self, replicas: ReplicaSet) -> None:
         self._replicas = replicas
-        self.asked = 0  # fallbacks, each for one owner
-        self._replaced = 0  # owners for which a fallback was asked
-        # If this node coordinates as a fallback, its own hint replaces the first owner that fails.
+        self.asked = 0  # The mask of fallback nodes that have been assigned to an owner.
+        self._replaced = 0  # The mask of owners that have a fallback node.
+        # If this node coordinates as a fallback, its local hint replaces the first owner that
+        # fails.
         self._myself_free = bool(replicas.my_bit & replicas.fallback_mask)
-        self.skipped = 0  # fallbacks that could not be asked when their turn came
-        self.absent_owner: dict[int, int] = {}  # fallback -> the owner that its hint is for
+        # The mask of fallback nodes that were skipped because they could not accept the hint.
+        self.skipped = 0
+        # Maps each assigned fallback node to the owner that its hint is for.
+        self.absent_owner: dict[int, int] = {}
 
     def next_for(self, absent: int) -> Owner | None:
-        """Return the fallback to ask because ``absent``, an owner or a fallback, has failed.
+        """Return the fallback node to use in place of ``absent``, a failed owner or fallback.
 
-        Returns None if that owner has a fallback already or owns the key no more, or if no fallback
+        Return None if the owner already has a fallback or no longer owns the key, or if no fallback
         is left.
         """
         owner = self.absent_owner.get(absent, absent)
@@ -94,33 +103,34 @@ class PutFallbacks:
         return chosen
 
     def on_topology(self, replicas: ReplicaSet, before: ReplicaSet) -> None:
-        """Go on with the preference list of another topology."""
+        """Switch to the preference list of a new topology."""
         self._replicas = replicas
         self.asked = replicas.translate(self.asked, before)
         self.skipped = replicas.translate(self.skipped, before) & replicas.fallback_mask
         self._replaced = replicas.translate(self._replaced, before)
         takers = [each for each, bit in replicas.bits.items() if bit & replicas.taker_mask]
         for fallback, owner in self.absent_owner.items():
-            if owner not in takers:  # A hint for it would be refused.
+            if owner not in takers:  # A hint for a former owner would be refused.
                 self.absent_owner[fallback] = takers[0]
 
     def restart(self, acked: int) -> None:
-        """Start over for a repeated put; fallbacks that hold the write need not be asked again."""
+        """Reset the assignments for a retried put, except for fallbacks that have the write."""
         bits = self._replicas.bits
         self.asked &= acked
         self.skipped = 0
         self._replaced = 0
-        # ``absent_owner`` keeps the others, too: their answers may still come.
+        # ``absent_owner`` keeps all assignments, because responses to earlier hints may still
+        # arrive.
         for fallback, owner in self.absent_owner.items():
             if bits[fallback] & acked:
                 self._replaced |= bits[owner]
 
 
 class Replication(ReplyHandler):
-    """One record on its way to the owners of its key.
+    """Sends one record to the owners of its key, and tracks their responses.
 
-    ``acked``, ``on_disk_mask``, ``failed`` and ``lost`` are bit masks over the places of the
-    preference list (``ReplicaSet``).
+    ``acked``, ``on_disk_mask``, ``failed`` and ``lost`` are bit masks over the positions in the
+    preference list (see ``ReplicaSet``).
     """
 
     __slots__ = (
@@ -130,16 +140,16 @@ class Replication(ReplyHandler):
 
     key: bytes
     replicas: ReplicaSet
-    wanted: int  # the ``w`` that was asked for, however few owners there are
+    wanted: int  # The requested ``w``, which may exceed the number of owners.
     w: int
-    disk_needed: int  # how many of ``w`` acks must come from a disk
+    disk_needed: int  # How many of the ``w`` replicas must have the record on disk.
     sloppy: bool
     version: Version
-    generation: int  # reap generation under which ``version.copy`` was read
+    generation: int  # The reap generation under which the record in ``version`` was read.
     acked: int
     on_disk_mask: int
-    failed: int  # refused, or fallbacks that could not be asked
-    lost: int  # to be asked again when their connection is back
+    failed: int  # Nodes that refused the record, and fallback nodes that were skipped.
+    lost: int  # Nodes to which the record must be sent again when they reconnect.
 
     def __init__(self, requests: "Requests") -> None:
         self.requests = requests
@@ -149,13 +159,13 @@ class Replication(ReplyHandler):
 
     @abstractmethod
     def judge(self) -> None:
-        """Answer the client as soon as the outcome is certain."""
+        """Respond to the client if the outcome is certain."""
 
     def _start_without(self, owner: Owner, entry: bytes, large: bool) -> None:
-        """Ask a fallback at once, for an owner that is silent or not connected.
+        """Use a fallback node from the start, because ``owner`` is overdue or disconnected.
 
-        A silent owner is asked as well, unless it has been unresponsive for so long that the record
-        would only lengthen its queue.
+        The record is still sent to an overdue owner, unless a fallback replaces it and it has been
+        unresponsive for so long that the record would only lengthen its queue.
         """
         stood_in = self._ask_fallback(owner.member)
         link = owner.large_link if large else owner.link
@@ -163,23 +173,28 @@ class Replication(ReplyHandler):
             self.lost |= owner.bit
 
     def _send_to(self, owner: Owner) -> bool:
-        """Send the record to one node; return False if it can take nothing now.
+        """Send the record to one node. Return False if that is not possible now.
 
-        It is then noted in ``lost``, and asked when its connection is back.
+        If the link does not accept the record, the node is added to ``lost``, so that the record is
+        sent when the node reconnects.
         """
         if not self.version.copy and not self._read_again(NOTHING_STALE):
             self.failed |= owner.bit
             return False
         copy = self.version.copy
         if self.answered and len(copy) > LARGE:
-            self.version.copy = b""  # It was read again for this alone.
+            # Release the large record, which was reread only for this message.
+            self.version.copy = b""
         link = owner.large_link if len(copy) > self.env.large_bytes else owner.link
         epoch = self.replicas.epoch
         if not owner.bit & self.replicas.taker_mask:
             put_fallbacks = self.put_fallbacks
             if put_fallbacks is None or owner.member not in put_fallbacks.absent_owner:
-                return True  # A former owner: it stands in for nobody, and needs no copy.
-            self.failed &= ~owner.bit  # It may have been passed over for another owner.
+                # This is a former owner that is not acting as a fallback, so it does not need the
+                # record.
+                return True
+            # The fallback may have been skipped earlier for another owner.
+            self.failed &= ~owner.bit
             absent_owner = put_fallbacks.absent_owner[owner.member]
             entry = pack_hint(
                 self.key, absent_owner, self.w, self.disk_needed, copy, epoch, self.generation
@@ -192,7 +207,7 @@ class Replication(ReplyHandler):
         return taken
 
     def _ask_fallback(self, absent: int) -> bool:
-        """Ask the next fallback in place of ``absent``; return False if none is left."""
+        """Send a hint to the next fallback in place of ``absent``. Return False if none is sent."""
         if not self.sloppy or not self.replicas.fallback_mask:
             return False
         put_fallbacks = self.put_fallbacks
@@ -208,9 +223,9 @@ class Replication(ReplyHandler):
         return True
 
     def _read_again(self, stale: bytes) -> bool:
-        """Read this node's record again, under the generation that a peer has reported.
+        """Reread the local record, under the reap generation that a peer has reported.
 
-        Returns False if the record is gone or no longer holds this write, which then cannot be
+        Return False if the record is gone or no longer contains this write, so that it cannot be
         sent.
         """
         generations = self.requests.generations
@@ -223,7 +238,7 @@ class Replication(ReplyHandler):
         return True
 
     def complete(self) -> None:
-        """Send the record to all who lack it, as if none had failed before."""
+        """Send the record to all replicas that lack it, disregarding earlier failures."""
         if self.put_fallbacks is not None:
             forgotten = self.replicas.fallback_mask & ~self.acked
             self.failed &= ~forgotten
@@ -238,7 +253,7 @@ class Replication(ReplyHandler):
                     self._ask_fallback(owner.member)
 
     def ask_again(self, member: int) -> None:
-        """Send the member what it may have missed, now that its connection is back."""
+        """Send the record to a member that has reconnected, if it may have missed it."""
         owner = self.replicas.by_member.get(member)
         if owner is None:
             return
@@ -254,7 +269,7 @@ class Replication(ReplyHandler):
                     self._ask_fallback(other.member)
 
     def on_topology(self, replicas: ReplicaSet) -> None:
-        """Go on with the preference list of another topology."""
+        """Continue with the preference list of a new topology."""
         before = self.replicas
         self.replicas = replicas
         self.w = replicas.count_down(self.wanted, self.sloppy)
@@ -265,9 +280,10 @@ class Replication(ReplyHandler):
         if self.put_fallbacks is not None:
             self.put_fallbacks.on_topology(replicas, before)
         if self.answered:
-            return  # Exchange brings the others up to date.
+            return  # Anti-entropy brings the new owners up to date.
         for owner in replicas.others:
-            refused = self.lost & owner.bit and owner.link.connected  # for the older epoch
+            # A connected node is in ``lost`` if it refused the record because of the older epoch.
+            refused = self.lost & owner.bit and owner.link.connected
             is_new = not before.bits.get(owner.member, 0) & before.taker_mask
             if refused or (is_new and not self.acked & owner.bit):
                 self.lost &= ~owner.bit
@@ -275,21 +291,21 @@ class Replication(ReplyHandler):
                     self._ask_fallback(owner.member)
         self.judge()
 
-    # Who has it.
+    # Counting the quorum.
 
     def verdict(self) -> int:
         """Return whether enough nodes have the write: ``ENOUGH``, ``NOT_YET`` or ``NEVER``."""
         replicas = self.replicas
         gone = self.failed | self.acked
-        pending = replicas.taker_mask & ~gone  # nodes that may still take it
+        pending = replicas.taker_mask & ~gone  # Nodes that may still accept the write.
         if self.sloppy:
-            # As long as an owner may go silent, any fallback may yet be asked.
+            # While any owner can still become overdue, any fallback node may still be used.
             if pending:
                 pending |= replicas.fallback_mask & ~gone
             elif self.put_fallbacks is not None:
                 pending = self.put_fallbacks.asked & ~gone
-        # Only refusals are final: a lost owner may be back before the deadline. A replica that
-        # acked, reconnected and then refused will send no durability mark.
+        # Only refusals are final, because a disconnected owner may return before the deadline. A
+        # replica that acked, reconnected and then refused will send no sync ack.
         no_disk = replicas.volatile | self.failed
         if not replicas.sets:
             return put_verdict(
@@ -311,22 +327,23 @@ class Replication(ReplyHandler):
             self.disk_needed,
         )
 
-    # Answers of peers, besides their acks.
+    # Responses other than acks.
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Count a failure: a record does not answer a put."""
+        """Count a failure, because a record is not a valid response to a put."""
         self.on_refusal(peer, 0, b"")
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        """Send the record again if it was stale; else count a failure and ask a fallback."""
+        """Resend a record that was out of date. Otherwise count a failure and try a fallback."""
         owner = self.replicas.by_member.get(peer)
         if owner is None:
-            return  # It has left the cluster.
+            return  # The peer has left the cluster.
         if status == STALE_GENERATION and self._read_again(payload):
             self._send_to(owner)
             return
         if status == OTHER_EPOCH:
-            # The node fetches the newer topology, and ``on_topology`` asks again.
+            # If the peer's topology is newer, this node fetches it, and ``on_topology`` resends the
+            # record.
             if int.from_bytes(payload, "little") <= self.replicas.epoch:
                 self._send_to(owner)
             else:
@@ -356,10 +373,10 @@ class Replication(ReplyHandler):
         if not self.acked & self.replicas.bits[peer]:
             self._ask_fallback(peer)
             if self.replicas.sets and not self.answered:
-                self.judge()  # Another node may count in its place now.
+                self.judge()  # Another node may now count in place of the overdue peer.
 
     def on_lost(self, peer: int) -> None:
-        # An answered put is kept complete, too: the client may repeat it.
+        # Track the loss even if the put has finished, because the client may retry it.
         bit = self.replicas.bits[peer]
         if not self.acked & self.on_disk_mask & bit:
             self.lost |= bit

@@ -1,12 +1,13 @@
-"""Reads slices of a key's records, and compares them with what another node has.
+"""Reads chunks of a key range, and compares them with another node's chunks.
 
-A *slice* is the next part of a range: up to ``ROWS_MAX`` records, or about 64 KiB of them. It is
-read within one turn of the loop. So many ranges at once, or a long one, do not hold other requests
-up: beyond ``TURN_SLICES`` in one turn peers are asked to ask again.
+A *chunk* is the next part of a range: up to ``ROWS_MAX`` records, or about 64 KiB. It is read
+within one event loop iteration. A node compares at most ``CHUNKS_PER_ITERATION_MAX`` chunks per
+iteration and tells further peers to retry, so that many or long range reads do not delay other
+requests.
 
-The coordinator sends the hashes of its records. A replica whose records have the same hashes
-answers with nothing; else it returns the records that are new to the coordinator, and names the
-hashes that it does not know.
+The coordinator sends the hashes of its records. A replica whose records have the same hashes sends
+an empty response. Otherwise it returns the records that the coordinator lacks, and identifies the
+hashes for which it has no record.
 """
 
 from typing import Final
@@ -28,25 +29,27 @@ from kvorum.protocol.replicas.table_stats import Inventory
 from kvorum.storage.store import Store
 from kvorum.wire.messages.ranges import SliceAnswer, SliceQuery
 
-TURN_SLICES: Final = 4  # compared for peers in one turn
+# Maximum number of chunks that are compared for peers in one event loop iteration.
+TURN_SLICES: Final = 4
 HASH_BYTES: Final = 8
 
 
 class Slice:
-    """One node's records of a part of a range."""
+    """The records that one node has in a part of a range."""
 
     __slots__ = ("copies", "damaged", "end", "start")
 
     def __init__(
         self, start: bytes, end: bytes, copies: dict[bytes, bytes], damaged: bool = False
     ) -> None:
-        self.start = start  # all records from here ...
-        self.end = end  # ... to here, excluded, are among ``copies``
-        self.copies = copies  # stored entries by engine key, in the order of reading
-        self.damaged = damaged  # there are records that cannot be read
+        # The chunk contains all records from ``start`` (inclusive) to ``end`` (exclusive).
+        self.start = start
+        self.end = end
+        self.copies = copies  # Stored records by engine key, in the order in which they were read.
+        self.damaged = damaged  # Whether the range also contains records that cannot be read.
 
     def hashes(self) -> bytes:
-        """Return the hashes of the records, packed."""
+        """Return the concatenated hashes of the records."""
         return b"".join(
             entry_hash(key, copy).to_bytes(HASH_BYTES, "little")
             for key, copy in self.copies.items()
@@ -54,7 +57,7 @@ class Slice:
 
 
 class Slices:
-    """Reads this node's slices, for its own requests and for those of peers."""
+    """Reads chunks from the local store, for this node's range reads and for its peers."""
 
     __slots__ = ("_back", "_counted_at", "_env", "_forth", "_inventory", "_served", "_store")
 
@@ -64,11 +67,11 @@ class Slices:
         self._inventory = inventory
         self._forth = Walk(store)
         self._back = Walk(store, reverse=True)
-        self._counted_at = -1  # the turn in which ``_served`` slices were compared
+        self._counted_at = -1  # The time of the event loop iteration to which ``_served`` refers.
         self._served = 0
 
     def read(self, start: bytes, end: bytes, reverse: bool, hinted: bool) -> Slice:
-        """Read the next slice between two engine keys; with ``hinted``, that of the hints.
+        """Read the next chunk between two engine keys, from the hints if ``hinted`` is set.
 
         Raises ``EngineFailed``.
         """
@@ -85,7 +88,7 @@ class Slices:
         return Slice(low, high, dict(rows), damaged)
 
     def read_table(self, table_id: bytes, start: bytes, end: bytes) -> Slice:
-        """Read the next slice of one table's records. Raises ``EngineFailed``."""
+        """Read the next chunk of one table's records. Raises ``EngineFailed``."""
         walk = TableWalk(self._store, self._inventory, table_id, start, end)
         rows = walk.read(ROWS_MAX)
         damaged = any(
@@ -95,7 +98,7 @@ class Slices:
         return Slice(start, walk.at, dict(rows), damaged)
 
     def take_turn(self) -> bool:
-        """Count one slice for a peer; return False if there were enough in this turn."""
+        """Count a peer's chunk. Return False if this iteration's limit has been reached."""
         now = self._env.now
         if now != self._counted_at:
             self._counted_at = now
@@ -104,7 +107,7 @@ class Slices:
         return self._served <= TURN_SLICES
 
     def compare(self, start: bytes, query: SliceQuery, behind: bool, hinted: bool) -> SliceAnswer:
-        """Compare this node's slice with a query. Raises ``EngineFailed``."""
+        """Compare the local chunk with the hashes in a query. Raises ``EngineFailed``."""
         found = self.read(start, query.end, query.reverse, hinted)
         hashes = query.hashes
         unknown = {
@@ -120,7 +123,7 @@ class Slices:
 
 
 def is_equal(answer: SliceAnswer, start: bytes, end: bytes) -> bool:
-    """Return whether an answer says only that the whole slice is the same on both nodes."""
+    """Return whether a response says that both nodes have the same, complete chunk."""
     return (
         not answer.rows
         and not answer.lacking
@@ -131,20 +134,20 @@ def is_equal(answer: SliceAnswer, start: bytes, end: bytes) -> bool:
 
 
 def end_of_key(key: bytes) -> bytes:
-    """Return the first engine key behind all records of a partition key.
+    """Return the first engine key after all records of a partition key.
 
-    ``key`` is the engine key of its record without a sort key.
+    ``key`` is the engine key of the partition key's record with an empty sort key.
     """
     return (int.from_bytes(key, "big") + 1).to_bytes(len(key), "big")
 
 
 def _in_hints(key: bytes) -> bytes:
-    """Return where the hint for a record is stored; for the end of all records, of all hints."""
+    """Map an engine key or range bound from the key space of records to that of hints."""
     return bytes((key[0] + 1,)) + key[1:]
 
 
 def _in_records(key: bytes) -> bytes:
-    """Do the reverse of ``_in_hints``."""
+    """Map an engine key or range bound from the key space of hints to that of records."""
     return bytes((key[0] - 1,)) + key[1:]
 
 

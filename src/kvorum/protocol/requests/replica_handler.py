@@ -1,7 +1,8 @@
-"""The replica's side of puts and gets: answers the batches that coordinators send.
+"""The replica's side of puts and gets: handles the batches that coordinators send.
 
-A received record is merged into the one that is there (``protocol/replicas/merge_remote.py``). A damaged record is
-reported as "failed here", not as "not found"; the next good record replaces it.
+A received record is merged into the stored record (``protocol/replicas/merge_remote.py``). A
+damaged record is reported as ``FAILED_HERE`` rather than as absent, and the next intact record
+replaces it.
 """
 
 from typing import Final
@@ -44,12 +45,12 @@ from kvorum.wire.batch_server import Answers
 from kvorum.wire.messages.ranges import SliceInvalid, decode_slice_query, encode_slice
 from kvorum.wire.record_runs import unpack_run
 
-RECORDS: Final = 1  # first byte of the engine keys of records
-NOT_NOW: Final = "ask again"  # a refusal that is over by the next batch
+RECORDS: Final = 1  # The first byte of the engine key of a record.
+NOT_NOW: Final = "ask again"  # A transient refusal that applies only to the current batch.
 
 
 class Replica(Answers):
-    """Serves this node's copies to coordinators, and to this node's own gets."""
+    """Serves this node's replicas to other coordinators, and to this node's own gets."""
 
     __slots__ = (
         "_buffer", "_core", "_current", "_dropped", "_env", "_epochs", "_generations", "_hints",
@@ -59,41 +60,47 @@ class Replica(Answers):
 
     def __init__(self, core: Core) -> None:
         super().__init__(durable=not core.store.volatile)
-        # By partition: 1 where this copy may lack acknowledged writes.
+        # By partition: 1 if the replica is catching up, and so may lack acknowledged writes.
         self.behind = core.partitions.behind
         self._core = core
         self._env = core.env
         self._records = core.records
         self._generations = core.generations
-        self._taken = core.partitions.taken  # by partition: the generation in which it takes puts
-        self._current = core.partitions.current  # the same, also for listed fallbacks
-        self._epochs = core.partitions.epochs  # by partition: the epoch of its entry
-        self.saw_newer = False  # an entry has come from a coordinator with a newer topology
+        # By partition: the reap generation under which this node accepts puts, or a negative
+        # number.
+        self._taken = core.partitions.taken
+        # Like ``_taken``, but also includes the partitions for which this node is a fallback.
+        self._current = core.partitions.current
+        # By partition: the topology epoch in which its assignment last changed.
+        self._epochs = core.partitions.epochs
+        # Whether an operation has arrived from a coordinator with a newer topology.
+        self.saw_newer = False
         self._hints = core.hints
         self._buffer = core.store.buffer
         self._merger = core.merger
         self._dropped = core.registry.dropped_ids
         self._large_bytes = core.config.large_bytes
         self.slices = Slices(core.env, core.store, core.records.inventory)
-        self._refusal = ""  # why nothing can be written in this batch
+        self._refusal = ""  # The reason why this batch cannot write, or empty if it can.
         self._ring = core.ring
         self._shift = core.ring.shift
 
     def begin(self) -> None:
-        """Prepare for a batch: find out once whether anything can be written."""
+        """Prepare for a batch by checking once whether the store accepts writes."""
         self._refusal = self._buffer.refusal
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
             self._refusal = NOT_NOW
 
     def position(self) -> int:
-        """Return the log position that must be durable before this batch is marked.
+        """Return the log position that must be durable before the sync ack for this batch is sent.
 
-        That holds even if the batch changed nothing: the record that it met may not be on disk yet.
+        This applies even if the batch changed nothing, because an identical earlier write may not
+        be on disk yet.
         """
         return self._buffer.position
 
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
-        """Store or merge a record; return the status of the answer."""
+        """Store or merge a record, and return the response status."""
         partition = (key[1] << 8 | key[2]) >> self._shift
         if (
             self._refusal
@@ -118,7 +125,7 @@ class Replica(Answers):
             self.payload = str(error).encode()
             return MALFORMED
         if copy[4:HEAD_BYTES] != NO_OWN:
-            # With another store's actor, this store could create dots that exist already.
+            # If this store adopted another store's actor, it could create dots that already exist.
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
             return MALFORMED
@@ -129,7 +136,7 @@ class Replica(Answers):
         return OK
 
     def on_crossing(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
-        """Merge a record of another region, and pass the result on to the owners of this one."""
+        """Merge a record from another region, and send the result to this region's other owners."""
         before = self._records.get(key)
         status = self.on_put(key, copy, epoch, generation)
         held = self._records.get(key) if status == OK else None
@@ -144,10 +151,10 @@ class Replica(Answers):
         return status
 
     def on_run(self, body: bytes, epoch: int, generation: int) -> int:
-        """Store or merge a run of records; return the status of the answer.
+        """Store or merge a sorted run of records, and return the response status.
 
-        Where this node holds nothing between the first and the last of them, which one look tells,
-        they are stored as they are.
+        If a single scan shows that this node has no records in the run's key range, the records are
+        stored without merging.
         """
         rows = unpack_run(body)
         status = self._check_run(rows, epoch, generation)
@@ -168,7 +175,9 @@ class Replica(Answers):
         return OK
 
     def _check_run(self, rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> int:
-        """Return ``OK`` if the records can be taken."""
+        """Return ``OK`` if the run is valid and can be stored, or else the status
+        of the refusal.
+        """
         self.payload = b""
         partition = -1
         last = b""
@@ -204,7 +213,9 @@ class Replica(Answers):
         return MALFORMED
 
     def _holds_any(self, first: bytes, last: bytes) -> bool:
-        """Return whether there is any record from ``first`` to ``last``, damaged ones included."""
+        """Return whether there may be any record, even a damaged one, from
+        ``first`` to ``last``.
+        """
         try:
             found = self._buffer.scan(first, last + b"\0", 1)
         except EngineFailed:
@@ -212,7 +223,7 @@ class Replica(Answers):
         return bool(found) or self._buffer.quarantine_count > 0
 
     def on_hint(self, key: bytes, body: bytes, epoch: int, generation: int) -> int:
-        """Keep a hint for an owner that does not answer; return the status of the answer."""
+        """Store a hint for an unavailable owner, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
         if (
             self._refusal
@@ -230,7 +241,7 @@ class Replica(Answers):
         return status
 
     def on_log(self, key: bytes, body: bytes, epoch: int) -> int:
-        """Take rows of a partition's change log; return the status of the answer."""
+        """Pass Raft log entries to the partition's Raft group, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
         self.payload = b""
         if self._refusal == NOT_NOW:
@@ -245,7 +256,7 @@ class Replica(Answers):
         return status
 
     def _refuse(self, key: bytes, generation: int, epoch: int, as_fallback: bool = False) -> int:
-        """Find out why an entry cannot be served; return the status, with ``payload`` set."""
+        """Determine why an operation cannot be served. Set ``payload`` and return the status."""
         if self._refusal == NOT_NOW:
             self.payload = b""
             return LATER
@@ -268,9 +279,10 @@ class Replica(Answers):
             return self._judge_generation(partition, held, generation)
         if not as_fallback and self._generations.is_verifying(partition):
             self.payload = b""
-            return LATER  # It takes a second at most; a refusal could fail the put for good.
+            # Verification takes at most a second, whereas a refusal could fail the put permanently.
+            return LATER
         if epoch > self._ring.partition_epoch(partition):
-            self.saw_newer = True  # It may be a holder by then.
+            self.saw_newer = True  # The newer topology may assign the partition to this node.
             self.payload = b""
             return LATER
         me = self._core.me
@@ -283,9 +295,10 @@ class Replica(Answers):
         return NOT_TAKEN
 
     def _judge_generation(self, partition: int, owned: int, generation: int) -> int:
-        """Answer an entry that was read under another generation than this node's.
+        """Return the status for an operation whose reap generation differs from this node's.
 
-        At a higher one this node asks the other holders; at a lower one the sender must read again.
+        If the sender's generation is higher, this node asks the partition's other nodes for it. If
+        it is lower, the sender must read its record again.
         """
         if generation > owned:
             self._generations.ask_holders(partition)
@@ -297,10 +310,10 @@ class Replica(Answers):
         return STALE_GENERATION
 
     def repair(self, key: bytes, copy: bytes, generation: int) -> None:
-        """Merge the result of a get, read under ``generation``, into this node's record.
+        """Merge the result of a get, which was read under ``generation``, into the local record.
 
-        Nothing is stored if the table was dropped or a reap round came since the get began, or if
-        the store takes no writes.
+        Nothing is stored if the table was dropped or a reap round has run since the get started, or
+        if the store does not accept writes.
         """
         if (
             self._taken[self._ring.partition_of_engine_key(key)] == generation
@@ -310,15 +323,19 @@ class Replica(Answers):
             self._merger.merge_received(key, copy)
 
     def _cannot_read(self) -> bool:
-        """Return whether a record that looks damaged may be whole, as the engine is away."""
+        """Return whether the storage engine is unavailable.
+
+        In that case a failed read does not mean that the record is damaged.
+        """
         self._refusal = self._buffer.away
         return self._refusal != ""
 
     def on_get(self, key: bytes, epoch: int, generation: int, large: bool) -> int:
-        """Read a record; return the status of the answer, with the record as ``payload``.
+        """Read a record into ``payload``, and return the response status.
 
-        A fallback answers with what it keeps for the owners. ``large`` says that the answer may
-        have any size; otherwise a large record is to be asked for on the other connection.
+        A fallback node returns its hint for the key. If ``large`` is set, the response may have any
+        size. Otherwise the coordinator is told to request a large record over the connection for
+        large records.
         """
         self._env.counters.replica_gets += 1
         partition = (key[1] << 8 | key[2]) >> self._shift
@@ -354,9 +371,9 @@ class Replica(Answers):
         return RECORD_BEHIND if behind else RECORD
 
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
-        """Compare a slice with the coordinator's; return the status of the answer.
+        """Compare a range chunk with the coordinator's, and return the response status.
 
-        As with a get, a fallback compares the hints that it keeps for the owners.
+        As for a get, a fallback node uses the hints that it stores for the owners.
         """
         partition = self._ring.partition_of_engine_key(key)
         hinted = self._taken[partition] < 0
@@ -386,14 +403,14 @@ class Replica(Answers):
         return SLICE
 
     def _refuse_get(self, key: bytes, generation: int, epoch: int) -> int:
-        # A log that takes no writes does not prevent reads.
+        # Ignore the reason why writes are refused, because it does not apply to reads.
         refusal, self._refusal = self._refusal, ""
         status = self._refuse(key, generation, epoch, True)
         self._refusal = refusal
         return status
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
-        """Return this node's record for a get: None if there is none, ``b""`` if it is damaged."""
+        """Return the local record for a get, None if it is absent, or ``b""`` if it is damaged."""
         held = self._records.get(key)
         if not held:
             return held

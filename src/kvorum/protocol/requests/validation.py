@@ -1,6 +1,7 @@
-"""The texts of refusals: what is wrong with a client's request, and what to do.
+"""Validates unusual requests, and builds the error messages for invalid ones.
 
-``admission.py`` and ``put.py`` find the request invalid; these functions explain why.
+``admission.py`` and ``put.py`` detect invalid requests with a quick check. The functions here
+determine the exact reason.
 """
 
 from typing import Final
@@ -34,7 +35,7 @@ FROM_THE_FUTURE: Final = (
 def size_problem(
     config: NodeConfig, key_length: int, sort_length: int, context_length: int, value_bytes: int
 ) -> str:
-    """Return which of its limits a request breaks; empty if none."""
+    """Return the error text for the first size limit that is exceeded, or an empty string."""
     if key_length > config.partition_key_bytes_max:
         return _too_long("partition key", key_length, config.partition_key_bytes_max)
     if sort_length > config.sort_key_bytes_max:
@@ -47,26 +48,26 @@ def size_problem(
 
 
 def time_left(ttl: int, wall: int) -> int:
-    """Return the time to live that a put asks for, also where it names the moment of expiry.
+    """Return a put's time to live in microseconds, converting an absolute expiry time if needed.
 
-    Never returns 0 for a moment: it would stand for none.
+    The result for an absolute time is never 0, because 0 means that the value does not expire.
     """
     return ttl if ttl < MOMENT else ttl - MOMENT - wall or -1
 
 
 def is_late(put: PutRequest) -> bool:
-    """Return whether a put that is older than a request may be has been on its way all the time.
+    """Return whether a put that is older than the request timeout is a delayed first attempt.
 
-    A node finds such puts after a pause. Nobody waits for them any more, and they would undo what
-    has been written since. A put that was sent again is young, however old its id.
+    A node receives such puts after it has been paused. No client is waiting for them anymore, and
+    applying them could overwrite newer writes. A retry is not late, however old its id is.
     """
     return not put.again and not put.flags & REPEATABLE
 
 
 def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
-    """Raise ``NotWritten`` unless the put is a whole record or a change of elements.
+    """Raise ``NotWritten`` unless the put is a valid whole-record write or CRDT change.
 
-    Nodes that do not know these refuse them, as they look like deletes with a value.
+    These puts look like deletes with a value, so that older nodes refuse them.
     """
     put.is_record = put.flags & WHOLE_RECORD != 0
     put.is_change = put.flags & CHANGE != 0
@@ -80,7 +81,7 @@ def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
 
 
 def bad_put(config: NodeConfig, n: int, put: PutRequest) -> tuple[int, str]:
-    """Return a code and a text that say what is wrong with a put that breaks a limit."""
+    """Return the error code and text for a put that violates a limit."""
     text = size_problem(
         config, put.key_length, put.sort_length, put.context_length, put.value_bytes
     )
@@ -90,7 +91,7 @@ def bad_put(config: NodeConfig, n: int, put: PutRequest) -> tuple[int, str]:
 
 
 def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
-    """Raise ``NotWritten`` if a whole record cannot be put."""
+    """Raise ``NotWritten`` if a whole-record write is invalid."""
     record = put.value
     text = size_problem(config, put.key_length, put.sort_length, 0, 0)
     limit = config.value_bytes_max + config.context_bytes_max
@@ -109,7 +110,7 @@ def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
 
 
 def _record_problem(record: bytes, table: TableSettings) -> str:
-    """Return what is wrong with the bytes of a whole record; empty if nothing."""
+    """Return the error text for an invalid whole record, or an empty string if it is valid."""
     try:
         check_record(record)
     except RecordInvalid as error:
@@ -123,10 +124,11 @@ def _record_problem(record: bytes, table: TableSettings) -> str:
 
 
 def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
-    """Raise ``NotWritten`` if elements cannot be changed so; find out if the put reads first.
+    """Raise ``NotWritten`` if a CRDT change is invalid, and decide whether it must read first.
 
-    A remove reads the key first, since it takes only what has been seen. So does a write to a map,
-    as a later one must win, and one that expires, as it must not bring back what has expired.
+    A removal reads first, because it removes only the additions that it has seen. A write to a map
+    reads first so that it wins over earlier writes. A change with an expiry reads first so that it
+    does not revive expired elements.
     """
     sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
     unfit = DURABILITY_MAX < put.durability != DEFAULT or TTL_MAX < put.ttl < MOMENT
@@ -157,9 +159,10 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
 
 
 def _check_add(put: PutRequest, table: TableSettings) -> None:
-    """Raise ``ValueError`` if an add to a counter cannot be made.
+    """Raise ``ValueError`` if an addition to a counter is invalid.
 
-    A slot has the sums of one store alone, so another node would count a repeated add twice.
+    Each store keeps its own sums, so an addition that is retried on another node would be counted
+    twice.
     """
     if put.flags & REPEATABLE:
         raise ValueError(
@@ -172,7 +175,7 @@ def _check_add(put: PutRequest, table: TableSettings) -> None:
 
 
 def plain_put_problem(table: TableSettings) -> str:
-    """Return what to do instead of a plain put, or a change of another kind, to elements."""
+    """Return the error text for a plain put, or a change of the wrong type, to a CRDT table."""
     kind = table.resolution.name.lower()
     elements = {Resolution.MAP: "NAME=VALUE", Resolution.COUNTER: "NUMBER"}
     element = elements.get(table.resolution, "ELEMENT")
@@ -185,7 +188,7 @@ def plain_put_problem(table: TableSettings) -> str:
 def bad_get(
     config: NodeConfig, n: int, key_length: int, sort_length: int, r: int
 ) -> tuple[int, str]:
-    """Return the code and text of a refusal if a get is impossible."""
+    """Return the error code and text for an invalid get."""
     text = size_problem(config, key_length, sort_length, 0, 0)
     if text:
         return TOO_LARGE, text
@@ -195,7 +198,7 @@ def bad_get(
 
 
 def put_problem(n: int, key_length: int, w: int, durability: int, ttl: int) -> str:
-    """Explain why a put within all size limits is invalid."""
+    """Return the error text for an invalid put that is within all size limits."""
     if not key_length:
         return "the partition key is empty"
     if w > n:
