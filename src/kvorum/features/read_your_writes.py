@@ -290,8 +290,9 @@ class GetAfter(GetCoordinator):
                 each.name for each in members if bits.get(each.id, 0) & unheard or each.id in far
             ]
             text = (
-                "no node that answers has seen the write that was asked for; "
-                f"{' or '.join(names) or 'another node'} may have it: try again, or read without it"
+                "none of the responding nodes has seen the write given as 'after'; "
+                f"{' or '.join(names) or 'another node'} may have it. Retry, or read without "
+                "'after'"
             )
             # Use the refusal of a control request, because a refused get would tell the client that
             # this node reaches too few other nodes.
@@ -340,7 +341,7 @@ class After(Feature):
             shown = partition_key.decode("utf-8", "backslashreplace")[:SHOWN_MAX]
             if sort_key:
                 shown += "/" + sort_key.decode("utf-8", "backslashreplace")[:SHOWN_MAX]
-            text = f"{error}; asked for was key {shown!r} of table {settings.name}"
+            text = f"{error}; the request was for key {shown!r} of table {settings.name}"
             raise BadContext(text) from None
         table = requests.plain_tables.get(query.table_id)
         if table is None:  # The table is atomic, so an ordinary get sees every acknowledged write.

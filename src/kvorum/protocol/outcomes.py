@@ -65,7 +65,7 @@ def allowing_for_write(frame: bytes) -> bytes:
 def refuse(core: Core, client: ClientPort, payload: bytes, code: int, text: str) -> None:
     """Refuse and count a get or put that has not been admitted. Raises ``FrameInvalid``."""
     if len(payload) < GET_HEAD_BYTES:
-        raise FrameInvalid("a request is cut short")
+        raise FrameInvalid("the request is truncated")
     count_refusal(core, client, payload, code)
     client.send(refused_frame(u32(payload, REQUEST_NUMBER_OFFSET), code, text))
 

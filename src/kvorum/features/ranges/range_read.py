@@ -257,13 +257,13 @@ class SliceRead(GetCoordinator):
         reverse = self.page.query.reverse
         reached = answer.start < self._last if reverse else answer.end > self._first
         if not reached or (answer.end < self._last if reverse else answer.start > self._first):
-            raise SliceInvalid("the answer leaves out the beginning of the slice")
+            raise SliceInvalid("the response does not cover the start of the chunk")
         rows: list[tuple[bytes, bytes]] = []
         for sort_key, record in answer.rows:
             key = self.page.prefix + sort_key
             check_layout(record, 0)
             if not self._first <= key < self._last:
-                raise SliceInvalid("a record is not of this slice")
+                raise SliceInvalid("the response contains a record outside the chunk")
             rows.append((key, record))
         for key, record in rows:
             held = self.merged_record(key)
@@ -321,9 +321,9 @@ class SliceRead(GetCoordinator):
 
     def _refuse(self, why: str) -> None:
         self.answered = True
-        text = f"{why}: {self.answered_mask.bit_count()} of r={self.r} did"
+        text = f"{why} ({self.answered_mask.bit_count()} of r={self.r} responded)"
         if not all(owner.link.ranges for owner in self.replicas.readers if owner.link.alive):
-            text += "; some run an older version of kvorum, which cannot read ranges"
+            text += "; some owners run an older version of kvorum that does not support range reads"
         self.page.ranges.refuse(self.page, QuorumNotMet(text))
         self._repair_replicas()
 
@@ -428,7 +428,7 @@ class Ranges(Feature):
         ):
             raise error_of(*bad_get(config, core.ring.n, key_length, max(sort_length, 0), query.r))
         if not 1 <= query.limit <= PAGE_ROWS_MAX:
-            raise BadRequest(f"limit {query.limit}: must lie between 1 and {PAGE_ROWS_MAX}")
+            raise BadRequest(f"limit must be between 1 and {PAGE_ROWS_MAX}, but is {query.limit}")
         if requests.is_full(client):
             raise Overloaded(FULL)
 

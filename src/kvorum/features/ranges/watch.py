@@ -69,7 +69,10 @@ class Waits(Feature):
             client.send(encode(WaitAnswer(query.request, mark)))
             return
         if len(self._open) >= OPEN_MAX:
-            raise Overloaded(f"{OPEN_MAX} requests wait here for a change, which is the limit")
+            raise Overloaded(
+                f"this node has reached its limit of {OPEN_MAX} requests that wait for a "
+                "change; retry later"
+            )
         longest = LONGEST_ELSEWHERE if mark is None else LONGEST
         until = core.env.now + min(query.wait_ms * 1000, longest)
         self._open.append(Wait(client, query.request, key, mark, until))

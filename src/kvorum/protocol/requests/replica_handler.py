@@ -183,7 +183,9 @@ class Replica(Answers):
         last = b""
         for key, copy in rows:
             if key <= last or len(key) < SORT_KEY_OFFSET or copy[4:HEAD_BYTES] != NO_OWN:
-                return self._refuse_run("records of a run are out of order, or have a local actor")
+                return self._refuse_run(
+                    "the records of a run are out of order or have a local actor"
+                )
             last = key
             if partition < 0:
                 partition = self._ring.partition_of_engine_key(key)
@@ -203,7 +205,7 @@ class Replica(Answers):
             or last[0] != RECORDS
             or self._ring.partition_of_engine_key(last) > partition
         ):
-            return self._refuse_run("a run is empty, or of several partitions")
+            return self._refuse_run("the run is empty or spans several partitions")
         self._env.counters.replica_puts += len(rows)
         return OK
 

@@ -18,17 +18,25 @@ from kvorum.wire.client_frames import CHANGE, DEFAULT, MOMENT, REPEATABLE, WHOLE
 
 DURABILITY_MAX: Final = 3
 TTL_MAX: Final = LONGEST_TTL_SECONDS * 1_000_000
-FULL: Final = "too many requests are in flight here"
-OTHER_PUT: Final = "the put's id has been used for another key or value; this one was not written"
-WAS_FORWARDED: Final = "this node has passed the put on, which it could not take then; read the key"
-READ_TOO_LATE: Final = "reading it first took all the time there was; nothing was written"
-TOO_LATE: Final = "this put was first sent too long ago to be written now; read the key"
+FULL: Final = "this node is overloaded: too many requests are in flight"
+OTHER_PUT: Final = (
+    "the put id has already been used for a different key or value; nothing was written"
+)
+WAS_FORWARDED: Final = (
+    "this node forwarded an earlier attempt of the put and does not know its outcome; read "
+    "the key to check"
+)
+READ_TOO_LATE: Final = "the read that precedes this write timed out; nothing was written"
+TOO_LATE: Final = (
+    "the put was first sent too long ago to be applied safely now; read the key to check "
+    "whether an earlier attempt was applied"
+)
 ELEMENTS_LIVE_ON: Final = (
     "touch does not work on sets, maps and counters. To extend the expiry of a set or map, "
     "write an element again, with ttl_seconds if needed; counters do not expire"
 )
 FROM_THE_FUTURE: Final = (
-    "the put's id comes from the future; connect again to learn this node's clock"
+    "the timestamp in the put id is in the future; reconnect to synchronize with this node's clock"
 )
 
 
@@ -102,7 +110,9 @@ def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     if not put.key_length or put.w > n or DURABILITY_MAX < put.durability != DEFAULT:
         text = put_problem(n, put.key_length, put.w, put.durability, 0)
     elif put.context_length or put.ttl or put.reads_first:
-        text = "a whole record has its context and expiry in itself"
+        text = (
+            "a put of a whole record cannot also have a context, an expiry or the read-first flag"
+        )
     else:
         text = _record_problem(record, table)
     if text:
@@ -117,9 +127,12 @@ def _record_problem(record: bytes, table: TableSettings) -> str:
         return str(error)
     _, flags, entries, runs, values = head_of(record)
     if not values or entries + runs > SEEN_MAX:
-        return "a whole record has a value, and no more gaps than a put may make"
+        return (
+            "a whole record must have at least one value, and its causal context must not "
+            "exceed the size limit"
+        )
     if bool(flags & LWW) is not (table.resolution is Resolution.LWW):
-        return "the record is of a table with another resolution"
+        return "the record comes from a table with a different conflict resolution"
     return ""
 
 
@@ -166,11 +179,11 @@ def _check_add(put: PutRequest, table: TableSettings) -> None:
     """
     if put.flags & REPEATABLE:
         raise ValueError(
-            "an add to a counter cannot be repeated elsewhere: leave out retry, or use "
+            "an addition to a counter cannot be retried on another node: omit retry, or use "
             f"client.counters({table.name!r})"
         )
     if put.ttl:
-        raise ValueError("counters do not expire: leave out the time to live")
+        raise ValueError("counters do not expire: omit the time to live")
     amount_of(put.value)
 
 
@@ -180,8 +193,9 @@ def plain_put_problem(table: TableSettings) -> str:
     elements = {Resolution.MAP: "NAME=VALUE", Resolution.COUNTER: "NUMBER"}
     element = elements.get(table.resolution, "ELEMENT")
     return (
-        f"table {table.name!r} has a {kind} under each key, to which one adds: "
-        f"client.{kind}s({table.name!r}), kvorum add KEY {element} --table {table.name}, or POST"
+        f"table {table.name!r} has a {kind} under each key. To change it, use "
+        f"client.{kind}s({table.name!r}), kvorum add KEY {element} --table {table.name}, or an "
+        "HTTP POST"
     )
 
 
@@ -194,7 +208,7 @@ def bad_get(
         return TOO_LARGE, text
     if not key_length:
         return BAD_REQUEST, "the partition key is empty"
-    return BAD_REQUEST, f"r={r}: must lie between 1 and n={n}"
+    return BAD_REQUEST, f"r must be between 1 and n={n}, but is {r}"
 
 
 def put_problem(n: int, key_length: int, w: int, durability: int, ttl: int) -> str:
@@ -202,14 +216,16 @@ def put_problem(n: int, key_length: int, w: int, durability: int, ttl: int) -> s
     if not key_length:
         return "the partition key is empty"
     if w > n:
-        return f"w={w}: must lie between 1 and n={n}"
+        return f"w must be between 1 and n={n}, but is {w}"
     if durability > DURABILITY_MAX and durability != DEFAULT:
-        return f"durability {durability} is unknown: 0 to 3, or {DEFAULT} for the table's"
+        return (
+            f"durability {durability} is unknown: use 0 to 3, or {DEFAULT} for the table's default"
+        )
     if ttl >= MOMENT:
-        return f"it expires later than in {LONGEST_TTL_SECONDS} seconds, which is the most"
+        return f"the expiry time must be at most {LONGEST_TTL_SECONDS} seconds in the future"
     if ttl > TTL_MAX:
-        return f"a time to live of {ttl} us; at most {TTL_MAX}"
-    return "a delete carries no value"
+        return f"the time to live is {ttl} microseconds; the limit is {TTL_MAX}"
+    return "a delete must not have a value"
 
 
 def _too_long(what: str, length: int, limit: int) -> str:
