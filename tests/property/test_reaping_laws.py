@@ -18,7 +18,7 @@ from kvorum.model.records.stored_record import NO_OWN, record_of, with_own
 from kvorum.model.records.version_vector import Seen
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.version_writer import NotWritten
-from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.wire.batch_client import LATER, NOT_READY, OK, STALE_GENERATION
 from tests.support.fakes.recording import OneNode, generation_of
@@ -316,13 +316,13 @@ def test_what_was_reaped_never_comes_back_and_what_was_not_seen_stays(faults: bo
 
 def take_any_generation(patch: pytest.MonkeyPatch) -> None:
     """Reap without generations: a record is taken whenever it was read."""
-    honest = Replica.on_put
+    honest = ReplicaHandler.on_put
 
-    def on_put(self: Replica, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
+    def on_put(self: ReplicaHandler, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         own = self._taken[(key[1] << 8 | key[2]) >> self._shift]
         return honest(self, key, copy, epoch, own if own >= 0 else generation)
 
-    patch.setattr(Replica, "on_put", on_put)
+    patch.setattr(ReplicaHandler, "on_put", on_put)
 
 
 def test_without_generations_the_dead_come_back(monkeypatch: pytest.MonkeyPatch) -> None:

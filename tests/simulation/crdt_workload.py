@@ -147,12 +147,12 @@ class Run:
     def recording(self) -> Iterator[None]:
         """Have nodes tell what each change has seen."""
         made = version_writer.changed
-        answer = GetCoordinator._answer
+        answer = GetCoordinator.on_quorum
 
         def _answer(read: GetCoordinator) -> None:
             """Note reads for which an owner had to count that may lack writes: a disk was lost."""
-            if read.reader is not None and read.answered_mask.bit_count() < read.r:
-                self.blurred.add(read.reader._reading.put_id)
+            if read.waiting_put is not None and read.counted.bit_count() < read.r:
+                self.blurred.add(read.waiting_put._reading.put_id)
             answer(read)
 
         def changed(
@@ -188,7 +188,7 @@ class Run:
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(version_writer, "changed", changed)
-            patch.setattr(GetCoordinator, "_answer", _answer)
+            patch.setattr(GetCoordinator, "on_quorum", _answer)
             yield
 
     def change(self) -> None:

@@ -16,7 +16,7 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import merge_remote
 from kvorum.protocol.replicas.reap_generations import Generations
 from kvorum.protocol.replicas.version_writer import Minter
-from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.write_buffer import Buffer
 from kvorum.wire.messages.reaping import GenerationQuery, ReapRaise, ReapStatement
 from tests.simulation.mistakes.core import (
@@ -115,14 +115,14 @@ def reaps_without_whoever_is_away(patch: Patch) -> None:
 
 def takes_what_was_read_before_a_reap(patch: Patch) -> None:
     """Old generations are as good as the present one."""
-    honest = Replica.on_put
+    honest = ReplicaHandler.on_put
 
-    def on_put(self: Replica, key: bytes, stored: bytes, epoch: int, generation: int) -> int:
+    def on_put(self: ReplicaHandler, key: bytes, stored: bytes, epoch: int, generation: int) -> int:
         return honest(
             self, key, stored, epoch, self._current[self._ring.partition_of_engine_key(key)]
         )
 
-    patch.setattr(Replica, "on_put", on_put)
+    patch.setattr(ReplicaHandler, "on_put", on_put)
 
 
 def states_what_it_holds_later(patch: Patch) -> None:

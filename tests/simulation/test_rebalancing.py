@@ -239,20 +239,20 @@ def counts_exchanges_of_older_epochs(patch: Patch) -> None:
 
 
 def keeps_answers_over_an_epoch(patch: Patch) -> None:
-    honest, start = GetCoordinator.again, GetCoordinator._start_without_copy
+    honest, start = GetCoordinator.replace, GetCoordinator._start_as_non_owner
 
     def again(self: GetCoordinator, replicas: ReplicaSet) -> GetCoordinator:
         successor = honest(self, replicas)
-        successor.answered_mask = replicas.translate(self.answered_mask, self.replicas)
+        successor.counted = replicas.translate(self.counted, self.replicas)
         return successor
 
     def start_without_copy(self: GetCoordinator, own: bytes | None, behind: bool) -> None:
-        self.r -= self.answered_mask.bit_count()
+        self.r -= self.counted.bit_count()
         start(self, own, behind)
-        self.r += self.answered_mask.bit_count()
+        self.r += self.counted.bit_count()
 
-    patch.setattr(GetCoordinator, "again", again)
-    patch.setattr(GetCoordinator, "_start_without_copy", start_without_copy)
+    patch.setattr(GetCoordinator, "replace", again)
+    patch.setattr(GetCoordinator, "_start_as_non_owner", start_without_copy)
 
 
 def says_clean_before_it_has_handed_over(patch: Patch) -> None:

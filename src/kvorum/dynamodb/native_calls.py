@@ -13,7 +13,7 @@ from kvorum.http.connection import HttpConnection
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import AcceptedSession
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.requests.validation import FULL
+from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
 from kvorum.server.net.connection import Accepted
 from kvorum.server.node_driver import Turns
 from kvorum.wire.codec import encode
@@ -118,7 +118,7 @@ class NativeCalls:
     ) -> None:
         most = self._turns.node.config.requests_in_flight_per_client_max
         if client.in_flight >= most or not self._api.keep_body(len(body)):
-            raise Overloaded(FULL)
+            raise Overloaded(TOO_MANY_IN_FLIGHT)
         client.in_flight += 1
         self.open_count += 1
         connection = _SingleCall(self._api, partial(self._finish, client, on_response))

@@ -33,7 +33,7 @@ from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import Question, readers
 from kvorum.protocol.requests.get import EMPTY, GetCoordinator
 from kvorum.protocol.requests.replica_set import ReplicaSet
-from kvorum.protocol.requests.validation import FULL, bad_get
+from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
 from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, Link, ReplyHandler
 from kvorum.wire.client_frames import get_frame
 from kvorum.wire.framing import LENGTH_BYTES
@@ -41,83 +41,95 @@ from kvorum.wire.messages import Message
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
 # The interval between the starts of two rounds doubles from the minimum to the maximum.
-PAUSE_LEAST: Final = 25_000
-PAUSE_MOST: Final = 400_000
-SHOWN_MAX: Final = 100  # Maximum number of characters of a key that are shown in an error message.
+ROUND_INTERVAL_MIN_US: Final = 25_000
+ROUND_INTERVAL_MAX_US: Final = 400_000
+KEY_SHOWN_MAX: Final = (
+    100  # Maximum number of characters of a key that are shown in an error message.
+)
 
 
-class FarHolders(ReplyHandler):
+class RemoteReplicaRead(ReplyHandler):
     """One round's reads from all nodes in other regions that may have the write."""
 
     __slots__ = ("awaited", "get", "missing")
 
-    def __init__(self, get: "GetAfter") -> None:
+    def __init__(self, get: "ReadYourWritesGet") -> None:
         self.wants_disk = False
         self.get = get
         self.awaited: dict[int, None] = {}  # Members whose responses are still expected.
         self.missing: dict[int, None] = {}  # Members that failed to give a conclusive response.
 
-    def ask_all(self, members: list[int]) -> None:
+    def send_to_all(self, members: list[int]) -> None:
         """Send the read to all of the given members that are reachable."""
         for member in members:
             link = self.get.env.link_to(member)
-            if link is not None and self._ask_holder(link):
+            if link is not None and self._send_to(link):
                 self.awaited[member] = None
             else:
                 self.missing[member] = None
 
-    def _ask_holder(self, link: Link) -> bool:
+    def _send_to(self, link: Link) -> bool:
         """Send the read to a member, or start connecting to it for the next round.
 
         Return whether the read was sent.
         """
         if link.alive:
-            return self.get.ask_far(link, self.get.core.ring.epoch, self)
+            return self.get.send_remote_read(link, self.get.core.ring.epoch, self)
         if link.in_reach:
             link.call()
         return False
 
     def on_ok(self, peer: int) -> None:
-        self._end(peer, True)
+        self._on_member_done(peer, True)
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        self._end(peer, self._take(peer, generation, record))
+        self._on_member_done(peer, self._merge(peer, generation, record))
 
     def on_behind(self, peer: int, generation: int, record: bytes) -> None:
-        self._take(peer, generation, record)
-        self._end(peer, False)
+        self._merge(peer, generation, record)
+        self._on_member_done(peer, False)
 
-    def _take(self, peer: int, generation: int, record: bytes) -> bool:
+    def _merge(self, peer: int, generation: int, record: bytes) -> bool:
         """Merge a record, unless its region has been declared lost. Return whether it counts."""
-        return self.get.core.ring.is_far(peer) and self.get.take_far(generation, record)
+        return self.get.core.ring.is_far(peer) and self.get.merge_remote_response(
+            generation, record
+        )
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        if status == ELSEWHERE and self._ask_holder(self.get.env.large_links[peer]):
+        if status == ELSEWHERE and self._send_to(self.get.env.large_links[peer]):
             return
-        if status == STALE_GENERATION and self.get.far is self:
+        if status == STALE_GENERATION and self.get.remote_read is self:
             # The round restarts under the higher reap generation.
             self.get.on_refusal(peer, status, payload)
         else:
-            self._end(peer, False)
+            self._on_member_done(peer, False)
 
     def on_lost(self, peer: int) -> None:
-        self._end(peer, False)
+        self._on_member_done(peer, False)
 
     def on_unresponsive(self, peer: int) -> None:
-        self._end(peer, False)
+        self._on_member_done(peer, False)
 
-    def _end(self, peer: int, is_told: bool) -> None:
+    def _on_member_done(self, peer: int, is_conclusive: bool) -> None:
         self.awaited.pop(peer, None)
-        if not is_told:
+        if not is_conclusive:
             self.missing[peer] = None
-        if self.get.far is self:
-            self.get.on_far()
+        if self.get.remote_read is self:
+            self.get.on_remote_response()
 
 
-class GetAfter(GetCoordinator):
+class ReadYourWritesGet(GetCoordinator):
     """One round of a get whose result must cover ``context``."""
 
-    __slots__ = ("began_at", "context", "far", "is_last", "next_at", "pause", "rests")
+    __slots__ = (
+        "began_at",
+        "context",
+        "is_between_rounds",
+        "is_confirming_round",
+        "next_round_at",
+        "remote_read",
+        "round_interval_us",
+    )
 
     def __init__(
         self,
@@ -133,15 +145,21 @@ class GetAfter(GetCoordinator):
         super().__init__(core, client, request, table, key, partition_key, replicas)
         self.context = context
         self.began_at = self.started_at  # The start time of the first round.
-        self.pause = PAUSE_LEAST
-        self.next_at = self.started_at + self.pause  # The earliest start time of the next round.
-        self.rests = False  # Whether this round has ended, and a timer will start the next one.
-        self.far: FarHolders | None = None  # Set when the reads from other regions have been sent.
+        self.round_interval_us = ROUND_INTERVAL_MIN_US
+        self.next_round_at = (
+            self.started_at + self.round_interval_us
+        )  # The earliest start time of the next round.
+        self.is_between_rounds = (
+            False  # Whether this round has ended, and a timer will start the next one.
+        )
+        self.remote_read: RemoteReplicaRead | None = (
+            None  # Set when the reads from other regions have been sent.
+        )
         # Whether all nodes responded in the previous round, and none had seen the write.
-        self.is_last = False
+        self.is_confirming_round = False
 
-    def _anew(self, replicas: ReplicaSet) -> GetCoordinator:
-        successor = GetAfter(
+    def create_successor(self, replicas: ReplicaSet) -> GetCoordinator:
+        successor = ReadYourWritesGet(
             self.core,
             self.client,
             self.request,
@@ -152,60 +170,62 @@ class GetAfter(GetCoordinator):
             self.context,
         )
         successor.began_at = self.began_at
-        successor.pause = min(2 * self.pause, PAUSE_MOST)
-        successor.next_at = self.env.now + successor.pause
+        successor.round_interval_us = min(2 * self.round_interval_us, ROUND_INTERVAL_MAX_US)
+        successor.next_round_at = self.env.now + successor.round_interval_us
         return successor
 
-    def _answer(self) -> None:
+    def on_quorum(self) -> None:
         """Respond if the merged record covers the context, and otherwise query more nodes."""
         if self.answered:
             return
         if has_seen(self.merged, self.context):
             self._finish()
         else:
-            self._look_further()
+            self._query_more_nodes()
 
     def _finish(self) -> None:
         # A fallback node may have supplied the write, but must not be reported as part of the
         # quorum.
         if not self.sloppy:
-            self.answered_mask &= ~self.replicas.substitute_mask
+            self.counted &= ~self.replicas.substitute_mask
         self.started_at = self.began_at
-        super()._answer()
+        super().on_quorum()
 
-    def _judge(self) -> None:
-        if count_bits(self.answered_mask) >= self.r:
-            self._answer()
+    def check_quorum(self) -> None:
+        if count_bits(self.counted) >= self.r:
+            self.on_quorum()
         elif not self.answered:
-            super()._judge()
+            super().check_quorum()
 
-    def _look_further(self) -> None:
+    def _query_more_nodes(self) -> None:
         """Query the other owners, then their substitutes, then other regions, then
         end the round.
         """
-        self.order = []  # The remaining owners are all queried at once below.
-        for others in (self.replicas.readers, self.replicas.substitutes):
-            for other in others:
-                if not self.asked & other.bit:
-                    self.asked |= other.bit
-                    if not other.link.alive or not self._ask_replica(other.link):
-                        self.failed |= other.bit
-            if self._is_awaited:
+        self.unqueried_owners = []  # The remaining owners are all queried at once below.
+        for replicas in (self.replicas.other_owners, self.replicas.substitutes):
+            for replica in replicas:
+                if not self.queried & replica.bit:
+                    self.queried |= replica.bit
+                    if not replica.link.alive or not self.send_read(replica.link):
+                        self.failed |= replica.bit
+            if self._expects_local_response:
                 return
         ring = self.core.ring
-        if ring.far and self.far is None:
-            near, partition = self.replicas.bits, ring.partition_of_engine_key(self.key)
-            self.far = FarHolders(self)
-            self.far.ask_all([one for one in ring.all_holders(partition) if one not in near])
-        if self.far is None or not self.far.awaited:
+        if ring.far and self.remote_read is None:
+            local_members, partition = self.replicas.bits, ring.partition_of_engine_key(self.key)
+            self.remote_read = RemoteReplicaRead(self)
+            self.remote_read.send_to_all(
+                [member for member in ring.all_holders(partition) if member not in local_members]
+            )
+        if self.remote_read is None or not self.remote_read.awaited:
             self._end_round()
 
     @property
-    def _is_awaited(self) -> bool:
+    def _expects_local_response(self) -> bool:
         """Whether a response from a node in this region is still expected."""
-        return self.asked & ~(self.answered_mask | self.behind | self.failed) != 0
+        return self.queried & ~(self.counted | self.catching_up | self.failed) != 0
 
-    def take_far(self, generation: int, record: bytes) -> bool:
+    def merge_remote_response(self, generation: int, record: bytes) -> bool:
         """Merge a record from another region. Return False if it is malformed or outdated."""
         try:
             if record:
@@ -218,76 +238,81 @@ class GetAfter(GetCoordinator):
             self.merged = merge(self.merged, record) if self.merged else record
         return True
 
-    def on_far(self) -> None:
+    def on_remote_response(self) -> None:
         """Continue the read after a node in another region has responded or failed."""
         if not self.answered:
-            self._answer()
+            self.on_quorum()
 
-    def _restart(self, stale: bytes) -> None:
-        self.far = None
-        super()._restart(stale)
+    def on_stale_generation(self, stale: bytes) -> None:
+        self.remote_read = None
+        super().on_stale_generation(stale)
 
     def _end_round(self) -> None:
         """Respond if the write is gone. Otherwise wait for unavailable members or
         the next round.
         """
-        if self.rests:
+        if self.is_between_rounds:
             # The round has already ended, and this late response did not contain the write either.
             return
         now = self.env.now
         is_complete = self._is_complete
-        if is_complete and self.is_last:
+        if is_complete and self.is_confirming_round:
             self._finish()
         elif now >= self._deadline:
             self.expire()
-        elif is_complete or self.has_waited or not self._wait_for(1):
-            self.rests = True
-            self.is_last = is_complete
-            at = now + 1 if is_complete else max(self.next_at, now + 1)
-            self.core.timers.at(min(at, self._deadline), self._begin_next)
+        elif is_complete or self.has_waited or not self.wait_for_unreachable(1):
+            self.is_between_rounds = True
+            self.is_confirming_round = is_complete
+            at = now + 1 if is_complete else max(self.next_round_at, now + 1)
+            self.core.timers.at(min(at, self._deadline), self._start_next_round)
 
     @property
     def _deadline(self) -> int:
-        return self.began_at + self.core.requests.timeout
+        return self.began_at + self.core.requests.timeout_us
 
     @property
     def _is_complete(self) -> bool:
         """Whether all nodes that may have the write have given a conclusive response."""
         ring = self.core.ring
-        if self._unheard or (self.far is not None and self.far.missing):
+        if self._unconfirmed_mask or (self.remote_read is not None and self.remote_read.missing):
             return False
         return ring.is_settled_everywhere(ring.partition_of_engine_key(self.key))
 
     @property
-    def _unheard(self) -> int:
+    def _unconfirmed_mask(self) -> int:
         """The mask of members that may have the write and have not responded conclusively."""
         replicas = self.replicas
-        heard = self.answered_mask
-        if self.own != EMPTY:
-            heard |= replicas.my_bit & ~self.behind
-        return (replicas.taker_mask | replicas.fallback_mask) & ~heard
+        confirmed = self.counted
+        if self.local_record != EMPTY:
+            confirmed |= replicas.my_bit & ~self.catching_up
+        return (replicas.write_mask | replicas.fallback_mask) & ~confirmed
 
-    def _begin_next(self) -> None:
+    def _start_next_round(self) -> None:
         """Start the next round, unless the read has finished."""
         if self.answered:
             return
         if self.env.now >= self._deadline or self.client.closed:
             self.expire()
             return
-        is_last = self.is_last
-        successor = self.again(self.replicas)
-        assert isinstance(successor, GetAfter)
-        successor.is_last = is_last
+        is_last = self.is_confirming_round
+        successor = self.replace(self.replicas)
+        assert isinstance(successor, ReadYourWritesGet)
+        successor.is_confirming_round = is_last
         successor.started_at = self.env.now  # The queue of open requests is ordered by start time.
         self.core.requests.begin_get(successor)
 
     def expire(self) -> None:
         """End the read because it has timed out."""
-        if self._reached:
-            unheard, members = self._unheard, self.core.ring.topology.members
-            bits, far = self.replicas.bits, self.far.missing if self.far is not None else {}
+        if self.has_r_responses:
+            unconfirmed, members = self._unconfirmed_mask, self.core.ring.topology.members
+            bits, remote_missing = (
+                self.replicas.bits,
+                self.remote_read.missing if self.remote_read is not None else {},
+            )
             names = [
-                each.name for each in members if bits.get(each.id, 0) & unheard or each.id in far
+                member.name
+                for member in members
+                if bits.get(member.id, 0) & unconfirmed or member.id in remote_missing
             ]
             text = (
                 "none of the responding nodes has seen the write given as 'after'; "
@@ -296,16 +321,16 @@ class GetAfter(GetCoordinator):
             )
             # Use the refusal of a control request, because a refused get would tell the client that
             # this node reaches too few other nodes.
-            self._end_refused(text, refused(self.request, QuorumNotMet(text)))
+            self.send_refusal(text, refused(self.request, QuorumNotMet(text)))
         else:
             super().expire()
 
-    def _repair_own(self, key: bytes, record: bytes) -> None:
+    def repair_local(self, key: bytes, record: bytes) -> None:
         if self.replicas.my_bit:  # Otherwise this node has no replica to repair.
-            super()._repair_own(key, record)
+            super().repair_local(key, record)
 
 
-class After(Feature):
+class ReadYourWrites(Feature):
     """The node feature that serves gets with ``after=``. The node need not own the key."""
 
     __slots__ = ("_core",)
@@ -317,9 +342,13 @@ class After(Feature):
         return {AfterQuery: Question(self.on_query, readers, is_counted=True)}
 
     def on_stop(self) -> None:
-        for each in list(self._core.requests.open):
-            if isinstance(each, GetAfter) and each.rests and not each.answered:
-                each.expire()
+        for request in list(self._core.requests.open):
+            if (
+                isinstance(request, ReadYourWritesGet)
+                and request.is_between_rounds
+                and not request.answered
+            ):
+                request.expire()
 
     def on_query(self, client: ClientPort, query: AfterQuery) -> None:
         """Start a read. Raises ``Refused``."""
@@ -332,15 +361,15 @@ class After(Feature):
             or len(sort_key) > config.sort_key_bytes_max
             or not 0 <= query.r <= core.ring.n
         ):
-            wrong = bad_get(config, core.ring.n, len(partition_key), len(sort_key), query.r)
-            raise error_of(*wrong)
+            refusal = bad_get(config, core.ring.n, len(partition_key), len(sort_key), query.r)
+            raise error_of(*refusal)
         key = requests.locator.engine_key(query.table_id, partition_key, sort_key)
         try:
             check_context(key, query.context)
         except ContextInvalid as error:
-            shown = partition_key.decode("utf-8", "backslashreplace")[:SHOWN_MAX]
+            shown = partition_key.decode("utf-8", "backslashreplace")[:KEY_SHOWN_MAX]
             if sort_key:
-                shown += "/" + sort_key.decode("utf-8", "backslashreplace")[:SHOWN_MAX]
+                shown += "/" + sort_key.decode("utf-8", "backslashreplace")[:KEY_SHOWN_MAX]
             text = f"{error}; the request was for key {shown!r} of table {settings.name}"
             raise BadContext(text) from None
         table = requests.plain_tables.get(query.table_id)
@@ -352,9 +381,9 @@ class After(Feature):
             return
         core.env.counters.gets += 1
         if requests.is_full(client):
-            raise Overloaded(FULL)
+            raise Overloaded(TOO_MANY_IN_FLIGHT)
         client.in_flight += 1
-        get = GetAfter(
+        get = ReadYourWritesGet(
             core,
             client,
             query.request,
@@ -364,7 +393,7 @@ class After(Feature):
             self._replicas(key),
             query.context,
         )
-        get.want(query.r, query.sloppy)
+        get.set_quorum(query.r, query.sloppy)
         requests.begin_get(get)
         core.schedule_sweep()
 

@@ -9,14 +9,14 @@ from typing import Final
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.backup.reader import BackupReader
 from kvorum.features.list_keys import Listing
-from kvorum.features.ranges.range_read import Ranges
-from kvorum.features.ranges.watch import Waits
-from kvorum.features.read_your_writes import After
+from kvorum.features.ranges.range_read import RangeReads
+from kvorum.features.ranges.watch import KeyWatches
+from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.features.rebalancing.feature import Moves
 from kvorum.features.request_tracing import Tracer
 from kvorum.features.tombstones.feature import Deletes
 from kvorum.protocol.feature import FeatureType
 
 PARTS: Final[tuple[FeatureType, ...]] = (
-    Deletes, Ranges, Waits, After, Tracer, Listing, BackupReader, AtomicTables, Moves,
+    Deletes, RangeReads, KeyWatches, ReadYourWrites, Tracer, Listing, BackupReader, AtomicTables, Moves,
 )  # fmt: skip

@@ -44,7 +44,7 @@ from kvorum.wire.messages.read_your_writes import AfterQuery
 # These writes also set ``TOMBSTONE``, so that older nodes that do not support them refuse them.
 NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD
 # A call of a leader-side function is counted as a delete if its name has this suffix.
-DELETING_FUNCTION: Final = b".delete"
+DELETE_FUNCTION_SUFFIX: Final = b".delete"
 
 
 def allowing_for_write(frame: bytes) -> bytes:
@@ -148,12 +148,12 @@ def _probes_log(payload: bytes) -> bool:
 
     The reader tries the owners one after another, so a refusal is not a failed request.
     """
-    is_of_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
-    return payload[1] & SLICE != 0 and is_of_log and payload[8] != 0
+    reads_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
+    return payload[1] & SLICE != 0 and reads_log and payload[8] != 0
 
 
 def _is_delete(payload: bytes) -> bool:
     flags = payload[1]
     if flags & CHANGE:
-        return PutRequest(payload).content_type.endswith(DELETING_FUNCTION)
+        return PutRequest(payload).content_type.endswith(DELETE_FUNCTION_SUFFIX)
     return flags & TOMBSTONE != 0 and flags & NOT_DELETES == 0

@@ -13,8 +13,8 @@ import pytest
 from kvorum.client.core.session import Session
 from kvorum.client.ops.requests import Request
 from kvorum.errors import QUORUM_NOT_MET
-from kvorum.features.ranges.range_read import SliceRead
-from kvorum.features.read_your_writes import GetAfter
+from kvorum.features.ranges.range_read import RangeChunkCoordinator
+from kvorum.features.read_your_writes import ReadYourWritesGet
 from kvorum.features.rebalancing.paxos import Decree
 from kvorum.features.rebalancing.transitions import Steps
 from kvorum.features.tombstones.reap_rounds import Reaping, Round
@@ -45,7 +45,7 @@ from kvorum.protocol.requests import get, put_replication
 from kvorum.protocol.requests.admission import Requests
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.topology import diff, sync
 from kvorum.simulator.plans.generate import draw_plan
@@ -116,24 +116,24 @@ def acks_before_it_logs(patch: Patch) -> None:
 @convicted_of("hollow ack", seed=2)
 def acks_the_unchanged_as_if_on_disk(patch: Patch) -> None:
     """A batch that has changed nothing has nothing to wait for."""
-    honest = Replica.begin
-    began: dict[Replica, int] = {}
+    honest = ReplicaHandler.begin
+    began: dict[ReplicaHandler, int] = {}
 
-    def begin(self: Replica) -> None:
+    def begin(self: ReplicaHandler) -> None:
         began[self] = self._buffer.position
         honest(self)
 
-    def position(self: Replica) -> int:
+    def position(self: ReplicaHandler) -> int:
         return self._buffer.position if self._buffer.position != began[self] else 0
 
-    patch.setattr(Replica, "begin", begin)
-    patch.setattr(Replica, "position", position)
+    patch.setattr(ReplicaHandler, "begin", begin)
+    patch.setattr(ReplicaHandler, "position", position)
 
 
 @convicted_of("backwards")
 def stores_a_run_over_what_is_there(patch: Patch) -> None:
     """A node with a new disk takes writes before others have brought it the older ones."""
-    patch.setattr(Replica, "_holds_any", lambda replica, first, last: False)
+    patch.setattr(ReplicaHandler, "_holds_any", lambda replica, first, last: False)
 
 
 def pops_abandoned_entries_early(patch: Patch) -> None:
@@ -181,16 +181,16 @@ def draws_the_same_store_id_after_every_start(patch: Patch) -> None:
 
 @convicted_of("reaped unproven")
 def forgets_tombstones(patch: Patch) -> None:
-    honest = Replica.read
+    honest = ReplicaHandler.read
 
-    def read(self: Replica, key: bytes, partition_key: bytes) -> bytes | None:
+    def read(self: ReplicaHandler, key: bytes, partition_key: bytes) -> bytes | None:
         record = honest(self, key, partition_key)
         if record and all(Value(one).tombstone for one in siblings.alive(record).values()):
             self._records.forget(key, self._records.get(key))
             return None
         return record
 
-    patch.setattr(Replica, "read", read)
+    patch.setattr(ReplicaHandler, "read", read)
 
 
 @convicted_of("reaped alive")
@@ -330,7 +330,7 @@ def refuses_what_it_has_begun(patch: Patch) -> None:
         if not self.client.closed:
             self.client.send(refused_frame(self.request, QUORUM_NOT_MET, why))
 
-    patch.setattr(PutCoordinator, "_answer_unknown", answer)
+    patch.setattr(PutCoordinator, "_respond_unknown", answer)
 
 
 @convicted_of("strange value")
@@ -350,22 +350,22 @@ def answers_a_get_with_its_own_copy(patch: Patch) -> None:
 
 @convicted_of("missed", draw=draw_ranges)
 def reads_only_its_own_slice_of_a_range(patch: Patch) -> None:
-    def start(read: SliceRead, own: bytes | None, behind: bool) -> None:
-        read.own = own
-        read.answered_mask = read.replicas.owner_mask
-        read._answer()
+    def start(read: RangeChunkCoordinator, own: bytes | None, behind: bool) -> None:
+        read.local_record = own
+        read.counted = read.replicas.owner_mask
+        read.on_quorum()
 
-    patch.setattr(SliceRead, "start", start)
+    patch.setattr(RangeChunkCoordinator, "start", start)
 
 
 @convicted_of("unseen", draw=draw_afters)
 def takes_a_write_for_gone_while_its_owner_is_away(patch: Patch) -> None:
-    patch.setattr(GetAfter, "_is_complete", property(lambda read: True))
+    patch.setattr(ReadYourWritesGet, "_is_complete", property(lambda read: True))
 
 
 @convicted_of("unequal", seed=4)
 def never_mends(patch: Patch) -> None:
-    patch.setattr(GetCoordinator, "_repair_replicas", lambda get: None)
+    patch.setattr(GetCoordinator, "repair_replicas", lambda get: None)
     never_exchanges(patch)
 
 
@@ -456,7 +456,7 @@ def postpones_its_deadlines(patch: Patch) -> None:
 @convicted_of("unavailable")
 def refuses_every_get(patch: Patch) -> None:
     def start(self: GetCoordinator, own: bytes | None, behind: bool) -> None:
-        self._refuse("out of spite")
+        self.refuse("out of spite")
 
     patch.setattr(GetCoordinator, "start", start)
 
@@ -566,7 +566,7 @@ def never_hands_off(patch: Patch) -> None:
 def asks_no_fallback(patch: Patch) -> None:
     """Neither for a hint, nor to coordinate."""
     honest = ReplicaSet.route
-    patch.setattr(ReplicaSet, "takes_hints", lambda self, fallback, owner: False)
+    patch.setattr(ReplicaSet, "accepts_hints", lambda self, fallback, owner: False)
     patch.setattr(ReplicaSet, "route", lambda self, sloppy: honest(self, False))
 
 

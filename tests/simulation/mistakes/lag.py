@@ -7,7 +7,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import Descent
 from kvorum.protocol.anti_entropy.region_lag import Lag, _Task
 from kvorum.protocol.anti_entropy.region_stream import RegionStream
 from kvorum.protocol.anti_entropy.watermark import Watermark
-from kvorum.protocol.requests.cross_region_write import Crossing
+from kvorum.protocol.requests.cross_region_write import CrossRegionWrite
 from kvorum.wire.batch_client import OK
 from tests.simulation.mistakes.core import Patch
 
@@ -53,7 +53,7 @@ def trusts_a_new_region(patch: Patch) -> None:
 
 
 def does_not_wait_for_the_remote_disk(patch: Patch) -> None:
-    patch.setattr(Crossing, "on_ok", lambda self, peer: self.end(OK))
+    patch.setattr(CrossRegionWrite, "on_ok", lambda self, peer: self.end(OK))
 
 
 def does_not_wait_for_raft_logs(patch: Patch) -> None:

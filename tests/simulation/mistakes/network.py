@@ -17,7 +17,7 @@ def waits_a_second_for_a_silent_node(patch: Patch) -> None:
 @convicted_of("refused", 5, draw_cuts)
 def refuses_what_members_that_are_away_could_serve(patch: Patch) -> None:
     """Their connections are about to be back."""
-    patch.setattr(GetCoordinator, "_wait_for", lambda get, missing: False)
+    patch.setattr(GetCoordinator, "wait_for_unreachable", lambda get, missing: False)
 
 
 @convicted_of("not prompt", 6, draw_cuts)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kvorum.features.atomic.raft.leader import Lead
-from kvorum.features.ranges.range_read import SliceRead
+from kvorum.features.ranges.range_read import RangeChunkCoordinator
 from kvorum.features.rebalancing import next_topology, paxos, primary_region_change, transitions
 from kvorum.features.rebalancing.controller import Planning
 from kvorum.features.tombstones.reap_rounds import Reaping
@@ -20,9 +20,9 @@ from kvorum.protocol.members import handshake
 from kvorum.protocol.replicas.partition_state import ANYBODY, Partition, Partitions
 from kvorum.protocol.replicas.reap_generations import Generations
 from kvorum.protocol.requests import put
-from kvorum.protocol.requests.cross_region_write import cross
+from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 from kvorum.protocol.requests.get import GetCoordinator
-from kvorum.protocol.requests.replica_set import Owner, ReplicaSet, ReplicaSets
+from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet, ReplicaSets
 from kvorum.protocol.topology import sync
 from kvorum.protocol.topology.fencing import Standing
 from tests.simulation.mistakes.core import Patch
@@ -53,12 +53,12 @@ def takes_a_complete_copy_for_all(patch: Patch) -> None:
 
 def sends_writes_to_all_far_owners(patch: Patch) -> None:
     def send(
-        core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[Owner]]
+        core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[RemoteReplica]]
     ) -> None:
         for owner in [owner for owners in regions for owner in owners]:
-            cross(core, key, copy, generation, [[owner]])
+            replicate_to_regions(core, key, copy, generation, [[owner]])
 
-    patch.setattr(put, "cross", send)
+    patch.setattr(put, "replicate_to_regions", send)
 
 
 def awaits_the_owners_of_all_regions(patch: Patch) -> None:
@@ -89,7 +89,7 @@ def believes_new_disks(patch: Patch) -> None:
 
 def believes_fallbacks(patch: Patch) -> None:
     """They count where no owner answers, though their disks are as new."""
-    patch.setattr(GetCoordinator, "_has_owner", True)
+    patch.setattr(GetCoordinator, "_has_complete_owner", True)
 
 
 def begins_at_the_first_generation(patch: Patch) -> None:
@@ -199,4 +199,6 @@ def streams_to_the_owners_at_its_election(patch: Patch) -> None:
 
 def reads_ranges_in_one_region_only(patch: Patch) -> None:
     """A range read never falls back to another region, although a get does."""
-    patch.setattr(SliceRead, "ask_far", lambda self, link, epoch, handler: False)
+    patch.setattr(
+        RangeChunkCoordinator, "send_remote_read", lambda self, link, epoch, handler: False
+    )

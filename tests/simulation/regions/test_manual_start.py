@@ -1,6 +1,6 @@
 """Requests to a cluster of two regions whose nodes have just been started by hand."""
 
-from kvorum.protocol.requests.forward import NO_OWNER_ANSWERS
+from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
 from kvorum.simulator.checks.invariants import Checks
 from kvorum.simulator.run import run_plan
 from tests.support.plans import draw_home
@@ -17,7 +17,7 @@ def early_requests():
 
 def test_refusal_is_accepted_while_the_owners_are_initializing():
     result = run_plan(early_requests(), keep_trace=True)
-    assert NO_OWNER_ANSWERS in result.text
+    assert NO_OWNER_REACHABLE in result.text
     assert not result.failures
 
 
@@ -31,4 +31,4 @@ def test_refusal_is_reported_if_the_request_began_after_initialization(monkeypat
 
     monkeypatch.setattr(Checks, "judge_error", judge_as_begun_later)
     failures = run_plan(early_requests()).failures
-    assert any(each.startswith("unavailable") and NO_OWNER_ANSWERS in each for each in failures)
+    assert any(each.startswith("unavailable") and NO_OWNER_REACHABLE in each for each in failures)

@@ -28,7 +28,7 @@ from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.reap_generations import Generations
 from kvorum.protocol.replicas.record_store import Records
 from kvorum.protocol.replicas.version_writer import Minter, NotWritten, Version
-from kvorum.protocol.requests.replica_handler import Replica
+from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import TOMBSTONE, PutRequest, put_frame
 from kvorum.wire.framing import LENGTH_BYTES
@@ -142,7 +142,7 @@ class OneReplica:
         core.version_writer = self.minter = self.minting(core)
         core.merger = self.merger = Merger(core)
         core.hints = Hints(core)
-        core.replica = self.replica = Replica(core)
+        core.replica = self.replica = ReplicaHandler(core)
 
     @property
     def copy(self) -> bytes | None:

@@ -171,7 +171,7 @@ class Cluster:
                 continue
             other = self.nodes[there].node
             if back:
-                other.forwarder.on_answer(payload)
+                other.forwarder.on_response(payload)
             else:
                 other.on_client(self._clients[(there, here)], payload)
             moved = True

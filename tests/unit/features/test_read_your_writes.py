@@ -5,7 +5,7 @@ import pytest
 from kvorum.client.api.crdt_types import counter_change, map_change, set_change
 from kvorum.client.arguments import BYTES
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
-from kvorum.features.read_your_writes import After
+from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.model.cluster.peer_selection import members_on_call
 from kvorum.model.records.causal_context import ABSENT, context_of_seen
 from kvorum.model.records.version_vector import Seen
@@ -141,7 +141,7 @@ def test_nobody_waits_longer_than_the_client_or_the_node() -> None:
     one.client.closed = False
     read(cluster, 1, query(context))
     cluster.advance(SECOND)
-    one.node.feature(After).on_stop()
+    one.node.feature(ReadYourWrites).on_stop()
     assert one.client.message(ControlRefused).code == QUORUM_NOT_MET
     assert one.client.in_flight == 0
 

@@ -219,7 +219,7 @@ def test_a_request_that_is_passed_on_says_so_and_ends_with_the_answer_of_an_owne
     (number,) = unpack_request_number(payload, 4)
     owner = one.owners_of(key)[0]
     frame = get_ok_frame(number, 0, owner, b"", b"", 0, b"")
-    assert one.node.forwarder.on_answer(frame[LENGTH_BYTES:])
+    assert one.node.forwarder.on_response(frame[LENGTH_BYTES:])
     answer = told(one)
     assert answer.answer[0] == GET_OK
     assert steps(answer) == ["0 a taken", "0 a passed on", "3 a answered"]

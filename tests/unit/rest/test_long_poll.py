@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.features.ranges.watch import LONGEST, LOOK_INTERVAL
+from kvorum.features.ranges.watch import POLL_INTERVAL_US, WATCH_MAX_US
 from kvorum.protocol.connections.inbound import AcceptedSessions, CleanStop
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import Answer
@@ -16,7 +16,7 @@ def wait(client: Client, etag: str = "", seconds: int = 30) -> None:
     client.send(request("GET", f"{KEY}?wait={seconds}", None, **headers))
 
 
-def later(client: Client, microseconds: int = LOOK_INTERVAL) -> list[Answer]:
+def later(client: Client, microseconds: int = POLL_INTERVAL_US) -> list[Answer]:
     client.http.one.advance(microseconds)
     return client.take_now()
 
@@ -39,8 +39,8 @@ def test_a_value_is_told_as_soon_as_it_is_there() -> None:
 
 def test_what_is_known_is_answered_when_the_time_is_over(client: Client) -> None:
     wait(client, seconds=7)
-    assert not later(client, 7 * SECOND - LOOK_INTERVAL)
-    (reply,) = later(client, 2 * LOOK_INTERVAL)
+    assert not later(client, 7 * SECOND - POLL_INTERVAL_US)
+    (reply,) = later(client, 2 * POLL_INTERVAL_US)
     assert reply.status == 404
     for value in (b"book", b"pen"):
         client.ask("PUT", f"{KEY}?durability=none", value)
@@ -55,7 +55,7 @@ def test_waiting_costs_a_read_only_now_and_then(client: Client) -> None:
     http = client.http
     wait(client, seconds=300)
     before = http.one.env.counters.gets_ok
-    later(client, 10 * LONGEST)
+    later(client, 10 * WATCH_MAX_US)
     assert http.one.env.counters.gets_ok - before <= 10
 
 

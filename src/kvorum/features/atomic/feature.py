@@ -129,7 +129,7 @@ class AtomicTables(Feature):
         if oldest > epoch:
             return OTHER_EPOCH, oldest.to_bytes(4, "little")
         if epoch > self.seats.epoch_of(partition):
-            self._replica.saw_newer = True
+            self._replica.saw_newer_topology = True
             return LATER, b""
         status = self.seats.on_rows(partition, epoch, body)
         return status, self.seats.payload

@@ -70,12 +70,12 @@ def read_slice(core: Core, lead: Lead, payload: bytes) -> bytes:
         return read_log(core, seat, table_id, start, end, seat.last)
     end = min(end, core.ring.partition_range(seat.number)[1])
     if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:  # the records of one key
-        found = core.replica.slices.read(start, end, reverse != 0, False)
+        found = core.replica.chunks.read(start, end, reverse != 0, False)
     else:
-        found = core.replica.slices.read_table(table_id, start, end)
+        found = core.replica.chunks.read_table(table_id, start, end)
     if found.damaged:
         raise NotWritten(OVERLOADED, "a copy here is damaged, and is being repaired; try again")
-    copies = found.copies
+    copies = found.stored_records
     newer = [key for key in newest if found.start <= key < found.end]
     if newer:
         copies = copies | {key: newest[key] for key in newer}

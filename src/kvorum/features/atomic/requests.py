@@ -63,9 +63,9 @@ from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.validation import (
     FROM_THE_FUTURE,
-    FULL,
-    OTHER_PUT,
+    PUT_ID_REUSED,
     TOO_LATE,
+    TOO_MANY_IN_FLIGHT,
     bad_get,
     bad_put,
 )
@@ -183,7 +183,7 @@ class AtomicRequests(TableKind):
             or self.in_flight >= self._requests.requests_in_flight_max
         ):
             self.env.counters.overloads += 1
-            refuse(self._core, client, payload, OVERLOADED, FULL)
+            refuse(self._core, client, payload, OVERLOADED, TOO_MANY_IN_FLIGHT)
             return
         client.in_flight += 1
         self.in_flight += 1
@@ -274,7 +274,7 @@ class AtomicRequests(TableKind):
     def _forward(self, request: AtomicRequest, to_leader: bool, order: list[int]) -> None:
         payload = request.payload
         if self._forwarder.is_full(len(payload)):
-            self._fail(request, OVERLOADED, FULL)
+            self._fail(request, OVERLOADED, TOO_MANY_IN_FLIGHT)
             return
         self.in_flight -= 1  # The forwarder counts it now.
         # An owner takes part in the next election, so it can wait for the result.
@@ -412,8 +412,8 @@ class AtomicRequests(TableKind):
             else:
                 self.finish(request, unknown_frame(request.number, FORGOTTEN))
             return True
-        age = self._requests.steady_base + self.env.now - put.first_sent
-        window = self._requests.put_ids.window
+        age = self._requests.put_id_clock_base + self.env.now - put.first_sent
+        window = self._requests.put_ids.window_us
         if -age > window:
             raise NotWritten(OUT_OF_TIME, FROM_THE_FUTURE)
         if age > window:
@@ -429,7 +429,7 @@ class AtomicRequests(TableKind):
         """Find the answer to a put whose row was written before."""
         records = records_of(row)
         if records and records[0][0] != request.key:
-            raise NotWritten(BAD_REQUEST, OTHER_PUT)
+            raise NotWritten(BAD_REQUEST, PUT_ID_REUSED)
         request.record = record_of(records[0][1]) if records else b""
         if is_refusal(row):
             request.refusal = REFUSED_BEFORE
@@ -466,7 +466,7 @@ class AtomicRequests(TableKind):
             self._append(lead, request.key, put.partition_key, written, put.put_id, 0, record)
             lead.rest(request, True)
             return
-        ttl = self._requests.lifetime(put.ttl, table.ttl_seconds)
+        ttl = self._requests.ttl_us(put.ttl, table.ttl_seconds)
         expiry = self.env.wall + ttl if ttl else 0
         value = next_value(put, record, dot, index, expiry, table.max_record_bytes - HEAD_BYTES)
         request.record = record
@@ -539,7 +539,7 @@ class AtomicRequests(TableKind):
         """Return the answer to a get of what the request has found."""
         record = request.record
         flags = ATOMIC_ANSWER | FOUND if record else ATOMIC_ANSWER
-        names = lead.replicas.names(holders)
+        names = lead.replicas.encoded_ids(holders)
         context = context_of(request.key, record)
         return get_ok_frame(
             request.number,

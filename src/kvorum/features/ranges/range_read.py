@@ -35,9 +35,9 @@ from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST
 from kvorum.protocol.request_handlers import Question, readers
 from kvorum.protocol.requests.get import EMPTY, GetCoordinator
-from kvorum.protocol.requests.range_chunks import Slice, end_of_key
+from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
-from kvorum.protocol.requests.validation import FULL, bad_get
+from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import MALFORMED, Link, ReplyHandler, pack_range
 from kvorum.wire.client_frames import DEFAULT
@@ -58,7 +58,7 @@ from kvorum.wire.messages.ranges import (
 PAGE_ROWS_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 1 << 20  # A page ends with the row that makes it larger than this size.
 # Maximum number of records that are read for one page, including deleted records.
-EXAMINED_MAX: Final = 4096
+RECORDS_EXAMINED_MAX: Final = 4096
 
 
 class RangePage:
@@ -70,7 +70,7 @@ class RangePage:
     )  # fmt: skip
 
     def __init__(
-        self, ranges: "Ranges", client: ClientPort, query: RangeQuery, prefix: bytes
+        self, ranges: "RangeReads", client: ClientPort, query: RangeQuery, prefix: bytes
     ) -> None:
         self.ranges = ranges
         self.client = client
@@ -89,7 +89,7 @@ class RangePage:
         # Whether missing connections to the owners were requested (see ``OwnerConnections``).
         self.has_connected = False
 
-    def add_slice(self, read: "SliceRead", flags: int, names: bytes) -> None:
+    def add_chunk(self, read: "RangeChunkCoordinator", flags: int, replica_ids: bytes) -> None:
         """Add the rows of a chunk, then respond to the client or read the next chunk."""
         reverse = self.query.reverse
         wall = read.core.clocks.wall
@@ -102,16 +102,18 @@ class RangePage:
             record = read.merged_record(key)
             if not holds_value(record, 0, wall):
                 continue
-            answer = read.answer_for(flags, names, key, record) if self.query.values else b""
-            self.rows.append((key[SORT_KEY_OFFSET:], answer))
-            self.size += len(key) + len(answer)
+            payload = (
+                read.row_payload(flags, replica_ids, key, record) if self.query.values else b""
+            )
+            self.rows.append((key[SORT_KEY_OFFSET:], payload))
+            self.size += len(key) + len(payload)
             if self.is_full:
                 if reverse:
                     self.end = key
                 else:
                     self.start = key + b"\0"
                 break
-        self.ranges.go_on(self)
+        self.ranges.advance(self)
 
     @property
     def is_full(self) -> bool:
@@ -121,9 +123,9 @@ class RangePage:
     @property
     def done(self) -> bool:
         """Whether the page is ready to be sent."""
-        return self.start >= self.end or self.is_full or self.examined >= EXAMINED_MAX
+        return self.start >= self.end or self.is_full or self.examined >= RECORDS_EXAMINED_MAX
 
-    def answer(self) -> RangeAnswer:
+    def response(self) -> RangeAnswer:
         """Return the response with all rows that have been read."""
         resume = None
         if self.start < self.end:
@@ -149,7 +151,7 @@ class OwnerConnections(ReplyHandler):
     def on_ok(self, peer: int) -> None:
         self._pending -= 1
         if not self._pending:
-            self._page.ranges.go_on(self._page)
+            self._page.ranges.advance(self._page)
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self.on_ok(peer)
@@ -161,7 +163,7 @@ class OwnerConnections(ReplyHandler):
         self.on_ok(peer)
 
 
-class SliceRead(GetCoordinator):
+class RangeChunkCoordinator(GetCoordinator):
     """Coordinates the quorum read of one chunk, and the read repair of its records.
 
     ``base`` holds this node's records, whose hashes were sent to the peers. ``changed`` holds the
@@ -170,7 +172,15 @@ class SliceRead(GetCoordinator):
     """
 
     __slots__ = (
-        "_first", "_heard", "_last", "_question", "_repaired", "base", "changed", "high", "low",
+        "_encoded_query",
+        "_first",
+        "_last",
+        "_repaired",
+        "_unrepaired_responses",
+        "base",
+        "changed",
+        "high",
+        "low",
         "page",
     )  # fmt: skip
 
@@ -180,7 +190,7 @@ class SliceRead(GetCoordinator):
         self,
         core: Core,
         page: RangePage,
-        found: Slice,
+        chunk: RangeChunk,
         replicas: ReplicaSet,
         table: RequestSettings,
         generation: int,
@@ -189,30 +199,30 @@ class SliceRead(GetCoordinator):
         super().__init__(
             core, page.client, query.request, table, page.start, query.partition_key, replicas
         )
-        self.want(query.r, query.sloppy)
+        self.set_quorum(query.r, query.sloppy)
         self.generation = generation
         self.page = page
-        self.low = self._first = found.start
-        self.high = self._last = found.end
-        self.base = {key: record_of(copy) for key, copy in found.copies.items()}
+        self.low = self._first = chunk.start
+        self.high = self._last = chunk.end
+        self.base = {key: record_of(copy) for key, copy in chunk.stored_records.items()}
         self.changed: dict[bytes, bytes] = {}
         # The records that have already been written to the local replica by read repair.
         self._repaired: dict[bytes, bytes] = {}
         # Responses of the peers that have not been repaired yet. None means "same records".
-        self._heard: list[tuple[int, SliceAnswer | None]] = []
-        self._question = encode_slice(SliceQuery(found.end, query.reverse, found.hashes()))
+        self._unrepaired_responses: list[tuple[int, SliceAnswer | None]] = []
+        self._encoded_query = encode_slice(SliceQuery(chunk.end, query.reverse, chunk.hashes()))
 
-    def _ask_replica(self, link: Link) -> bool:
+    def send_read(self, link: Link) -> bool:
         replicas = self.replicas
         # The peer is unavailable, or runs an older version that would close the connection.
         if not link.ranges:
             if link.alive:
                 self.refused |= replicas.bits[link.peer]
             return False
-        entry = pack_range(self._first, self._question, replicas.epoch, self.generation)
+        entry = pack_range(self._first, self._encoded_query, replicas.epoch, self.generation)
         return link.ask_entry(entry, self)
 
-    def ask_far(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
+    def send_remote_read(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
         if link.on_call and not link.connected:
             # Connect first, because only the handshake shows whether the peer supports range reads.
             link.wait(handler, self.env.now)
@@ -220,7 +230,7 @@ class SliceRead(GetCoordinator):
         if not link.ranges:
             return False
         return link.ask_entry(
-            pack_range(self._first, self._question, epoch, self.generation), handler
+            pack_range(self._first, self._encoded_query, epoch, self.generation), handler
         )
 
     def merge_remote(self, generation: int, record: bytes) -> bool:
@@ -255,8 +265,8 @@ class SliceRead(GetCoordinator):
     def _merge_rows(self, answer: SliceAnswer) -> None:
         """Merge a peer's records. Raises ``SliceInvalid`` if they are outside this chunk."""
         reverse = self.page.query.reverse
-        reached = answer.start < self._last if reverse else answer.end > self._first
-        if not reached or (answer.end < self._last if reverse else answer.start > self._first):
+        overlaps = answer.start < self._last if reverse else answer.end > self._first
+        if not overlaps or (answer.end < self._last if reverse else answer.start > self._first):
             raise SliceInvalid("the response does not cover the start of the chunk")
         rows: list[tuple[bytes, bytes]] = []
         for sort_key, record in answer.rows:
@@ -266,33 +276,33 @@ class SliceRead(GetCoordinator):
                 raise SliceInvalid("the response contains a record outside the chunk")
             rows.append((key, record))
         for key, record in rows:
-            held = self.merged_record(key)
-            if not held or supersedes(record, held):
+            current = self.merged_record(key)
+            if not current or supersedes(record, current):
                 self.changed[key] = record
-            elif not supersedes(held, record):
-                self.changed[key] = merge(held, record)
+            elif not supersedes(current, record):
+                self.changed[key] = merge(current, record)
         if not self.answered:
             self.low = max(self.low, answer.start)
             self.high = min(self.high, answer.end)
 
     def _count(self, peer: int, answer: SliceAnswer | None) -> None:
         """Count a peer's response, and finish the read if it completes the quorum."""
-        self._heard.append((peer, answer))
+        self._unrepaired_responses.append((peer, answer))
         bit = self.replicas.bits[peer]
         behind = answer is not None and answer.behind
         if behind:
-            self.behind |= bit
+            self.catching_up |= bit
         else:
-            self.answered_mask |= bit
+            self.counted |= bit
         if self.answered:
-            self._repair_replicas()
-        elif self.answered_mask.bit_count() >= self.r:
-            self._answer()
+            self.repair_replicas()
+        elif self.counted.bit_count() >= self.r:
+            self.on_quorum()
         else:
-            if behind and not self._ask_next() and not self._reached:
-                self._ask_fallback()
-            if not self.answered and (self.failed or self.behind):
-                self._judge()
+            if behind and not self.query_next_owner() and not self.has_r_responses:
+                self.query_substitute()
+            if not self.answered and (self.failed or self.catching_up):
+                self.check_quorum()
 
     def merged_keys(self) -> list[bytes]:
         """Return the keys of all records that were found, unsorted."""
@@ -304,30 +314,30 @@ class SliceRead(GetCoordinator):
         """Return the merged record of a key, or empty bytes if no replica has one."""
         return self.changed.get(key) or self.base.get(key, EMPTY)
 
-    def answer_for(self, flags: int, names: bytes, key: bytes, record: bytes) -> bytes:
+    def row_payload(self, flags: int, replica_ids: bytes, key: bytes, record: bytes) -> bytes:
         """Return the payload of the response that a get of ``key`` would receive."""
-        return self._frame(flags, names, key, record)[LENGTH_BYTES:]
+        return self.response_frame(flags, replica_ids, key, record)[LENGTH_BYTES:]
 
     # Finishing the read.
 
-    def _deliver(self) -> None:
+    def deliver(self) -> None:
         record_latency(self.env, self.env.now - self.started_at)
-        flags = self._judge_answer()
-        answered = self.answered_mask
+        flags = self.response_flags()
+        answered = self.counted
         if answered.bit_count() < self.r:
-            answered |= self.behind
-        self.page.add_slice(self, flags, self.replicas.names(answered))
-        self._repair_replicas()
+            answered |= self.catching_up
+        self.page.add_chunk(self, flags, self.replicas.encoded_ids(answered))
+        self.repair_replicas()
 
-    def _refuse(self, why: str) -> None:
+    def refuse(self, why: str) -> None:
         self.answered = True
-        text = f"{why} ({self.answered_mask.bit_count()} of r={self.r} responded)"
-        if not all(owner.link.ranges for owner in self.replicas.readers if owner.link.alive):
+        text = f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+        if not all(owner.link.ranges for owner in self.replicas.other_owners if owner.link.alive):
             text += "; some owners run an older version of kvorum that does not support range reads"
         self.page.ranges.refuse(self.page, QuorumNotMet(text))
-        self._repair_replicas()
+        self.repair_replicas()
 
-    def _restart(self, stale: bytes) -> None:
+    def on_stale_generation(self, stale: bytes) -> None:
         """Read the chunk again under the higher reap generation that a peer has reported."""
         generations = self.core.generations
         _, generation = generations.read_again(self.key, stale, self.replicas.hinted)
@@ -338,45 +348,45 @@ class SliceRead(GetCoordinator):
     def read_again(self) -> None:
         """Abandon this read, and let the page read the same chunk again."""
         self.answered = True
-        self.page.ranges.go_on(self.page)
+        self.page.ranges.advance(self.page)
 
     # Read repair.
 
-    def _repair_replicas(self) -> None:
+    def repair_replicas(self) -> None:
         """Send the merged records to all replicas whose responses were out of date."""
         changed = self.changed
-        if changed and self.replicas.my_bit and self.own is None:
+        if changed and self.replicas.my_bit and self.local_record is None:
             for key, record in changed.items():
                 if self._repaired.get(key) != record:
                     self._repaired[key] = record
-                    self._repair_own(key, record)
-        for peer, answer in self._heard:
-            self._repair_peer(peer, answer)
-        self._heard = []
+                    self.repair_local(key, record)
+        for peer, answer in self._unrepaired_responses:
+            self._repair_rows_of(peer, answer)
+        self._unrepaired_responses = []
 
-    def _repair_peer(self, peer: int, answer: SliceAnswer | None) -> None:
-        theirs: dict[bytes, bytes] = {}
+    def _repair_rows_of(self, peer: int, answer: SliceAnswer | None) -> None:
+        peer_records: dict[bytes, bytes] = {}
         lacking: dict[bytes, None] = {}
         start, end = self._first, self._last
         if answer is not None:
             start, end = answer.start, answer.end
-            theirs = {self.page.prefix + sort_key: record for sort_key, record in answer.rows}
+            peer_records = {self.page.prefix + sort_key: record for sort_key, record in answer.rows}
             keys = list(self.base)
-            lacking = {keys[place]: None for place in answer.lacking if 0 <= place < len(keys)}
+            lacking = {keys[index]: None for index in answer.lacking if 0 <= index < len(keys)}
         for key in self.changed | lacking:
             if start <= key < end:
                 record = self.merged_record(key)
-                held = theirs.get(key, EMPTY)
-                if not held and key not in lacking:
-                    held = self.base.get(key, EMPTY)
-                if held != record:
-                    self._repair(peer, key, record)
+                peer_record = peer_records.get(key, EMPTY)
+                if not peer_record and key not in lacking:
+                    peer_record = self.base.get(key, EMPTY)
+                if peer_record != record:
+                    self.repair_peer(peer, key, record)
 
 
-class Ranges(Feature):
+class RangeReads(Feature):
     """The node feature that serves range queries."""
 
-    __slots__ = ("_armed", "_core", "_read_at", "_waiting", "open")
+    __slots__ = ("_core", "_is_scheduled", "_read_at", "_waiting", "open")
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -384,7 +394,7 @@ class Ranges(Feature):
         self._waiting: deque[RangePage] = deque()
         # The time of the event loop iteration in which the last chunk was started.
         self._read_at = -1
-        self._armed = False
+        self._is_scheduled = False
         self.open = 0  # The number of pages that have not been sent yet.
 
     def request_handlers(self) -> Mapping[type[Message], Question]:
@@ -409,7 +419,7 @@ class Ranges(Feature):
         key = self._core.requests.locator.engine_key(query.table_id, query.partition_key, b"")
         page = RangePage(self, client, query, key)
         page.received_at = self._core.env.now
-        self.go_on(page)
+        self.advance(page)
         self._core.schedule_sweep()
 
     def _check(self, client: ClientPort, query: RangeQuery) -> None:
@@ -430,30 +440,30 @@ class Ranges(Feature):
         if not 1 <= query.limit <= PAGE_ROWS_MAX:
             raise BadRequest(f"limit must be between 1 and {PAGE_ROWS_MAX}, but is {query.limit}")
         if requests.is_full(client):
-            raise Overloaded(FULL)
+            raise Overloaded(TOO_MANY_IN_FLIGHT)
 
-    def go_on(self, page: RangePage) -> None:
+    def advance(self, page: RangePage) -> None:
         """Send the page if it is complete, and otherwise schedule the read of its next chunk."""
         if page.done or page.client.closed:
             self._core.env.counters.range_pages += 1
             self._succeed(page)
             return
         self._waiting.append(page)
-        if self._read_at != self._core.env.now and not self._armed:
+        if self._read_at != self._core.env.now and not self._is_scheduled:
             self._read_next()
-        elif not self._armed:
-            self._arm()
+        elif not self._is_scheduled:
+            self._schedule()
 
-    def _arm(self) -> None:
-        self._armed = True
-        self._core.timers.at(self._core.env.now + 1, self._on_turn)
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        self._core.timers.at(self._core.env.now + 1, self._on_timer)
 
-    def _on_turn(self) -> None:
+    def _on_timer(self) -> None:
         """Start one chunk in this event loop iteration."""
-        self._armed = False
+        self._is_scheduled = False
         self._read_next()
-        if self._waiting and not self._armed:
-            self._arm()
+        if self._waiting and not self._is_scheduled:
+            self._schedule()
 
     def _read_next(self) -> None:
         """Read the next chunk of the page that has waited longest."""
@@ -463,8 +473,8 @@ class Ranges(Feature):
         requests = core.requests
         query = page.query
         try:
-            if not requests.has_room:
-                raise Overloaded(FULL)
+            if not requests.has_capacity:
+                raise Overloaded(TOO_MANY_IN_FLIGHT)
             table = core.tables.live(query.table_id)
         except Refused as error:
             self.refuse(page, error)
@@ -478,31 +488,33 @@ class Ranges(Feature):
             # region.
             requests.replica_sets.add_remote_owners(replicas, partition)
         sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
-        standing = replicas.fallback_view
-        reads = core.partitions.owned[partition] >= 0
-        if not reads and sloppy and standing is not None:
-            reads = core.partitions.current[partition] >= 0
+        fallback_view = replicas.fallback_view
+        can_read_locally = core.partitions.owned[partition] >= 0
+        if not can_read_locally and sloppy and fallback_view is not None:
+            can_read_locally = core.partitions.current[partition] >= 0
             # The local hints count toward the quorum if too few owners respond.
-            replicas = standing
+            replicas = fallback_view
         generation = max(page.generation, core.partitions.current[partition])
-        own: bytes | None = EMPTY
-        found = Slice(page.start, page.end, {})
-        if reads and core.partitions.current[partition] == generation:
+        local_record: bytes | None = EMPTY
+        chunk = RangeChunk(page.start, page.end, {})
+        if can_read_locally and core.partitions.current[partition] == generation:
             try:
-                found = core.replica.slices.read(
+                chunk = core.replica.chunks.read(
                     page.start, page.end, query.reverse, replicas.as_fallback
                 )
-                own = None
+                local_record = None
             except EngineFailed:
                 pass  # Treat the local replica as damaged, so that other owners are read instead.
-        read = SliceRead(core, page, found, replicas, RequestSettings(table), generation)
+        read = RangeChunkCoordinator(
+            core, page, chunk, replicas, RequestSettings(table), generation
+        )
         requests.open.append(read)
-        read.start(own, core.replica.behind[partition] != 0 or found.damaged)
+        read.start(local_record, core.replica.behind[partition] != 0 or chunk.damaged)
 
     def _connect(self, page: RangePage, replicas: ReplicaSet) -> bool:
         """Open any missing connections to the owners. Return whether the page must wait."""
         page.has_connected = True
-        links = [owner.link for owner in replicas.readers]
+        links = [owner.link for owner in replicas.other_owners]
         links = [link for link in links if link.on_call and not link.connected]
         connections = OwnerConnections(page, len(links))
         for link in links:
@@ -521,7 +533,7 @@ class Ranges(Feature):
     def _succeed(self, page: RangePage) -> None:
         env = self._core.env
         count_duration(env.counters.tables[page.query.table_id].range, env.now - page.received_at)
-        self._finish(page, encode(page.answer()))
+        self._finish(page, encode(page.response()))
 
     def _finish(self, page: RangePage, frame: bytes) -> None:
         self.open -= 1

@@ -28,15 +28,17 @@ from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 
 # Interval at which all change tokens are compared while there are watches.
-LOOK_INTERVAL: Final = 200_000
+POLL_INTERVAL_US: Final = 200_000
 # A watch ends after this time even if its token is unchanged, because a value may have expired, or
 # this owner may have missed a write.
-LONGEST: Final = 5_000_000
-LONGEST_ELSEWHERE: Final = 1_000_000  # The corresponding limit on a node that does not own the key.
-OPEN_MAX: Final = 50_000
+WATCH_MAX_US: Final = 5_000_000
+NON_OWNER_WATCH_MAX_US: Final = (
+    1_000_000  # The corresponding limit on a node that does not own the key.
+)
+WATCHES_MAX: Final = 50_000
 
 
-class Wait(NamedTuple):
+class KeyWatch(NamedTuple):
     """A client's request to be notified when the change token of a key changes."""
 
     client: ClientPort
@@ -46,14 +48,14 @@ class Wait(NamedTuple):
     until: int
 
 
-class Waits(Feature):
+class KeyWatches(Feature):
     """The node feature that serves watches."""
 
     __slots__ = ("_core", "_open", "_stopping")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._open: list[Wait] = []
+        self._open: list[KeyWatch] = []
         self._stopping = False
 
     def request_handlers(self) -> Mapping[type[Message], Question]:
@@ -64,47 +66,47 @@ class Waits(Feature):
         core = self._core
         core.tables.live(query.table_id)
         key = core.requests.locator.engine_key(query.table_id, query.partition_key, query.sort_key)
-        mark = self._mark(key)
+        mark = self._change_token(key)
         if not query.wait_ms or mark != query.mark:
             client.send(encode(WaitAnswer(query.request, mark)))
             return
-        if len(self._open) >= OPEN_MAX:
+        if len(self._open) >= WATCHES_MAX:
             raise Overloaded(
-                f"this node has reached its limit of {OPEN_MAX} requests that wait for a "
+                f"this node has reached its limit of {WATCHES_MAX} requests that wait for a "
                 "change; retry later"
             )
-        longest = LONGEST_ELSEWHERE if mark is None else LONGEST
+        longest = NON_OWNER_WATCH_MAX_US if mark is None else WATCH_MAX_US
         until = core.env.now + min(query.wait_ms * 1000, longest)
-        self._open.append(Wait(client, query.request, key, mark, until))
+        self._open.append(KeyWatch(client, query.request, key, mark, until))
         if self._stopping:
             self.on_stop()
         elif len(self._open) == 1:
-            core.timers.at(core.env.now + LOOK_INTERVAL, self._look)
+            core.timers.at(core.env.now + POLL_INTERVAL_US, self._poll)
 
-    def _mark(self, key: bytes) -> int | None:
+    def _change_token(self, key: bytes) -> int | None:
         core = self._core
         if core.partitions.owned[core.ring.partition_of_engine_key(key)] < 0:
             return None
         return core.records.trees.leaves[leaf_of(key)]
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Respond to the watches whose change token has changed or whose time is up."""
         now = self._core.env.now
         waiting, self._open = self._open, []
-        for wait in waiting:
-            mark = self._mark(wait.key)
-            if wait.client.closed:
+        for watch in waiting:
+            mark = self._change_token(watch.key)
+            if watch.client.closed:
                 continue
-            if mark == wait.mark and now < wait.until:
-                self._open.append(wait)
+            if mark == watch.mark and now < watch.until:
+                self._open.append(watch)
             else:
-                wait.client.send(encode(WaitAnswer(wait.request, mark)))
+                watch.client.send(encode(WaitAnswer(watch.request, mark)))
         if self._open:
-            self._core.timers.at(now + LOOK_INTERVAL, self._look)
+            self._core.timers.at(now + POLL_INTERVAL_US, self._poll)
 
     def on_stop(self) -> None:
         """Refuse all current and future watches, because the node is stopping."""
         self._stopping = True
         waiting, self._open = self._open, []
-        for wait in waiting:
-            wait.client.refuse(wait.request, QuorumNotMet("this node is stopping"))
+        for watch in waiting:
+            watch.client.refuse(watch.request, QuorumNotMet("this node is stopping"))

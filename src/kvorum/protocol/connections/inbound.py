@@ -196,7 +196,7 @@ class AcceptedSession(Session):
                 if payload[0] != BATCH:
                     raise FrameInvalid(f"a data connection carried a frame of kind {payload[0]}")
                 connection.send(batches.on_batch(payload))
-                if node.replica.saw_newer:
+                if node.replica.saw_newer_topology:
                     self._fetch_topology()
                 taken += 1
                 if connection.large_output > connection.output_bytes_max:
@@ -254,7 +254,7 @@ class AcceptedSession(Session):
     def _fetch_topology(self) -> None:
         """Ask this member for its topology, which is newer."""
         assert self._hello is not None
-        self.node.replica.saw_newer = False
+        self.node.replica.saw_newer_topology = False
         self.node.membership.gossip.fetch_topology(self._hello.member)
 
     def _take_control(self, payloads: list[bytes]) -> None:

@@ -172,7 +172,7 @@ class ForwardSession(OpenedSession):
                 return
             if len(payload) < ANSWER_BYTES_MIN:
                 raise FrameInvalid("an answer is cut short")
-            forwarder.on_answer(payload)
+            forwarder.on_response(payload)
 
     def on_lost(self) -> None:
         if self.is_welcomed:

@@ -178,7 +178,7 @@ class Connector:
         if self.connection is None:
             return False
         if self.role == ROLE_FORWARD:
-            is_late = self.peers.node.forwarder.hangs(self.member.id)
+            is_late = self.peers.node.forwarder.is_stalled(self.member.id)
         else:
             link = self._link
             is_late = link is not None and link.hangs(self.peers.env.now)

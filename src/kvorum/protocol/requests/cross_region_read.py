@@ -8,58 +8,60 @@ the client that it may miss acknowledged writes.
 
 from typing import TYPE_CHECKING
 
-from kvorum.protocol.requests.replica_set import Owner
+from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, ReplyHandler
 
 if TYPE_CHECKING:
     from kvorum.protocol.requests.get import GetCoordinator
 
 
-class FarRead(ReplyHandler):
+class RemoteRegionRead(ReplyHandler):
     """Tries the owners in other regions one after another on behalf of a read."""
 
-    __slots__ = ("_epoch", "_left", "_owner", "get")
+    __slots__ = ("_epoch", "_owner", "_untried_owners", "get")
 
     def __init__(self, get: "GetCoordinator", epoch: int) -> None:
         self.wants_disk = False
         self.get = get
         self._epoch = epoch
         regions = get.replicas.regions
-        self._left: list[Owner] = [owner for owners in regions for owner in owners]
-        self._owner: Owner | None = None  # The owner whose response is currently expected.
+        self._untried_owners: list[RemoteReplica] = [
+            owner for owners in regions for owner in owners
+        ]
+        self._owner: RemoteReplica | None = None  # The owner whose response is currently expected.
 
-    def ask_next(self) -> None:
+    def try_next_owner(self) -> None:
         """Send the read to the next responsive owner, or report failure if none is left."""
-        while self._left:
-            owner = self._owner = self._left.pop(0)
-            if owner.answers and self.get.ask_far(owner.link, self._epoch, self):
+        while self._untried_owners:
+            owner = self._owner = self._untried_owners.pop(0)
+            if owner.is_responsive and self.get.send_remote_read(owner.link, self._epoch, self):
                 return
         self._owner = None
-        self.get.on_no_help()
+        self.get.on_remote_read_failed()
 
     def on_ok(self, peer: int) -> None:
-        self._end()
+        self._succeed()
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         if self.get.answered:
             return
         if not record or self.get.merge_remote(generation, record):
-            self._end()
+            self._succeed()
         else:
             self._fail(peer)
 
-    def _end(self) -> None:
+    def _succeed(self) -> None:
         self._owner = None
-        self._left = []
-        self.get.on_help()
+        self._untried_owners = []
+        self.get.on_remote_read_done()
 
     def on_later(self, peer: int) -> None:
         """Retry a busy owner, because giving up would let the read return without its records."""
         owner = self._owner
         if owner is None or owner.member != peer or self.get.answered:
             return
-        if not self.get.ask_far(owner.link, self._epoch, self):
-            self.ask_next()
+        if not self.get.send_remote_read(owner.link, self._epoch, self):
+            self.try_next_owner()
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         owner = self._owner
@@ -67,7 +69,7 @@ class FarRead(ReplyHandler):
             status == ELSEWHERE
             and owner is not None
             and owner.member == peer
-            and self.get.ask_far(owner.large_link, self._epoch, self)
+            and self.get.send_remote_read(owner.large_link, self._epoch, self)
         ):
             return
         if status == STALE_GENERATION:
@@ -84,4 +86,4 @@ class FarRead(ReplyHandler):
 
     def _fail(self, peer: int) -> None:
         if self._owner is not None and self._owner.member == peer:
-            self.ask_next()
+            self.try_next_owner()

@@ -13,16 +13,16 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.record_sender import LOST, Delivery
-from kvorum.protocol.requests.replica_set import Owner
+from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import OK, OP_CROSSING, STALE_GENERATION, pack_put
 
-TRIED_MAX: Final = 3  # Maximum number of owners that are tried for one write.
+OWNERS_TRIED_MAX: Final = 3  # Maximum number of owners that are tried for one write.
 # Maximum number of retries of one write after an owner has responded with ``LATER``.
 RETRIES_MAX: Final = 3
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Crossing(Delivery):
+class CrossRegionWrite(Delivery):
     """Sends one record to any one of the key's owners in another region.
 
     The record counts as delivered only when it is on that owner's disk, so that a power loss there
@@ -39,7 +39,7 @@ class Crossing(Delivery):
         "_was_sent",
     )
 
-    def __init__(self, core: Core, key: bytes, owners: list[Owner]) -> None:
+    def __init__(self, core: Core, key: bytes, owners: list[RemoteReplica]) -> None:
         super().__init__(core, 0, key, core.ring.epoch)
         self._generation = 0
         self._owners = owners
@@ -53,11 +53,11 @@ class Crossing(Delivery):
     def begin(self, copy: bytes, generation: int) -> None:
         """Send the record, which was read under ``generation``, to the next responsive owner."""
         self.copy, self._generation = copy, generation
-        while self._tried < len(self._owners) and self._tried < TRIED_MAX:
+        while self._tried < len(self._owners) and self._tried < OWNERS_TRIED_MAX:
             owner = self._owners[self._tried]
             self._tried += 1
             self.peer = owner.member
-            if owner.answers and self.send(copy, generation):
+            if owner.is_responsive and self.send(copy, generation):
                 return
         if not self._was_sent:
             # Try even a slow owner, because a missed write holds back the replication watermark
@@ -100,8 +100,8 @@ class Crossing(Delivery):
         if status == STALE_GENERATION:
             # If the record no longer exists here, it does not count as delivered, because it may be
             # in a hint.
-            held, generation = self._core.generations.read_again(self.key, payload, False)
-            if held and not self._ended and self.send(held, generation):
+            stored, generation = self._core.generations.read_again(self.key, payload, False)
+            if stored and not self._ended and self.send(stored, generation):
                 return
         self.end(status)
 
@@ -116,7 +116,9 @@ class Crossing(Delivery):
             self.end(LOST)
 
 
-def cross(core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[Owner]]) -> None:
+def replicate_to_regions(
+    core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[RemoteReplica]]
+) -> None:
     """Replicate a record to each remote region. ``regions`` lists the owners by region."""
     for owners in regions:
-        Crossing(core, key, owners).begin(copy, generation)
+        CrossRegionWrite(core, key, owners).begin(copy, generation)

@@ -15,14 +15,14 @@ from typing import Final
 SWEEP_STEPS: Final = 1000
 SWEEP_SHIFT: Final = 7
 # Maximum number of a client's settled puts that one call removes. Later calls remove the rest.
-SETTLED_AT_ONCE: Final = 1000
+SETTLED_PER_CALL_MAX: Final = 1000
 
 # Values that ``recall`` can return instead of a put.
 SETTLED: Final = object()  # The client has already received the response.
 PUT_FORWARDED: Final = object()  # This node has forwarded the put to another owner.
 
 
-class _Client:
+class _ClientPuts:
     """The remembered puts of one client.
 
     The latest put is stored outside the dictionary, because most clients have only one open put.
@@ -47,15 +47,15 @@ class PutIds:
     duplicate of a settled put is still recognized.
     """
 
-    __slots__ = ("_clients", "_round", "count", "puts_max", "window")
+    __slots__ = ("_clients", "_unswept_clients", "count", "puts_max", "window_us")
 
-    def __init__(self, window: int, puts_max: int) -> None:
-        self.window = window
+    def __init__(self, window_us: int, puts_max: int) -> None:
+        self.window_us = window_us
         self.puts_max = puts_max
         self.count = 0
-        self._clients: dict[bytes, _Client] = {}
+        self._clients: dict[bytes, _ClientPuts] = {}
         # The clients that the current pass of the sweep has not visited yet.
-        self._round: list[bytes] = []
+        self._unswept_clients: list[bytes] = []
 
     @property
     def full(self) -> bool:
@@ -64,35 +64,35 @@ class PutIds:
 
     def find(self, client: bytes, counter: int) -> object | None:
         """Return the put with this id, or None. Unlike ``recall``, this settles nothing."""
-        known = self._clients.get(client)
-        if known is None:
+        client_puts = self._clients.get(client)
+        if client_puts is None:
             return None
-        if known.put is not None and known.latest == counter:
-            return known.put
-        found = known.earlier.get(counter)
-        return None if found is None else found[1]
+        if client_puts.put is not None and client_puts.latest == counter:
+            return client_puts.put
+        entry = client_puts.earlier.get(counter)
+        return None if entry is None else entry[1]
 
     def add(self, client: bytes, counter: int, put: object, now: int) -> None:
         """Remember ``put`` under this id."""
-        known = self._clients.get(client)
-        if known is None:
-            known = self._clients[client] = _Client()
-        elif known.put is not None:
-            known.earlier[known.latest] = (known.added_at, known.put)
-        known.latest = counter
-        known.added_at = now
-        known.put = put
+        client_puts = self._clients.get(client)
+        if client_puts is None:
+            client_puts = self._clients[client] = _ClientPuts()
+        elif client_puts.put is not None:
+            client_puts.earlier[client_puts.latest] = (client_puts.added_at, client_puts.put)
+        client_puts.latest = counter
+        client_puts.added_at = now
+        client_puts.put = put
         self.count += 1
 
-    def take_back(self, client: bytes, counter: int) -> None:
+    def forget_forwarded(self, client: bytes, counter: int) -> None:
         """Forget a forwarded put that the owner refused, so that a retry is treated as new."""
-        known = self._clients.get(client)
-        if known is None or self.find(client, counter) is not PUT_FORWARDED:
+        client_puts = self._clients.get(client)
+        if client_puts is None or self.find(client, counter) is not PUT_FORWARDED:
             return
-        if known.latest == counter and known.put is not None:
-            known.put = None
+        if client_puts.latest == counter and client_puts.put is not None:
+            client_puts.put = None
         else:
-            del known.earlier[counter]
+            del client_puts.earlier[counter]
         self.count -= 1
 
     def recall(self, client: bytes, counter: int, lowest_open: int) -> object | None:
@@ -100,26 +100,26 @@ class PutIds:
 
         The client's puts with counters below ``lowest_open`` are settled first.
         """
-        known = self._clients.get(client)
-        if known is None:
+        client_puts = self._clients.get(client)
+        if client_puts is None:
             return None
-        if lowest_open > known.lowest:
-            known.lowest = lowest_open
-            if known.latest < lowest_open and known.put is not None:
-                known.put = None
+        if lowest_open > client_puts.lowest:
+            client_puts.lowest = lowest_open
+            if client_puts.latest < lowest_open and client_puts.put is not None:
+                client_puts.put = None
                 self.count -= 1
-        if known.latest == counter and known.put is not None:
-            return known.put
-        if known.earlier:
-            self._settle_earlier(known.earlier, known.lowest)
-            found = known.earlier.get(counter)
-            if found is not None and counter >= known.lowest:
-                return found[1]
-        return SETTLED if counter < known.lowest else None
+        if client_puts.latest == counter and client_puts.put is not None:
+            return client_puts.put
+        if client_puts.earlier:
+            self._settle_earlier(client_puts.earlier, client_puts.lowest)
+            entry = client_puts.earlier.get(counter)
+            if entry is not None and counter >= client_puts.lowest:
+                return entry[1]
+        return SETTLED if counter < client_puts.lowest else None
 
     def _settle_earlier(self, puts: OrderedDict[int, tuple[int, object]], lowest_open: int) -> None:
         # Puts arrive almost in counter order. The sweep eventually removes the few that do not.
-        for _ in range(min(len(puts), SETTLED_AT_ONCE)):
+        for _ in range(min(len(puts), SETTLED_PER_CALL_MAX)):
             if next(iter(puts)) >= lowest_open:
                 break
             puts.popitem(last=False)
@@ -131,26 +131,26 @@ class PutIds:
         The sweep proceeds client by client. With a single queue of all puts, one put that is never
         settled would prevent the removal of all later puts.
         """
-        limit = now - 2 * self.window
-        if not self._round:
-            self._round = list(self._clients)
+        limit = now - 2 * self.window_us
+        if not self._unswept_clients:
+            self._unswept_clients = list(self._clients)
         steps = 0
-        most = max(SWEEP_STEPS, self.count >> SWEEP_SHIFT)
-        while self._round and steps < most:
-            client = self._round[-1]
-            known = self._clients[client]
-            puts = known.earlier
+        steps_max = max(SWEEP_STEPS, self.count >> SWEEP_SHIFT)
+        while self._unswept_clients and steps < steps_max:
+            client = self._unswept_clients[-1]
+            client_puts = self._clients[client]
+            puts = client_puts.earlier
             steps += 1
-            while puts and steps < most:
+            while puts and steps < steps_max:
                 if puts[next(iter(puts))][0] > limit:
                     break
                 puts.popitem(last=False)
                 self.count -= 1
                 steps += 1
-            if puts and steps >= most:
+            if puts and steps >= steps_max:
                 return  # The next sweep continues with this client.
-            if known.added_at <= limit:
-                self.count -= known.put is not None
+            if client_puts.added_at <= limit:
+                self.count -= client_puts.put is not None
                 # The client's earlier puts are older, so they have already been removed.
                 del self._clients[client]
-            self._round.pop()
+            self._unswept_clients.pop()

@@ -28,7 +28,7 @@ from kvorum.model.quorum import moving_verdict, put_verdict
 from kvorum.model.records.merge import knows_of
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.version_writer import LARGE, Version
-from kvorum.protocol.requests.replica_set import Owner, ReplicaSet
+from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
     NOT_READY,
     OTHER_EPOCH,
@@ -44,49 +44,56 @@ if TYPE_CHECKING:
     from kvorum.protocol.requests.admission import Requests
 
 # How long a fallback node that has no space for an owner's hints is skipped.
-HINTS_REFUSED_FOR: Final = 1_000_000
+HINT_BACKOFF_US: Final = 1_000_000
 # Refusals after which the record is sent to a fallback node.
-FALLBACK_ON: Final = (OVERLOADED, UNWRITABLE, NOT_READY)
+FALLBACK_STATUSES: Final = (OVERLOADED, UNWRITABLE, NOT_READY)
 # The payload to pass when rereading a record although no peer has reported a higher generation.
-NOTHING_STALE: Final = bytes(16)
+NO_STALE_REPORT: Final = bytes(16)
 
 
 class PutFallbacks:
     """Assigns fallback nodes to the failed owners of one put. Created when an owner first fails."""
 
-    __slots__ = ("_myself_free", "_replaced", "_replicas", "absent_owner", "asked", "skipped")
+    __slots__ = (
+        "_local_hint_unassigned",
+        "_replaced",
+        "_replicas",
+        "absent_owner",
+        "assigned",
+        "skipped",
+    )
 
     def __init__(self, replicas: ReplicaSet) -> None:
         self._replicas = replicas
-        self.asked = 0  # The mask of fallback nodes that have been assigned to an owner.
+        self.assigned = 0  # The mask of fallback nodes that have been assigned to an owner.
         self._replaced = 0  # The mask of owners that have a fallback node.
         # If this node coordinates as a fallback, its local hint replaces the first owner that
         # fails.
-        self._myself_free = bool(replicas.my_bit & replicas.fallback_mask)
+        self._local_hint_unassigned = bool(replicas.my_bit & replicas.fallback_mask)
         # The mask of fallback nodes that were skipped because they could not accept the hint.
         self.skipped = 0
         # Maps each assigned fallback node to the owner that its hint is for.
         self.absent_owner: dict[int, int] = {}
 
-    def next_for(self, absent: int) -> Owner | None:
+    def next_for(self, absent: int) -> RemoteReplica | None:
         """Return the fallback node to use in place of ``absent``, a failed owner or fallback.
 
         Return None if the owner already has a fallback or no longer owns the key, or if no fallback
         is left.
         """
         owner = self.absent_owner.get(absent, absent)
-        done = self._replaced | ~self._replicas.taker_mask
+        done = self._replaced | ~self._replicas.write_mask
         if absent == owner and done & self._replicas.bits[owner]:
             return None
-        if self._myself_free:
-            self._myself_free = False
+        if self._local_hint_unassigned:
+            self._local_hint_unassigned = False
             self._replaced |= self._replicas.bits[owner]
             return None
-        chosen: Owner | None = None
+        chosen: RemoteReplica | None = None
         for fallback in self._replicas.fallbacks:
-            if self.asked & fallback.bit:
+            if self.assigned & fallback.bit:
                 continue
-            if not self._replicas.takes_hints(fallback, owner):
+            if not self._replicas.accepts_hints(fallback, owner):
                 self.skipped |= fallback.bit
             elif not fallback.link.silent:
                 chosen = fallback
@@ -96,7 +103,7 @@ class PutFallbacks:
         if chosen is None:
             self._replaced &= ~self._replicas.bits[owner]
             return None
-        self.asked |= chosen.bit
+        self.assigned |= chosen.bit
         self.skipped &= ~chosen.bit
         self._replaced |= self._replicas.bits[owner]
         self.absent_owner[chosen.member] = owner
@@ -105,18 +112,20 @@ class PutFallbacks:
     def on_topology(self, replicas: ReplicaSet, before: ReplicaSet) -> None:
         """Switch to the preference list of a new topology."""
         self._replicas = replicas
-        self.asked = replicas.translate(self.asked, before)
+        self.assigned = replicas.translate(self.assigned, before)
         self.skipped = replicas.translate(self.skipped, before) & replicas.fallback_mask
         self._replaced = replicas.translate(self._replaced, before)
-        takers = [each for each, bit in replicas.bits.items() if bit & replicas.taker_mask]
+        write_replicas = [
+            member for member, bit in replicas.bits.items() if bit & replicas.write_mask
+        ]
         for fallback, owner in self.absent_owner.items():
-            if owner not in takers:  # A hint for a former owner would be refused.
-                self.absent_owner[fallback] = takers[0]
+            if owner not in write_replicas:  # A hint for a former owner would be refused.
+                self.absent_owner[fallback] = write_replicas[0]
 
     def restart(self, acked: int) -> None:
         """Reset the assignments for a retried put, except for fallbacks that have the write."""
         bits = self._replicas.bits
-        self.asked &= acked
+        self.assigned &= acked
         self.skipped = 0
         self._replaced = 0
         # ``absent_owner`` keeps all assignments, because responses to earlier hints may still
@@ -126,7 +135,7 @@ class PutFallbacks:
                 self._replaced |= bits[owner]
 
 
-class Replication(ReplyHandler):
+class PutReplication(ReplyHandler):
     """Sends one record to the owners of its key, and tracks their responses.
 
     ``acked``, ``on_disk_mask``, ``failed`` and ``lost`` are bit masks over the positions in the
@@ -134,13 +143,27 @@ class Replication(ReplyHandler):
     """
 
     __slots__ = (
-        "acked", "answered", "disk_needed", "env", "failed", "generation", "key", "lost",
-        "on_disk_mask", "put_fallbacks", "replicas", "requests", "sloppy", "version", "w", "wanted",
+        "acked",
+        "answered",
+        "disk_needed",
+        "env",
+        "failed",
+        "generation",
+        "key",
+        "lost",
+        "on_disk_mask",
+        "put_fallbacks",
+        "replicas",
+        "requested_w",
+        "requests",
+        "sloppy",
+        "version",
+        "w",
     )  # fmt: skip
 
     key: bytes
     replicas: ReplicaSet
-    wanted: int  # The requested ``w``, which may exceed the number of owners.
+    requested_w: int  # The requested ``w``, which may exceed the number of owners.
     w: int
     disk_needed: int  # How many of the ``w`` replicas must have the record on disk.
     sloppy: bool
@@ -158,27 +181,27 @@ class Replication(ReplyHandler):
         self.put_fallbacks: PutFallbacks | None = None
 
     @abstractmethod
-    def judge(self) -> None:
+    def check_quorum(self) -> None:
         """Respond to the client if the outcome is certain."""
 
-    def _start_without(self, owner: Owner, entry: bytes, large: bool) -> None:
+    def _start_with_fallback(self, owner: RemoteReplica, entry: bytes, large: bool) -> None:
         """Use a fallback node from the start, because ``owner`` is overdue or disconnected.
 
         The record is still sent to an overdue owner, unless a fallback replaces it and it has been
         unresponsive for so long that the record would only lengthen its queue.
         """
-        stood_in = self._ask_fallback(owner.member)
+        has_fallback = self._send_to_fallback(owner.member)
         link = owner.large_link if large else owner.link
-        if (stood_in and not owner.link.alive) or not link.put_entry(entry, self):
+        if (has_fallback and not owner.link.alive) or not link.put_entry(entry, self):
             self.lost |= owner.bit
 
-    def _send_to(self, owner: Owner) -> bool:
+    def _send_to(self, owner: RemoteReplica) -> bool:
         """Send the record to one node. Return False if that is not possible now.
 
         If the link does not accept the record, the node is added to ``lost``, so that the record is
         sent when the node reconnects.
         """
-        if not self.version.copy and not self._read_again(NOTHING_STALE):
+        if not self.version.copy and not self._reread_record(NO_STALE_REPORT):
             self.failed |= owner.bit
             return False
         copy = self.version.copy
@@ -187,7 +210,7 @@ class Replication(ReplyHandler):
             self.version.copy = b""
         link = owner.large_link if len(copy) > self.env.large_bytes else owner.link
         epoch = self.replicas.epoch
-        if not owner.bit & self.replicas.taker_mask:
+        if not owner.bit & self.replicas.write_mask:
             put_fallbacks = self.put_fallbacks
             if put_fallbacks is None or owner.member not in put_fallbacks.absent_owner:
                 # This is a former owner that is not acting as a fallback, so it does not need the
@@ -201,12 +224,12 @@ class Replication(ReplyHandler):
             )
         else:
             entry = pack_put(self.key, copy, epoch, self.generation)
-        taken = link.put_entry(entry, self)
-        if not taken:
+        was_sent = link.put_entry(entry, self)
+        if not was_sent:
             self.lost |= owner.bit
-        return taken
+        return was_sent
 
-    def _ask_fallback(self, absent: int) -> bool:
+    def _send_to_fallback(self, absent: int) -> bool:
         """Send a hint to the next fallback in place of ``absent``. Return False if none is sent."""
         if not self.sloppy or not self.replicas.fallback_mask:
             return False
@@ -222,37 +245,37 @@ class Replication(ReplyHandler):
         self.env.counters.hints_sent += 1
         return True
 
-    def _read_again(self, stale: bytes) -> bool:
+    def _reread_record(self, stale: bytes) -> bool:
         """Reread the local record, under the reap generation that a peer has reported.
 
         Return False if the record is gone or no longer contains this write, so that it cannot be
         sent.
         """
         generations = self.requests.generations
-        held, generation = generations.read_again(self.key, stale, self.replicas.hinted)
+        stored, generation = generations.read_again(self.key, stale, self.replicas.hinted)
         version = self.version
-        if not held or not knows_of(record_of(held), version.dot, version.clock):
+        if not stored or not knows_of(record_of(stored), version.dot, version.clock):
             return False
-        version.copy = held
+        version.copy = stored
         self.generation = generation
         return True
 
-    def complete(self) -> None:
+    def resend_to_missing(self) -> None:
         """Send the record to all replicas that lack it, disregarding earlier failures."""
         if self.put_fallbacks is not None:
             forgotten = self.replicas.fallback_mask & ~self.acked
             self.failed &= ~forgotten
             self.lost &= ~forgotten
             self.put_fallbacks.restart(self.acked)
-        for owner in self.replicas.others:
+        for owner in self.replicas.remote_replicas:
             bit = owner.bit
             if self.lost & bit or not self.acked & bit:
                 self.lost &= ~bit
                 self.failed &= ~bit
                 if not self._send_to(owner):
-                    self._ask_fallback(owner.member)
+                    self._send_to_fallback(owner.member)
 
-    def ask_again(self, member: int) -> None:
+    def resend_to(self, member: int) -> None:
         """Send the record to a member that has reconnected, if it may have missed it."""
         owner = self.replicas.by_member.get(member)
         if owner is None:
@@ -264,15 +287,15 @@ class Replication(ReplyHandler):
         elif self.put_fallbacks is not None and self.put_fallbacks.skipped & owner.bit:
             self.put_fallbacks.skipped &= ~owner.bit
             self.failed &= ~owner.bit
-            for other in self.replicas.others:
+            for other in self.replicas.remote_replicas:
                 if (self.lost | ~self.acked) & other.bit:
-                    self._ask_fallback(other.member)
+                    self._send_to_fallback(other.member)
 
     def on_topology(self, replicas: ReplicaSet) -> None:
         """Continue with the preference list of a new topology."""
         before = self.replicas
         self.replicas = replicas
-        self.w = replicas.count_down(self.wanted, self.sloppy)
+        self.w = replicas.write_quorum(self.requested_w, self.sloppy)
         self.acked = replicas.translate(self.acked, before)
         self.on_disk_mask = replicas.translate(self.on_disk_mask, before)
         self.failed = replicas.translate(self.failed, before)
@@ -281,29 +304,29 @@ class Replication(ReplyHandler):
             self.put_fallbacks.on_topology(replicas, before)
         if self.answered:
             return  # Anti-entropy brings the new owners up to date.
-        for owner in replicas.others:
+        for owner in replicas.remote_replicas:
             # A connected node is in ``lost`` if it refused the record because of the older epoch.
             refused = self.lost & owner.bit and owner.link.connected
-            is_new = not before.bits.get(owner.member, 0) & before.taker_mask
+            is_new = not before.bits.get(owner.member, 0) & before.write_mask
             if refused or (is_new and not self.acked & owner.bit):
                 self.lost &= ~owner.bit
                 if not self._send_to(owner):
-                    self._ask_fallback(owner.member)
-        self.judge()
+                    self._send_to_fallback(owner.member)
+        self.check_quorum()
 
     # Counting the quorum.
 
     def verdict(self) -> int:
         """Return whether enough nodes have the write: ``ENOUGH``, ``NOT_YET`` or ``NEVER``."""
         replicas = self.replicas
-        gone = self.failed | self.acked
-        pending = replicas.taker_mask & ~gone  # Nodes that may still accept the write.
+        finished = self.failed | self.acked
+        pending = replicas.write_mask & ~finished  # Nodes that may still accept the write.
         if self.sloppy:
             # While any owner can still become overdue, any fallback node may still be used.
             if pending:
-                pending |= replicas.fallback_mask & ~gone
+                pending |= replicas.fallback_mask & ~finished
             elif self.put_fallbacks is not None:
-                pending = self.put_fallbacks.asked & ~gone
+                pending = self.put_fallbacks.assigned & ~finished
         # Only refusals are final, because a disconnected owner may return before the deadline. A
         # replica that acked, reconnected and then refused will send no sync ack.
         no_disk = replicas.volatile | self.failed
@@ -312,9 +335,9 @@ class Replication(ReplyHandler):
                 self.acked, self.on_disk_mask, pending, no_disk, self.w, self.disk_needed
             )
         missed = self.failed | self.lost
-        for other in replicas.others:
-            if other.link.silent or not other.link.connected:
-                missed |= other.bit
+        for replica in replicas.remote_replicas:
+            if replica.link.silent or not replica.link.connected:
+                missed |= replica.bit
         return moving_verdict(
             replicas.sets,
             self.acked,
@@ -338,7 +361,7 @@ class Replication(ReplyHandler):
         owner = self.replicas.by_member.get(peer)
         if owner is None:
             return  # The peer has left the cluster.
-        if status == STALE_GENERATION and self._read_again(payload):
+        if status == STALE_GENERATION and self._reread_record(payload):
             self._send_to(owner)
             return
         if status == OTHER_EPOCH:
@@ -358,22 +381,22 @@ class Replication(ReplyHandler):
             self.env.counters.hint_refusals_met += 1
             now = self.env.now
             absent_owner = self.put_fallbacks.absent_owner[peer]
-            owner.link.on_hint_refused(absent_owner, now, now + HINTS_REFUSED_FOR)
-        if status in FALLBACK_ON:
-            self._ask_fallback(peer)
+            owner.link.on_hint_refused(absent_owner, now, now + HINT_BACKOFF_US)
+        if status in FALLBACK_STATUSES:
+            self._send_to_fallback(peer)
         if not self.answered:
-            self.judge()
+            self.check_quorum()
 
     def on_later(self, peer: int) -> None:
         owner = self.replicas.by_member.get(peer)
         if owner is not None and not self._send_to(owner):
-            self._ask_fallback(peer)
+            self._send_to_fallback(peer)
 
     def on_silence(self, peer: int) -> None:
         if not self.acked & self.replicas.bits[peer]:
-            self._ask_fallback(peer)
+            self._send_to_fallback(peer)
             if self.replicas.sets and not self.answered:
-                self.judge()  # Another node may now count in place of the overdue peer.
+                self.check_quorum()  # Another node may now count in place of the overdue peer.
 
     def on_lost(self, peer: int) -> None:
         # Track the loss even if the put has finished, because the client may retry it.
@@ -381,4 +404,4 @@ class Replication(ReplyHandler):
         if not self.acked & self.on_disk_mask & bit:
             self.lost |= bit
             if not self.acked & bit or not self.answered:
-                self._ask_fallback(peer)
+                self._send_to_fallback(peer)

@@ -30,64 +30,66 @@ from kvorum.storage.store import Store
 from kvorum.wire.messages.ranges import SliceAnswer, SliceQuery
 
 # Maximum number of chunks that are compared for peers in one event loop iteration.
-TURN_SLICES: Final = 4
+CHUNKS_PER_ITERATION_MAX: Final = 4
 HASH_BYTES: Final = 8
 
 
-class Slice:
+class RangeChunk:
     """The records that one node has in a part of a range."""
 
-    __slots__ = ("copies", "damaged", "end", "start")
+    __slots__ = ("damaged", "end", "start", "stored_records")
 
     def __init__(
-        self, start: bytes, end: bytes, copies: dict[bytes, bytes], damaged: bool = False
+        self, start: bytes, end: bytes, stored_records: dict[bytes, bytes], damaged: bool = False
     ) -> None:
         # The chunk contains all records from ``start`` (inclusive) to ``end`` (exclusive).
         self.start = start
         self.end = end
-        self.copies = copies  # Stored records by engine key, in the order in which they were read.
+        self.stored_records = (
+            stored_records  # Stored records by engine key, in the order in which they were read.
+        )
         self.damaged = damaged  # Whether the range also contains records that cannot be read.
 
     def hashes(self) -> bytes:
         """Return the concatenated hashes of the records."""
         return b"".join(
             entry_hash(key, copy).to_bytes(HASH_BYTES, "little")
-            for key, copy in self.copies.items()
+            for key, copy in self.stored_records.items()
         )
 
 
-class Slices:
+class ChunkReader:
     """Reads chunks from the local store, for this node's range reads and for its peers."""
 
-    __slots__ = ("_back", "_counted_at", "_env", "_forth", "_inventory", "_served", "_store")
+    __slots__ = ("_backward", "_counted_at", "_env", "_forward", "_inventory", "_served", "_store")
 
     def __init__(self, env: Environment, store: Store, inventory: Inventory) -> None:
         self._env = env
         self._store = store
         self._inventory = inventory
-        self._forth = Walk(store)
-        self._back = Walk(store, reverse=True)
+        self._forward = Walk(store)
+        self._backward = Walk(store, reverse=True)
         self._counted_at = -1  # The time of the event loop iteration to which ``_served`` refers.
         self._served = 0
 
-    def read(self, start: bytes, end: bytes, reverse: bool, hinted: bool) -> Slice:
+    def read(self, start: bytes, end: bytes, reverse: bool, hinted: bool) -> RangeChunk:
         """Read the next chunk between two engine keys, from the hints if ``hinted`` is set.
 
         Raises ``EngineFailed``.
         """
         if hinted:
-            start, end = _in_hints(start), _in_hints(end)
-        walk = self._back if reverse else self._forth
+            start, end = _to_hint_space(start), _to_hint_space(end)
+        walk = self._backward if reverse else self._forward
         walk.begin(start, end)
         rows = walk.read(ROWS_MAX)
         low, high = (walk.end, end) if reverse else (start, walk.at)
         damaged = self._store.buffer.holds_damaged(low, high)
         if hinted:
             rows = [(SPACE_RECORDS + key[1:], hinted_copy(hint)) for key, hint in rows]
-            low, high = _in_records(low), _in_records(high)
-        return Slice(low, high, dict(rows), damaged)
+            low, high = _to_record_space(low), _to_record_space(high)
+        return RangeChunk(low, high, dict(rows), damaged)
 
-    def read_table(self, table_id: bytes, start: bytes, end: bytes) -> Slice:
+    def read_table(self, table_id: bytes, start: bytes, end: bytes) -> RangeChunk:
         """Read the next chunk of one table's records. Raises ``EngineFailed``."""
         walk = TableWalk(self._store, self._inventory, table_id, start, end)
         rows = walk.read(ROWS_MAX)
@@ -95,31 +97,31 @@ class Slices:
             start <= key < walk.at and key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id
             for key in self._store.buffer.quarantined()
         )
-        return Slice(start, walk.at, dict(rows), damaged)
+        return RangeChunk(start, walk.at, dict(rows), damaged)
 
-    def take_turn(self) -> bool:
+    def admit_peer_chunk(self) -> bool:
         """Count a peer's chunk. Return False if this iteration's limit has been reached."""
         now = self._env.now
         if now != self._counted_at:
             self._counted_at = now
             self._served = 0
         self._served += 1
-        return self._served <= TURN_SLICES
+        return self._served <= CHUNKS_PER_ITERATION_MAX
 
     def compare(self, start: bytes, query: SliceQuery, behind: bool, hinted: bool) -> SliceAnswer:
         """Compare the local chunk with the hashes in a query. Raises ``EngineFailed``."""
-        found = self.read(start, query.end, query.reverse, hinted)
+        chunk = self.read(start, query.end, query.reverse, hinted)
         hashes = query.hashes
         unknown = {
             int.from_bytes(hashes[at : at + HASH_BYTES], "little"): at // HASH_BYTES
             for at in range(0, len(hashes), HASH_BYTES)
         }
         rows: list[tuple[bytes, bytes]] = []
-        for key, copy in found.copies.items():
+        for key, copy in chunk.stored_records.items():
             if unknown.pop(entry_hash(key, copy), None) is None:
                 rows.append((key[SORT_KEY_OFFSET:], record_of(copy)))
         lacking = sorted(unknown.values())
-        return SliceAnswer(found.start, found.end, behind or found.damaged, lacking, rows)
+        return SliceAnswer(chunk.start, chunk.end, behind or chunk.damaged, lacking, rows)
 
 
 def is_equal(answer: SliceAnswer, start: bytes, end: bytes) -> bool:
@@ -141,12 +143,12 @@ def end_of_key(key: bytes) -> bytes:
     return (int.from_bytes(key, "big") + 1).to_bytes(len(key), "big")
 
 
-def _in_hints(key: bytes) -> bytes:
+def _to_hint_space(key: bytes) -> bytes:
     """Map an engine key or range bound from the key space of records to that of hints."""
     return bytes((key[0] + 1,)) + key[1:]
 
 
-def _in_records(key: bytes) -> bytes:
+def _to_record_space(key: bytes) -> bytes:
     """Map an engine key or range bound from the key space of hints to that of records."""
     return bytes((key[0] - 1,)) + key[1:]
 

@@ -20,7 +20,7 @@ from kvorum.model.records.stored_record import (
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.reap_generations import pack_stale
 from kvorum.protocol.replicas.record_sender import Delivery
-from kvorum.protocol.requests.range_chunks import Slices, is_equal
+from kvorum.protocol.requests.range_chunks import ChunkReader, is_equal
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import (
     ELSEWHERE,
@@ -46,16 +46,31 @@ from kvorum.wire.messages.ranges import SliceInvalid, decode_slice_query, encode
 from kvorum.wire.record_runs import unpack_run
 
 RECORDS: Final = 1  # The first byte of the engine key of a record.
-NOT_NOW: Final = "ask again"  # A transient refusal that applies only to the current batch.
+RETRY_LATER: Final = "ask again"  # A transient refusal that applies only to the current batch.
 
 
-class Replica(Answers):
+class ReplicaHandler(Answers):
     """Serves this node's replicas to other coordinators, and to this node's own gets."""
 
     __slots__ = (
-        "_buffer", "_core", "_current", "_dropped", "_env", "_epochs", "_generations", "_hints",
-        "_large_bytes", "_merger", "_records", "_refusal", "_ring", "_shift", "_taken", "behind",
-        "saw_newer", "slices",
+        "_buffer",
+        "_core",
+        "_current",
+        "_dropped",
+        "_env",
+        "_epochs",
+        "_generations",
+        "_hints",
+        "_large_bytes",
+        "_merger",
+        "_records",
+        "_refusal",
+        "_ring",
+        "_shift",
+        "_taken",
+        "behind",
+        "chunks",
+        "saw_newer_topology",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -74,13 +89,13 @@ class Replica(Answers):
         # By partition: the topology epoch in which its assignment last changed.
         self._epochs = core.partitions.epochs
         # Whether an operation has arrived from a coordinator with a newer topology.
-        self.saw_newer = False
+        self.saw_newer_topology = False
         self._hints = core.hints
         self._buffer = core.store.buffer
         self._merger = core.merger
         self._dropped = core.registry.dropped_ids
         self._large_bytes = core.config.large_bytes
-        self.slices = Slices(core.env, core.store, core.records.inventory)
+        self.chunks = ChunkReader(core.env, core.store, core.records.inventory)
         self._refusal = ""  # The reason why this batch cannot write, or empty if it can.
         self._ring = core.ring
         self._shift = core.ring.shift
@@ -89,7 +104,7 @@ class Replica(Answers):
         """Prepare for a batch by checking once whether the store accepts writes."""
         self._refusal = self._buffer.refusal
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
-            self._refusal = NOT_NOW
+            self._refusal = RETRY_LATER
 
     def position(self) -> int:
         """Return the log position that must be durable before the sync ack for this batch is sent.
@@ -111,12 +126,12 @@ class Replica(Answers):
         ):
             return self._refuse(key, generation, epoch)
         counters = self._env.counters
-        held = self._records.get(key)
-        if held:
-            kept = plain_successor(held, copy) or longer_successor(held, copy)
-            if kept is not None:
+        stored = self._records.get(key)
+        if stored:
+            successor = plain_successor(stored, copy) or longer_successor(stored, copy)
+            if successor is not None:
                 counters.replica_puts += 1
-                self._records.write(key, held, kept)
+                self._records.write(key, stored, successor)
                 return OK
         try:
             offset = checked_record_offset(copy)
@@ -129,25 +144,25 @@ class Replica(Answers):
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
             return MALFORMED
-        if held is not None and not held and self._cannot_read():
+        if stored is not None and not stored and self._is_engine_unavailable():
             return self._refuse(key, generation, epoch)
         counters.replica_puts += 1
-        self._merger.merge_in(key, held, copy, offset)
+        self._merger.merge_in(key, stored, copy, offset)
         return OK
 
     def on_crossing(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Merge a record from another region, and send the result to this region's other owners."""
         before = self._records.get(key)
         status = self.on_put(key, copy, epoch, generation)
-        held = self._records.get(key) if status == OK else None
-        if held and held != before:
+        stored = self._records.get(key) if status == OK else None
+        if stored and stored != before:
             core, ring = self._core, self._ring
             partition = ring.partition_of_engine_key(key)
-            held = with_own(held, NO_OWN)
+            stored = with_own(stored, NO_OWN)
             for member in ring.takers(partition):
                 if member != core.me:
-                    passed_on = Delivery(core, member, key, ring.partition_epoch(partition))
-                    passed_on.send(held, generation)
+                    sender = Delivery(core, member, key, ring.partition_epoch(partition))
+                    sender.send(stored, generation)
         return status
 
     def on_run(self, body: bytes, epoch: int, generation: int) -> int:
@@ -219,10 +234,10 @@ class Replica(Answers):
         ``first`` to ``last``.
         """
         try:
-            found = self._buffer.scan(first, last + b"\0", 1)
+            rows = self._buffer.scan(first, last + b"\0", 1)
         except EngineFailed:
             return True
-        return bool(found) or self._buffer.quarantine_count > 0
+        return bool(rows) or self._buffer.quarantine_count > 0
 
     def on_hint(self, key: bytes, body: bytes, epoch: int, generation: int) -> int:
         """Store a hint for an unavailable owner, and return the response status."""
@@ -246,20 +261,20 @@ class Replica(Answers):
         """Pass Raft log entries to the partition's Raft group, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
         self.payload = b""
-        if self._refusal == NOT_NOW:
+        if self._refusal == RETRY_LATER:
             return LATER
         if self._refusal:
             self.payload = self._refusal.encode()
             return UNWRITABLE
-        take = self._core.batch_handlers.get(OP_LOG)
-        if take is None:
+        handler = self._core.batch_handlers.get(OP_LOG)
+        if handler is None:
             return MALFORMED
-        status, self.payload = take(partition, epoch, body)
+        status, self.payload = handler(partition, epoch, body)
         return status
 
     def _refuse(self, key: bytes, generation: int, epoch: int, as_fallback: bool = False) -> int:
         """Determine why an operation cannot be served. Set ``payload`` and return the status."""
-        if self._refusal == NOT_NOW:
+        if self._refusal == RETRY_LATER:
             self.payload = b""
             return LATER
         self._env.counters.replica_refusals += 1
@@ -273,18 +288,20 @@ class Replica(Answers):
         if self._epochs[partition] > epoch:
             self.payload = self._epochs[partition].to_bytes(4, "little")
             return OTHER_EPOCH
-        held = self._current[partition] if as_fallback else self._taken[partition]
-        if held == generation:
+        local_generation = self._current[partition] if as_fallback else self._taken[partition]
+        if local_generation == generation:
             self.payload = b"the table has been dropped"
             return NOT_TAKEN
-        if held >= 0:
-            return self._judge_generation(partition, held, generation)
+        if local_generation >= 0:
+            return self._on_generation_mismatch(partition, local_generation, generation)
         if not as_fallback and self._generations.is_verifying(partition):
             self.payload = b""
             # Verification takes at most a second, whereas a refusal could fail the put permanently.
             return LATER
         if epoch > self._ring.partition_epoch(partition):
-            self.saw_newer = True  # The newer topology may assign the partition to this node.
+            self.saw_newer_topology = (
+                True  # The newer topology may assign the partition to this node.
+            )
             self.payload = b""
             return LATER
         me = self._core.me
@@ -296,19 +313,21 @@ class Replica(Answers):
         self.payload = b"this node does not own the key's partition"
         return NOT_TAKEN
 
-    def _judge_generation(self, partition: int, owned: int, generation: int) -> int:
+    def _on_generation_mismatch(
+        self, partition: int, local_generation: int, generation: int
+    ) -> int:
         """Return the status for an operation whose reap generation differs from this node's.
 
         If the sender's generation is higher, this node asks the partition's other nodes for it. If
         it is lower, the sender must read its record again.
         """
-        if generation > owned:
+        if generation > local_generation:
             self._generations.ask_holders(partition)
             self.payload = b""
             return LATER
         self._env.counters.stale_generations += 1
-        self.generation = owned
-        self.payload = pack_stale(owned, self._generations.dropped(partition))
+        self.generation = local_generation
+        self.payload = pack_stale(local_generation, self._generations.dropped(partition))
         return STALE_GENERATION
 
     def repair(self, key: bytes, copy: bytes, generation: int) -> None:
@@ -324,7 +343,7 @@ class Replica(Answers):
         ):
             self._merger.merge_received(key, copy)
 
-    def _cannot_read(self) -> bool:
+    def _is_engine_unavailable(self) -> bool:
         """Return whether the storage engine is unavailable.
 
         In that case a failed read does not mean that the record is damaged.
@@ -344,27 +363,27 @@ class Replica(Answers):
         if self._epochs[partition] > epoch:
             return self._refuse_get(key, generation, epoch)
         if key[0] == RECORDS and self._taken[partition] == generation:
-            held = self._records.get(key)
+            stored = self._records.get(key)
         elif (
             key[0] == RECORDS
             and self._taken[partition] < 0 <= self._current[partition]
             and (self._current[partition] == generation)
         ):
-            held = self._records.get_hinted(key)
+            stored = self._records.get_hinted(key)
         else:
             return self._refuse_get(key, generation, epoch)
         behind = self.behind[partition]
-        if held is None:
+        if stored is None:
             if not behind:
                 return OK
             self.payload = b""
             self.generation = generation
             return NOTHING_BEHIND
-        if not held:
+        if not stored:
             self.payload = b"the copy here is damaged"
             self._env.counters.replica_refusals += 1
             return FAILED_HERE
-        record = held[HEAD_BYTES + (held[2] | held[3] << 8) :]
+        record = stored[HEAD_BYTES + (stored[2] | stored[3] << 8) :]
         if len(record) > self._large_bytes and not large:
             self.payload = b""
             return ELSEWHERE
@@ -379,15 +398,15 @@ class Replica(Answers):
         """
         partition = self._ring.partition_of_engine_key(key)
         hinted = self._taken[partition] < 0
-        held = self._current[partition] if hinted else self._taken[partition]
-        if key[0] != RECORDS or held != generation or self._epochs[partition] > epoch:
+        local_generation = self._current[partition] if hinted else self._taken[partition]
+        if key[0] != RECORDS or local_generation != generation or self._epochs[partition] > epoch:
             return self._refuse_get(key, generation, epoch)
         self.payload = b""
-        if not self.slices.take_turn():
+        if not self.chunks.admit_peer_chunk():
             return LATER
         try:
             query = decode_slice_query(body)
-            answer = self.slices.compare(key, query, self.behind[partition] != 0, hinted)
+            answer = self.chunks.compare(key, query, self.behind[partition] != 0, hinted)
         except SliceInvalid as error:
             self.payload = str(error).encode()
             return MALFORMED
@@ -413,10 +432,12 @@ class Replica(Answers):
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
         """Return the local record for a get, None if it is absent, or ``b""`` if it is damaged."""
-        held = self._records.get(key)
-        if not held:
-            return held
+        stored = self._records.get(key)
+        if not stored:
+            return stored
         offset = HEAD_BYTES + len(partition_key)
-        if held[HEAD_BYTES:offset] != partition_key or held[2] | held[3] << 8 != len(partition_key):
+        if stored[HEAD_BYTES:offset] != partition_key or stored[2] | stored[3] << 8 != len(
+            partition_key
+        ):
             return b""
-        return held[offset:]
+        return stored[offset:]

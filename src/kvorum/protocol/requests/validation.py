@@ -17,9 +17,9 @@ from kvorum.protocol.replicas.version_writer import SEEN_MAX, NotWritten
 from kvorum.wire.client_frames import CHANGE, DEFAULT, MOMENT, REPEATABLE, WHOLE_RECORD, PutRequest
 
 DURABILITY_MAX: Final = 3
-TTL_MAX: Final = LONGEST_TTL_SECONDS * 1_000_000
-FULL: Final = "this node is overloaded: too many requests are in flight"
-OTHER_PUT: Final = (
+TTL_MAX_US: Final = LONGEST_TTL_SECONDS * 1_000_000
+TOO_MANY_IN_FLIGHT: Final = "this node is overloaded: too many requests are in flight"
+PUT_ID_REUSED: Final = (
     "the put id has already been used for a different key or value; nothing was written"
 )
 WAS_FORWARDED: Final = (
@@ -31,7 +31,7 @@ TOO_LATE: Final = (
     "the put was first sent too long ago to be applied safely now; read the key to check "
     "whether an earlier attempt was applied"
 )
-ELEMENTS_LIVE_ON: Final = (
+TOUCH_UNSUPPORTED: Final = (
     "touch does not work on sets, maps and counters. To extend the expiry of a set or map, "
     "write an element again, with ttl_seconds if needed; counters do not expire"
 )
@@ -40,7 +40,7 @@ FROM_THE_FUTURE: Final = (
 )
 
 
-def size_problem(
+def size_error(
     config: NodeConfig, key_length: int, sort_length: int, context_length: int, value_bytes: int
 ) -> str:
     """Return the error text for the first size limit that is exceeded, or an empty string."""
@@ -90,36 +90,34 @@ def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
 
 def bad_put(config: NodeConfig, n: int, put: PutRequest) -> tuple[int, str]:
     """Return the error code and text for a put that violates a limit."""
-    text = size_problem(
-        config, put.key_length, put.sort_length, put.context_length, put.value_bytes
-    )
+    text = size_error(config, put.key_length, put.sort_length, put.context_length, put.value_bytes)
     if text:
         return TOO_LARGE, text
-    return BAD_REQUEST, put_problem(n, put.key_length, put.w, put.durability, put.ttl)
+    return BAD_REQUEST, put_error(n, put.key_length, put.w, put.durability, put.ttl)
 
 
 def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` if a whole-record write is invalid."""
     record = put.value
-    text = size_problem(config, put.key_length, put.sort_length, 0, 0)
+    text = size_error(config, put.key_length, put.sort_length, 0, 0)
     limit = config.value_bytes_max + config.context_bytes_max
     if not text and len(record) > limit:
         text = _too_long("record", len(record), limit)
     if text:
         raise NotWritten(TOO_LARGE, text)
     if not put.key_length or put.w > n or DURABILITY_MAX < put.durability != DEFAULT:
-        text = put_problem(n, put.key_length, put.w, put.durability, 0)
+        text = put_error(n, put.key_length, put.w, put.durability, 0)
     elif put.context_length or put.ttl or put.reads_first:
         text = (
             "a put of a whole record cannot also have a context, an expiry or the read-first flag"
         )
     else:
-        text = _record_problem(record, table)
+        text = _record_error(record, table)
     if text:
         raise NotWritten(BAD_REQUEST, text)
 
 
-def _record_problem(record: bytes, table: TableSettings) -> str:
+def _record_error(record: bytes, table: TableSettings) -> str:
     """Return the error text for an invalid whole record, or an empty string if it is valid."""
     try:
         check_record(record)
@@ -144,8 +142,8 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     does not revive expired elements.
     """
     sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
-    unfit = DURABILITY_MAX < put.durability != DEFAULT or TTL_MAX < put.ttl < MOMENT
-    if not put.key_length or put.w > n or unfit or size_problem(config, *sizes):
+    is_out_of_range = DURABILITY_MAX < put.durability != DEFAULT or TTL_MAX_US < put.ttl < MOMENT
+    if not put.key_length or put.w > n or is_out_of_range or size_error(config, *sizes):
         raise NotWritten(*bad_put(config, n, put))
     if table.resolution < Resolution.SET:
         raise NotWritten(
@@ -155,7 +153,7 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
             "client.sets(), maps() and counters() need resolution set, map or counter",
         )
     if put.content_type not in (b"", table.resolution.name.lower().encode()):
-        raise NotWritten(BAD_REQUEST, plain_put_problem(table))
+        raise NotWritten(BAD_REQUEST, plain_put_error(table))
     try:
         if table.resolution is Resolution.COUNTER:
             _check_add(put, table)
@@ -187,7 +185,7 @@ def _check_add(put: PutRequest, table: TableSettings) -> None:
     amount_of(put.value)
 
 
-def plain_put_problem(table: TableSettings) -> str:
+def plain_put_error(table: TableSettings) -> str:
     """Return the error text for a plain put, or a change of the wrong type, to a CRDT table."""
     kind = table.resolution.name.lower()
     elements = {Resolution.MAP: "NAME=VALUE", Resolution.COUNTER: "NUMBER"}
@@ -203,7 +201,7 @@ def bad_get(
     config: NodeConfig, n: int, key_length: int, sort_length: int, r: int
 ) -> tuple[int, str]:
     """Return the error code and text for an invalid get."""
-    text = size_problem(config, key_length, sort_length, 0, 0)
+    text = size_error(config, key_length, sort_length, 0, 0)
     if text:
         return TOO_LARGE, text
     if not key_length:
@@ -211,7 +209,7 @@ def bad_get(
     return BAD_REQUEST, f"r must be between 1 and n={n}, but is {r}"
 
 
-def put_problem(n: int, key_length: int, w: int, durability: int, ttl: int) -> str:
+def put_error(n: int, key_length: int, w: int, durability: int, ttl: int) -> str:
     """Return the error text for an invalid put that is within all size limits."""
     if not key_length:
         return "the partition key is empty"
@@ -223,8 +221,8 @@ def put_problem(n: int, key_length: int, w: int, durability: int, ttl: int) -> s
         )
     if ttl >= MOMENT:
         return f"the expiry time must be at most {LONGEST_TTL_SECONDS} seconds in the future"
-    if ttl > TTL_MAX:
-        return f"the time to live is {ttl} microseconds; the limit is {TTL_MAX}"
+    if ttl > TTL_MAX_US:
+        return f"the time to live is {ttl} microseconds; the limit is {TTL_MAX_US}"
     return "a delete must not have a value"
 
 

@@ -66,7 +66,7 @@ from kvorum.model.records.causal_context import context_clock, context_seen
 from kvorum.model.records.merge import alive, seen_of
 from kvorum.model.records.reapable import gone_at
 from kvorum.model.records.record import Value, order_of, split_values
-from kvorum.protocol.requests.forward import NO_OWNER_ANSWERS
+from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
 from kvorum.protocol.requests.get import NO_COMPLETE_REPLICA
 from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
@@ -484,7 +484,7 @@ class Checks:
         world = self._world
         if not (world.plan.started_by_hand and world.far_rings and key):
             return False
-        if world.schedule.now >= FIRST_SYNC_US or NO_OWNER_ANSWERS not in str(error):
+        if world.schedule.now >= FIRST_SYNC_US or NO_OWNER_REACHABLE not in str(error):
             return False
         partition = world.ring.partition_of_engine_key(key)
         return any(

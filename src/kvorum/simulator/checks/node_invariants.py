@@ -16,8 +16,8 @@ be answered by chance, when another event makes the node go on.
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from kvorum.features.read_your_writes import FarHolders, GetAfter
-from kvorum.protocol.requests.cross_region_read import FarRead
+from kvorum.features.read_your_writes import ReadYourWritesGet, RemoteReplicaRead
+from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.wire.batch_client import Link, ReplyHandler
 
@@ -65,7 +65,7 @@ def judge_stuck(process: "Process") -> None:
         return
     if process.node.ring.epoch < process.world.ring.epoch:
         return  # It may have been refused for that, and waits for the newer topology.
-    if isinstance(oldest, GetAfter) and oldest.rests:
+    if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
         return  # A timer goes on with it.
     links = chain(env.links.values(), env.large_links.values())
     if any(_asks(link, oldest) for link in links):
@@ -96,6 +96,7 @@ def _asks(link: Link, asker: ReplyHandler) -> bool:
         *[batch.handlers for batch in batches],
     )
     return any(
-        each is asker or (isinstance(each, FarRead | FarHolders) and each.get is asker)
+        each is asker
+        or (isinstance(each, RemoteRegionRead | RemoteReplicaRead) and each.get is asker)
         for each in waiting
     )

@@ -8,12 +8,12 @@ from kvorum.client.ops.requests import decode_found
 from kvorum.client.results import Found
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, TOO_LARGE, UNKNOWN_TABLE
-from kvorum.features.ranges.range_read import Ranges
+from kvorum.features.ranges.range_read import RangeReads
 from kvorum.model.records.record import first_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.requests.range_chunks import TURN_SLICES, end_of_key
+from kvorum.protocol.requests.range_chunks import CHUNKS_PER_ITERATION_MAX, end_of_key
 from kvorum.wire.batch_client import (
     ELSEWHERE,
     LATER,
@@ -154,7 +154,7 @@ def test_a_replica_says_only_what_differs() -> None:
     replica = one.node.replica
     start = one.key(KEY)
     end = end_of_key(start)
-    same = replica.slices.read(start, end, False, False)
+    same = replica.chunks.read(start, end, False, False)
 
     def ask(hashes: bytes) -> int:
         one.env.now += 1
@@ -168,8 +168,10 @@ def test_a_replica_says_only_what_differs() -> None:
     assert (answer.lacking, answer.start, answer.end) == ([9], start, end)
     one.put(KEY, bytes(one.config.large_bytes), durability=0, sort_key=b"large")
     assert ask(same.hashes()) == ELSEWHERE
-    statuses = [replica.on_range(start, b"", 1, 0, False) for _ in range(TURN_SLICES + 1)]
-    assert statuses == [MALFORMED] * (TURN_SLICES - 1) + [LATER] * 2
+    statuses = [
+        replica.on_range(start, b"", 1, 0, False) for _ in range(CHUNKS_PER_ITERATION_MAX + 1)
+    ]
+    assert statuses == [MALFORMED] * (CHUNKS_PER_ITERATION_MAX - 1) + [LATER] * 2
 
 
 def test_background_work_gives_way_to_ranges_too() -> None:
@@ -270,7 +272,7 @@ def test_a_page_ends_early_when_owners_fall_silent() -> None:
     cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
     refused = one.client.message(ControlRefused)
     assert refused.code == QUORUM_NOT_MET
-    assert one.client.in_flight == one.node.feature(Ranges).open == 0
+    assert one.client.in_flight == one.node.feature(RangeReads).open == 0
 
 
 # What peers answer, played by the test.

@@ -2,7 +2,7 @@
 
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.ranges import watch
-from kvorum.features.ranges.watch import Waits
+from kvorum.features.ranges.watch import KeyWatches
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.inbound import AcceptedSessions, CleanStop
 from kvorum.wire.messages import ControlRefused
@@ -37,13 +37,13 @@ def test_a_wait_ends_in_time_though_nothing_changes() -> None:
     one = OneNode(count=1, n=1)
     ask(one)
     mark = mark_of(one)
-    for wait_ms, longest in ((300, 300_000), (60_000, watch.LONGEST)):
+    for wait_ms, longest in ((300, 300_000), (60_000, watch.WATCH_MAX_US)):
         ask(one, mark, wait_ms)
         one.advance(longest - 1)
         assert not one.client.payloads
-        one.advance(watch.LOOK_INTERVAL)
+        one.advance(watch.POLL_INTERVAL_US)
         assert mark_of(one) == mark
-    assert not one.node.feature(Waits)._open, "nobody is looked after"
+    assert not one.node.feature(KeyWatches)._open, "nobody is looked after"
 
 
 def test_a_node_without_the_key_answers_after_a_second() -> None:
@@ -52,9 +52,9 @@ def test_a_node_without_the_key_answers_after_a_second() -> None:
     ask(one, 17, 60_000, key=elsewhere)
     assert mark_of(one) is None
     ask(one, None, 60_000, key=elsewhere)
-    one.advance(watch.LONGEST_ELSEWHERE - 1)
+    one.advance(watch.NON_OWNER_WATCH_MAX_US - 1)
     assert not one.client.payloads
-    one.advance(watch.LOOK_INTERVAL)
+    one.advance(watch.POLL_INTERVAL_US)
     assert mark_of(one) is None
 
 
@@ -63,12 +63,12 @@ def test_who_has_gone_is_forgotten_and_too_many_are_refused() -> None:
     ask(one)
     mark = mark_of(one)
     gone = RecordingPort()
-    for _ in range(watch.OPEN_MAX):
+    for _ in range(watch.WATCHES_MAX):
         ask(one, mark, 60_000, gone)
     ask(one, mark, 60_000)
     assert refusal(one) == OVERLOADED
     gone.closed = True
-    one.advance(watch.LOOK_INTERVAL)
+    one.advance(watch.POLL_INTERVAL_US)
     ask(one, mark, 60_000)
     assert not [*one.client.payloads, *gone.payloads]
 

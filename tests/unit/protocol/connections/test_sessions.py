@@ -280,9 +280,9 @@ def test_a_forwarding_connection_that_answers_again_is_kept(
     (request,) = forwarding.old.take()
     forwarding.answer(request)
     client.found()
-    assert forwarding.one.node.forwarder.hangs(2), "what is owed on it is still awaited"
+    assert forwarding.one.node.forwarder.is_stalled(2), "what is owed on it is still awaited"
     forwarding.answer(forwarding.owed[1])
-    assert not forwarding.one.node.forwarder.hangs(2)
+    assert not forwarding.one.node.forwarder.is_stalled(2)
 
 
 def test_an_owner_that_is_merely_busy_keeps_its_forwarding_connection(
@@ -332,7 +332,7 @@ def test_batches_wait_while_their_answers_have_no_room() -> None:
     accepted.session.handle_frames([])
     assert [each[0] for each in accepted.take()].count(ANSWERS) == 1
     accepted.output_bytes_max = bound
-    there.one.node.replica.saw_newer = True
+    there.one.node.replica.saw_newer_topology = True
     accepted.session.handle_frames([])
     assert [each[0] for each in accepted.take()].count(ANSWERS) == 2
     assert there.one.env.sent[-1][0] == 1, "which has the newer topology"

@@ -9,7 +9,7 @@ from kvorum.errors import BAD_REQUEST, OVERLOADED, TOO_LARGE, UNKNOWN_TABLE
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.requests.validation import TTL_MAX
+from kvorum.protocol.requests.validation import TTL_MAX_US
 from kvorum.wire.client_frames import (
     GET_HEAD_BYTES,
     MOMENT,
@@ -66,7 +66,7 @@ def test_a_request_that_cannot_be_is_refused(
         (BAD_REQUEST, "w=4: must lie between 1 and n=3", {"w": 4}),
         (BAD_REQUEST, "durability 4 is unknown", {"durability": 4}),
         (BAD_REQUEST, "a delete carries no value", {"flags": TOMBSTONE}),
-        (BAD_REQUEST, "a time to live of", {"ttl": TTL_MAX + 1}),
+        (BAD_REQUEST, "a time to live of", {"ttl": TTL_MAX_US + 1}),
         (BAD_REQUEST, "it expires later than", {"ttl": MOMENT + (1 << 60)}),
     ],
     ids=["value", "context", "w", "durability", "delete", "ttl", "moment"],

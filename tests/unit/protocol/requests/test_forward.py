@@ -72,7 +72,7 @@ class Outsider:
             self.forwarder.on_closed(member)
 
     def answer(self, frame: bytes) -> bool:
-        return self.forwarder.on_answer(frame[LENGTH_BYTES:])
+        return self.forwarder.on_response(frame[LENGTH_BYTES:])
 
     def outcome(self) -> Outcome:
         assert self.one.client.in_flight == 0
@@ -198,7 +198,7 @@ def test_the_deadline_ends_what_is_not_answered(kind: str, sent: bool) -> None:
 
 def test_what_is_no_answer_ends_the_connection() -> None:
     with pytest.raises(FrameInvalid, match="kind 48"):
-        Outsider().forwarder.on_answer(b"\x30" + bytes(20))
+        Outsider().forwarder.on_response(b"\x30" + bytes(20))
 
 
 def test_a_puts_age_is_told_on_the_clock_of_its_coordinator() -> None:
@@ -296,7 +296,7 @@ def test_a_put_that_was_refused_where_an_owner_had_passed_it_on_may_come_again()
         one.put(counter=counter, durability=0, client_id=b"client 2")
     for payload in port.take():
         refused = refused_frame(number_in(payload), OVERLOADED, "too many")
-        one.node.forwarder.on_answer(refused[LENGTH_BYTES:])
+        one.node.forwarder.on_response(refused[LENGTH_BYTES:])
         assert one.client.outcome() == Refusal(OVERLOADED, "too many")
     assert one.node.requests.put_ids.count == 0
     one.node.partitions.open(partition)

@@ -33,10 +33,10 @@ def test_acks_say_how_durable_each_copy_is() -> None:
 def test_only_so_many_answers_are_kept_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CACHED_MAX", 1)
     replicas = replica_set(OneNode(), (1, 2, 3))
-    assert replicas.names(0b101) == b"\1\0\3\0"
-    assert replicas.names(0b101) is replicas.names(0b101)
-    assert replicas.names(0b010) == b"\2\0"
-    assert replicas.names(0b010) is not replicas.names(0b010)
+    assert replicas.encoded_ids(0b101) == b"\1\0\3\0"
+    assert replicas.encoded_ids(0b101) is replicas.encoded_ids(0b101)
+    assert replicas.encoded_ids(0b010) == b"\2\0"
+    assert replicas.encoded_ids(0b010) is not replicas.encoded_ids(0b010)
     replicas.acks(1, 0, LEVEL_OS)
     assert replicas.acks(3, 0, LEVEL_OS) is not replicas.acks(3, 0, LEVEL_OS)
 
@@ -53,7 +53,7 @@ def test_an_owner_in_the_nodes_zone_is_asked_first_unless_it_is_much_slower() ->
     def first(near: int, far: int) -> int:
         """Return who is asked first, given the latencies of member 3 and the other owner."""
         replicas = sets.of(b"\0" + (partition << 13).to_bytes(2, "big"))
-        for other in replicas.readers:
+        for other in replicas.other_owners:
             other.link.latency.mean = near if other.member == 3 else far
         return replicas.ranked()[-1].member
 

@@ -7,7 +7,7 @@ from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.record import EXPIRES, HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.core import Core
-from kvorum.protocol.requests.cross_region_write import cross
+from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 
 
 class Applying:
@@ -48,7 +48,7 @@ class Applying:
                     del lead.newest[key]
                 if regions:
                     generation = self._core.partitions.current[seat.number]
-                    cross(self._core, key, copy, generation, regions)
+                    replicate_to_regions(self._core, key, copy, generation, regions)
         seat.note_applied(rows)
 
     def _write(self, key: bytes, copy: bytes) -> bool:

@@ -36,7 +36,7 @@ from kvorum.model.binary import count_bits
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.durability_queue import AwaitsDisk
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of
-from kvorum.protocol.requests.replica_set import Owner, ReplicaSet
+from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import ReplyHandler, pack_log
 from kvorum.wire.messages.raft import LogClaim, LogVote
 
@@ -75,7 +75,7 @@ class Follower:
         "paused_at", "told", "try_at",
     )  # fmt: skip
 
-    def __init__(self, other: Owner) -> None:
+    def __init__(self, other: RemoteReplica) -> None:
         self.member = other.member
         self.bit = other.bit
         self.link = other.link
@@ -193,7 +193,7 @@ class Lead:
         self._owners = seats.home.owners(seat.number)
         self.replicas: ReplicaSet = seats.replica_sets.of(self._place)
         replicas = self.replicas
-        self.followers = [Follower(each) for each in replicas.others]
+        self.followers = [Follower(each) for each in replicas.remote_replicas]
         self._sets = replicas.sets or (replicas.owner_mask,)  # a row needs a majority of each
         self.volatile: int = replicas.volatile
         # A bit for each owner in the region that is to be home, if answers need a majority of them.
@@ -214,7 +214,7 @@ class Lead:
         self.resting: deque[Resting] = deque()
 
     @property
-    def regions(self) -> list[list[Owner]]:
+    def regions(self) -> list[list[RemoteReplica]]:
         """The partition's owners in each other region, which receive the committed records.
 
         They are looked up each time, because a leader stays in office when a region is added or
@@ -229,7 +229,7 @@ class Lead:
             env = self.seats.env
             link = env.link_to(member)
             assert link is not None
-            learner = Follower(Owner(member, bit, link, env.large_links[member]))
+            learner = Follower(RemoteReplica(member, bit, link, env.large_links[member]))
             learner.learns = True
             self.followers.append(learner)
             if home.is_volatile(member):
