@@ -76,7 +76,7 @@ def leave(
     who, kind = (region, "region") if region else (name or "", "node")
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
         if region:
-            _refuse_region(client.learn_topology(), region, undo)
+            refuse_region_leave(client.learn_topology(), region, undo)
         else:
             refuse_leave(client.learn_topology(), who, undo, fewer_copies)
             if not undo:
@@ -85,11 +85,7 @@ def leave(
             who, "stay" if undo else "leave", fewer_copies=fewer_copies, of_region=bool(region)
         )
         if not undo and not no_wait:
-            out.note(
-                f"{who} leaves: {moves_ahead(client)}. Ctrl-C stops watching, not the leave; "
-                "--undo takes it back"
-            )
-            watch_moves(client, lambda now: not _are_in(now, who, kind))
+            watch_leave(client, who, kind)
         out.json({kind: who, "epoch": epoch, "leaves": not undo})
         if undo:
             out.line(f"{who} stays")
@@ -99,6 +95,16 @@ def leave(
             out.line(f"{who} has left; the others have all that it had")
 
 
+def watch_leave(client: Client, name: str, kind: str) -> None:
+    """Show progress until the node or region (as ``kind`` says) has left the cluster."""
+    undo = f"kvorum leave {'--region ' if kind == 'region' else ''}{name} --undo"
+    out.note(
+        f"{name} is leaving: {moves_ahead(client)}. Ctrl-C stops this command but not the "
+        f"removal; to cancel the removal, run {undo}"
+    )
+    watch_moves(client, lambda topology: not _are_in(topology, name, kind))
+
+
 def _are_in(topology: Topology, who: str, kind: str) -> list[Member]:
     """Return the members that a name stands for: a node, or all those of a region."""
     if kind == "node":
@@ -106,7 +112,7 @@ def _are_in(topology: Topology, who: str, kind: str) -> list[Member]:
     return [member for member in topology.members if member.region == region_from_text(who)]
 
 
-def _refuse_region(topology: Topology, region: str, undo: bool) -> None:
+def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
     """Raise if a region cannot leave or stay as is asked for."""
     members = _are_in(topology, region, "region")
     known = dict.fromkeys(region_name(member.region) for member in topology.members)
@@ -404,15 +410,33 @@ def _check_action(action: str | None, region: str | None) -> None:
 
 
 def _move_home(client: Client, region: str) -> None:
-    """Have another region become home, and wait until it is."""
+    """Run ``kvorum topology home``, which prints its JSON even if the change is canceled."""
+    epoch, primary = _request_primary_region(client, region)
+    out.json({"home": primary, "epoch": epoch})
+    _check_not_canceled(region, primary)
+    out.line(f"ok: {region} is now the primary region")
+
+
+def move_primary_region(client: Client, region: str) -> int:
+    """Make ``region`` the primary region, wait until it is, and return the epoch of the request."""
+    epoch, primary = _request_primary_region(client, region)
+    _check_not_canceled(region, primary)
+    return epoch
+
+
+def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
+    """Request the change, wait until it ends, and return its epoch and the resulting primary."""
     epoch = client.change_member(region, "home")
-    watch_moves(client, lambda now: not is_changing(now), home_text)
-    now = client.learn_topology()
-    home = region_name(home_of(now.members, now.voters))
-    out.json({"home": home, "epoch": epoch})
-    if home != region:
-        raise BadRequest(f"that was taken back: {home} is home")
-    out.line(f"ok: {region} is home")
+    watch_moves(client, lambda topology: not is_changing(topology), home_text)
+    topology = client.learn_topology()
+    return epoch, region_name(home_of(topology.members, topology.voters))
+
+
+def _check_not_canceled(requested: str, primary: str) -> None:
+    if primary != requested:
+        raise BadRequest(
+            f"the change was canceled by another command; the primary region is {primary}"
+        )
 
 
 def _show_history(document: Topology) -> None:

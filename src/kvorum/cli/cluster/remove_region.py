@@ -1,9 +1,16 @@
-"""Gives up whole regions as lost, for ``kvorum remove`` and ``kvorum topology recover``."""
+"""Declares whole regions lost, after telling the operator which writes this can lose.
 
+``kvorum region failover``, ``kvorum region remove``, ``kvorum remove --region`` and
+``kvorum topology recover --without-region`` all use this procedure.
+"""
+
+import time
 from typing import Annotated, Final
 
-from kvorum.admin.region_status import regions_of
-from kvorum.cli.framework.output import out, require_consent
+from kvorum.admin.json_views import duration_text
+from kvorum.admin.region_status import Region, regions_of
+from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
+from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.lost_regions import regions_text
@@ -11,57 +18,140 @@ from kvorum.model.cluster.regions import home_of, region_from_text, region_name
 from kvorum.model.cluster.topology import Topology
 
 Incomplete = Annotated[
-    bool, "--incomplete", "With a region: go on although no other one has everything."
+    bool,
+    "--incomplete",
+    "Declare a region lost even if no surviving region has all partitions. This loses data.",
 ]
 NOTHING_CHANGED: Final = "nothing was changed"
+PRECISE_LAG_BELOW_US: Final = 60_000_000
+OUTCOME_CHECKS: Final = 10
+OUTCOME_CHECK_INTERVAL_SECONDS: Final = 0.2
 
 
 def give_up(client: Client, regions: list[str], yes: bool, incomplete: bool) -> None:
-    """Go on without regions, if the person at the terminal still wants that."""
+    """Declare the named regions lost, and print the result."""
     topology = client.learn_topology()
-    lost = [region_from_text(region) for region in regions]
-    staying = [region for region in topology.regions if region not in lost]
-    if staying and not incomplete:
-        _refuse_incomplete(client, topology, lost, staying)
-    if staying and all(region in topology.regions for region in lost):
-        require_consent(_question(lost, staying), yes, NOTHING_CHANGED)
-    epoch = client.recover_topology(regions=regions)  # It refuses what is impossible.
+    epoch = declare_lost(client, topology, client.statuses(), regions, yes, incomplete)
+    staying = _surviving(topology, regions)
     members = [member for member in topology.members if member.region in staying]
-    home = home_of(members, topology.voters)
-    goes = "goes" if len(staying) == 1 else "go"
-    out.json({"regions": regions, "epoch": epoch, "home": region_name(home)})
-    if home == home_of(topology.members, topology.voters):
-        out.line(f"ok: {regions_text(staying)} {goes} on alone")
+    primary = home_of(members, topology.voters)
+    out.json({"regions": regions, "epoch": epoch, "home": region_name(primary)})
+    if primary == home_of(topology.members, topology.voters):
+        out.line(f"ok: the cluster continues without {' and '.join(regions)}")
     else:
-        out.line(f"ok: {region_name(home)} is home now")
+        out.line(f"ok: {region_name(primary)} is now the primary region")
 
 
-def _question(lost: list[str], staying: list[str]) -> str:
-    """Return what a person has to say yes to: what this does to the other side."""
-    there, here = regions_text(lost), regions_text(staying)
-    goes = "goes" if len(staying) == 1 else "go"
+def declare_lost(
+    client: Client,
+    topology: Topology,
+    statuses: Statuses,
+    regions: list[str],
+    yes: bool,
+    incomplete: bool,
+) -> int:
+    """Warn, ask for confirmation, declare the named regions lost, and return the new epoch.
+
+    This also works if most topology voters were in those regions. The node that receives the
+    request rejects unknown regions, the last region, and regions that it can still reach.
+    """
+    lost = [region_from_text(region) for region in regions]
+    names = [region_name(region) for region in _surviving(topology, regions)]
+    survivors = [region for region in regions_of(topology, statuses) if region.name in names]
+    if survivors and not incomplete:
+        _refuse_incomplete(topology, lost, survivors)
+    if survivors and all(region in topology.regions for region in lost):
+        warning = _loss_warning(topology, lost, survivors)
+        out.note(Styled(warning, YELLOW))
+        question = f"Declare {regions_text(lost)} lost?"
+        # With --json, notes are not printed, so the question itself has to carry the warning.
+        require_consent(f"{warning}\n{question}" if out.as_json else question, yes, NOTHING_CHANGED)
+        return _request_removal(client, topology, regions)
+    return client.recover_topology(regions=regions)
+
+
+def _request_removal(client: Client, before: Topology, regions: list[str]) -> int:
+    """Declare the regions lost, and raise a refusal only if the topology does not show the change.
+
+    The client can resend the request to a second node while the first node is applying it. Nodes
+    reconnect to each other when they learn of a lost region, so the second node may briefly see a
+    surviving region as unreachable and refuse, although the change has been made.
+    """
+    try:
+        return client.recover_topology(regions=regions)
+    except BadRequest:
+        for _ in range(OUTCOME_CHECKS):
+            time.sleep(OUTCOME_CHECK_INTERVAL_SECONDS)
+            topology = client.learn_topology()
+            removed = topology.removals[len(before.removals) :]
+            if all(region_from_text(region) in removed for region in regions):
+                return topology.epoch
+        raise
+
+
+def lag_text(lag_us: int) -> str:
+    """Format a replication lag. A negative lag is unknown."""
+    if lag_us < 0:
+        return "unknown"
+    if lag_us >= PRECISE_LAG_BELOW_US:
+        return duration_text(lag_us)
+    return f"{-(-lag_us // 100_000) / 10:.1f} s"  # Rounded up, because the lag is an upper bound.
+
+
+def _surviving(topology: Topology, lost_names: list[str]) -> list[str]:
+    return [region for region in topology.regions if region_name(region) not in lost_names]
+
+
+def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) -> str:
+    """Describe which writes are lost, and what happens to nodes that are still running."""
+    names = regions_text(lost)
+    lines = [
+        f"Warning: declaring {names} lost cannot be undone. Writes that were acknowledged in "
+        f"{names} but not yet replicated are lost."
+    ]
+    if home_of(topology.members, topology.voters) in lost:
+        lines.append(
+            "This includes writes from all regions to atomic and DynamoDB tables, so these tables "
+            "can go back in time."
+        )
+    for region in survivors:
+        lines.append(_lag_warning(names, region))
+        if missing := topology.ring_size - region.partitions_whole:
+            lines.append(
+                f"{missing:,} of {topology.ring_size:,} partitions are not fully replicated in "
+                f"{region.name}, so older data can be lost too."
+            )
+    lines.append(
+        f"Any node in {names} that is still running, or starts again, is fenced as soon as it "
+        "learns of this: it keeps its data, but refuses all requests."
+    )
+    return "\n".join(lines)
+
+
+def _lag_warning(lost_names: str, survivor: Region) -> str:
+    if survivor.last_lag_us < 0:
+        return (
+            f"The last replication lag of {survivor.name} is unknown, so there is no upper bound "
+            "on the loss."
+        )
+    since = (
+        f"the writes of up to the last {lag_text(survivor.behind_us)} are lost"
+        if survivor.behind_us >= 0
+        else "all writes since then are lost too"
+    )
     return (
-        f"Give up {there} as lost? {here} {goes} on alone, without what only {there} had. If any "
-        "node there lives, it stands still as soon as it hears of this: it serves nobody, and "
-        "keeps all its data. Go on"
+        f"The last known replication lag of {survivor.name} is {lag_text(survivor.last_lag_us)}. "
+        f"That bounds the loss if {lost_names} stopped when contact was lost. If {lost_names} "
+        f"kept running behind a network partition, {since}."
     )
 
 
-def _refuse_incomplete(
-    client: Client, topology: Topology, lost: list[str], staying: list[str]
-) -> None:
-    """Raise if no region that stays has everything: then the others have what it lacks."""
-    names = [region_name(region) for region in staying]
-    whole = {
-        region.name: region.partitions_whole
-        for region in regions_of(topology, client.statuses())
-        if region.name in names
-    }
-    best = max(whole, key=lambda region: whole[region], default="")
-    lacking = topology.ring_size - whole.get(best, topology.ring_size)
-    if lacking:
+def _refuse_incomplete(topology: Topology, lost: list[str], survivors: list[Region]) -> None:
+    """Raise unless at least one surviving region has a complete replica of every partition."""
+    best = max(survivors, key=lambda region: region.partitions_whole)
+    if missing := topology.ring_size - best.partitions_whole:
         raise BadRequest(
-            f"{lacking:,} of {topology.ring_size:,} partitions are not whole in "
-            f"{region_name(best)}: what only {regions_text(lost)} has is lost. --incomplete goes "
-            "on all the same"
+            f"{missing:,} of {topology.ring_size:,} partitions are not fully replicated in "
+            f"{best.name}, so data that is stored only in {regions_text(lost)} would be lost. "
+            "To accept this loss, add --incomplete"
         )

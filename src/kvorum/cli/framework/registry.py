@@ -93,6 +93,15 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.cluster.members:topology",
             "Show the members and voters, or recover from the loss of most voters.",
         ),
+        "region": Group(
+            {
+                "list": "kvorum.cli.cluster.regions:list_regions",
+                "promote": "kvorum.cli.cluster.regions:promote",
+                "failover": "kvorum.cli.cluster.regions:failover",
+                "remove": "kvorum.cli.cluster.regions:remove",
+            },
+            "Manage regions",
+        ),
         "bench-engine": Command(
             "kvorum.cli.tools.bench_engine:bench_engine",
             "Measure storage engines on this machine's disk.",

@@ -43,7 +43,7 @@ class Asked:
 
 def test_what_the_other_side_has_alone_is_given_up_only_if_that_is_meant() -> None:
     client: Any = Asked("bdf", whole=b"\x1f")
-    text = "3 of 8 partitions are not whole in us: what only eu has is lost. --incomplete goes on"
+    text = "3 of 8 partitions are not fully replicated in us, so .* only in eu .* --incomplete"
     with pytest.raises(BadRequest, match=text):
         give_up(client, ["eu"], True, False)
     assert client.given_up == []
@@ -54,10 +54,10 @@ def test_what_the_other_side_has_alone_is_given_up_only_if_that_is_meant() -> No
 def test_it_says_who_is_home_then(capsys: pytest.CaptureFixture[str]) -> None:
     client: Any = Asked("bdf")
     give_up(client, ["eu"], True, False)
-    assert capsys.readouterr().out == "ok: us is home now\n"
+    assert capsys.readouterr().out == "ok: us is now the primary region\n"
     client = Asked("ace")
     give_up(client, ["us"], True, False)
-    assert capsys.readouterr().out == "ok: eu goes on alone\n"
+    assert capsys.readouterr().out == "ok: the cluster continues without us\n"
 
 
 def test_nobody_is_given_up_unasked() -> None:

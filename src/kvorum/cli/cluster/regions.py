@@ -1,0 +1,337 @@
+"""The ``kvorum region`` commands: list, promote, failover and remove."""
+
+from typing import Annotated
+
+from kvorum.admin.region_status import Region, regions_of
+from kvorum.cli.cluster.members import move_primary_region, refuse_region_leave, watch_leave
+from kvorum.cli.cluster.remove_region import Incomplete, declare_lost, lag_text
+from kvorum.cli.framework.common_options import (
+    CHANGE_TIMEOUT_SECONDS,
+    DEFAULT_NODES,
+    Nodes,
+    Yes,
+    connect_to,
+)
+from kvorum.cli.framework.output import out
+from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.features.rebalancing.primary_region_change import is_changing, wanted_home
+from kvorum.model.cluster.lost_regions import GIVEN_UP
+from kvorum.model.cluster.regions import home_of, region_name
+from kvorum.model.cluster.topology import Member, Topology
+
+
+class RegionSurvey:
+    """The topology and the status of every node at one moment, looked up by region name."""
+
+    def __init__(self, client: Client) -> None:
+        self.statuses: Statuses = client.statuses()
+        self.topology: Topology = client.learn_topology()
+        for status in self.statuses.values():
+            if isinstance(status, NotAllowed):
+                raise status  # A node that denies access must not be mistaken for a dead node.
+        self._responses = answers_in(self.statuses)
+        self.primary = region_name(home_of(self.topology.members, self.topology.voters))
+        self.members: dict[str, list[Member]] = {}
+        for member in self.topology.members:
+            if member.state != "lost":
+                self.members.setdefault(region_name(member.region), []).append(member)
+
+    def reachable(self, region: str) -> list[str]:
+        """Return the names of the region's nodes that responded."""
+        return [member.name for member in self.members[region] if member.name in self._responses]
+
+    def unreachable(self, region: str) -> list[str]:
+        """Return the names of the region's nodes that did not respond."""
+        names = [member.name for member in self.members[region]]
+        return [name for name in names if name not in self._responses]
+
+    def is_leaving(self, region: str) -> bool:
+        return all(member.state == "leaving" for member in self.members[region])
+
+    def has_lagging_node(self, region: str) -> bool:
+        """Return whether a node of the region still has to catch up on some partitions."""
+        return any(self._responses[name].partitions_behind for name in self.reachable(region))
+
+    def is_fenced(self, region: str) -> bool:
+        """Return whether a node of the region reports that the region was declared lost."""
+        return any(
+            self._responses[name].unwritable_reason.startswith(GIVEN_UP)
+            for name in self.reachable(region)
+        )
+
+    def check_can_change(self, *regions: str) -> None:
+        """Raise unless all the regions exist, and the topology came from the live cluster."""
+        for region in self.members:
+            if self.is_fenced(region):
+                raise BadRequest(
+                    f"region {region} was declared lost, and its nodes are fenced. Use --nodes to "
+                    "connect to a surviving region; kvorum status shows its addresses"
+                )
+        for region in regions:
+            if region not in self.members:
+                raise BadRequest(
+                    f"there is no region {region!r}; the regions are {', '.join(self.members)}"
+                )
+
+
+def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
+    """Show each region with its role, nodes, state and replication lag.
+
+    A region has every write that another region acknowledged longer ago than its lag. The lag keeps
+    growing while another region is unreachable. The last known lag is the lag at the time of the
+    last contact.
+    """
+    with connect_to(nodes) as client:
+        survey = RegionSurvey(client)
+    topology = survey.topology
+    reports = {region.name: region for region in regions_of(topology, survey.statuses)}
+    documents: list[dict[str, object]] = []
+    rows: list[list[str]] = []
+    for name, members in survey.members.items():
+        # There is no report for the only region of a cluster, or for a region that is leaving.
+        report = reports.get(name)
+        reachable = survey.reachable(name)
+        replicated = report.partitions_whole if report and reachable else None
+        role, state = _role(survey, name), _state(survey, name, report)
+        documents.append(
+            {
+                "name": name,
+                "role": role,
+                "nodes": [member.name for member in members],
+                "reachable_nodes": reachable,
+                "state": state,
+                "partitions": topology.ring_size,
+                "replicated_partitions": replicated,
+                "behind_us": report.behind_us if report else None,
+                "last_lag_us": report.last_lag_us if report else None,
+            }
+        )
+        rows.append(
+            [
+                name,
+                role,
+                f"{len(reachable)} of {len(members)}",
+                state,
+                "-" if replicated is None else f"{replicated} of {topology.ring_size}",
+                lag_text(report.behind_us) if report else "-",
+                lag_text(report.last_lag_us) if report else "-",
+            ]
+        )
+    out.json(documents)
+    out.table(
+        ["region", "role", "nodes up", "state", "partitions", ">lag", ">last known lag"], rows
+    )
+
+
+def _role(survey: RegionSurvey, name: str) -> str:
+    if name == survey.primary:
+        return "primary"
+    is_next = name == region_name(wanted_home(survey.topology))
+    return "becoming primary" if is_next else "secondary"
+
+
+def _state(survey: RegionSurvey, name: str, report: Region | None) -> str:
+    """Return the most serious condition that applies to a region."""
+    if not survey.reachable(name):
+        return "unreachable"
+    if survey.is_fenced(name):
+        return "fenced"
+    if survey.is_leaving(name):
+        return "leaving"
+    if report and any(survey.reachable(other) for other in report.unheard):
+        return "network partition"
+    if survey.unreachable(name):
+        return "degraded"
+    lacks_partitions = report is not None and report.partitions_whole < survey.topology.ring_size
+    return "catching up" if lacks_partitions or survey.has_lagging_node(name) else "up"
+
+
+def promote(
+    name: Annotated[str, "NAME", "The region that becomes the primary region."],
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Make another region the primary region, without losing any writes.
+
+    The primary region runs the leaders of all atomic and DynamoDB tables. Both regions must be up,
+    and all tables remain available. The command waits until the new primary region has all data of
+    these tables. If the primary region is down, use 'kvorum region failover' instead.
+
+    Ctrl-C stops the command but not the change. To cancel or reverse the change, promote the
+    previous primary region.
+    """
+    with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+        survey = RegionSurvey(client)
+        _check_can_be_primary(survey, name)
+        if not survey.reachable(survey.primary):
+            raise BadRequest(
+                f"the primary region {survey.primary} is unreachable, so it cannot hand over its "
+                "data. Wait until it is back. If it is lost, use kvorum region failover "
+                f"{name}, which can lose recent writes"
+            )
+        epoch = move_primary_region(client, name)
+    out.json({"primary": name, "epoch": epoch})
+    out.line(f"ok: {name} is now the primary region")
+
+
+def _check_can_be_primary(survey: RegionSurvey, name: str) -> None:
+    survey.check_can_change(name)
+    if survey.is_leaving(name):
+        raise BadRequest(
+            f"region {name} is leaving the cluster, so it cannot become the primary region. To "
+            f"keep it, run kvorum leave --region {name} --undo"
+        )
+    if not survey.reachable(name):
+        raise BadRequest(
+            f"region {name} is unreachable, so it cannot become the primary region. "
+            "kvorum region list shows which regions are up"
+        )
+
+
+def failover(
+    name: Annotated[str, "NAME", "The surviving region that becomes the primary region."],
+    also_lost: Annotated[
+        list[str] | None,
+        "--also-lost REGION",
+        "Declare this unreachable secondary region lost too. Can be repeated.",
+    ] = None,
+    incomplete: Incomplete = False,
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Declare the primary region lost, and make another region the primary. This can lose writes.
+
+    Writes that the primary region had not yet replicated are lost, including writes to atomic and
+    DynamoDB tables. The command shows the last known replication lag and asks for confirmation. A
+    failover cannot be undone: nodes of the lost region that come back are fenced, which means that
+    they keep their data but refuse all requests.
+
+    The command refuses while a node of the primary region responds. In that case, use 'kvorum
+    region promote', which loses nothing. Point --nodes at a surviving region.
+    """
+    with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+        survey = RegionSurvey(client)
+        lost = list(dict.fromkeys([survey.primary, *(also_lost or [])]))
+        _check_failover(survey, name, lost)
+        epoch = declare_lost(client, survey.topology, survey.statuses, lost, yes, incomplete)
+        epoch = _finish_failover(client, name, lost) or epoch
+    reports = {region.name: region for region in regions_of(survey.topology, survey.statuses)}
+    out.json(
+        {"primary": name, "lost": lost, "epoch": epoch, "last_lag_us": reports[name].last_lag_us}
+    )
+    out.line(f"ok: {name} is now the primary region; declared lost: {', '.join(lost)}")
+
+
+def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
+    """Raise unless exactly the regions in ``lost`` are unreachable, and ``name`` can take over."""
+    survey.check_can_change(name, *lost)
+    if name == survey.primary:
+        raise BadRequest(
+            f"{name} is already the primary region. Name the surviving region that should take "
+            "over; kvorum region list shows all regions"
+        )
+    if name in lost:
+        raise SettingsInvalid(f"{name} cannot both become the primary region and be --also-lost")
+    if responding := survey.reachable(survey.primary):
+        raise BadRequest(
+            f"the primary region {survey.primary} is still reachable (responding nodes: "
+            f"{', '.join(responding)}). Use kvorum region promote {name}, which loses no writes. "
+            f"If {survey.primary} cannot hand over its data, stop these nodes and fail over again"
+        )
+    _check_can_be_primary(survey, name)
+    for region in survey.members:
+        if region in lost and survey.reachable(region):
+            raise BadRequest(f"region {region} is still reachable, so omit --also-lost {region}")
+        if region not in lost and not survey.reachable(region) and not survey.is_leaving(region):
+            raise BadRequest(
+                f"region {region} is unreachable too, and may still be working with "
+                f"{survey.primary}. Wait until it is back, or declare it lost as well with "
+                f"--also-lost {region}"
+            )
+
+
+def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
+    """Promote ``name`` if the cluster chose another survivor, and return the epoch of that change.
+
+    This can only happen if several regions survive.
+    """
+    try:
+        topology = client.learn_topology()
+        primary = region_name(home_of(topology.members, topology.voters))
+        if primary == name and not is_changing(topology):
+            return None
+        out.note(
+            f"Declared lost: {', '.join(lost)}. The primary role is now moving to {name}, which "
+            "loses no further writes."
+        )
+        return move_primary_region(client, name)
+    except KvorumError as error:
+        error.add_note(
+            f"The cluster already continues without {' and '.join(lost)}. To finish the failover, "
+            f"run kvorum region promote {name}."
+        )
+        raise
+
+
+def remove(
+    name: Annotated[str, "NAME", "The region to remove."],
+    lost: Annotated[
+        bool, "--lost", "Only declare the region lost: refuse if any of its nodes responds."
+    ] = False,
+    incomplete: Incomplete = False,
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Remove a secondary region. If the region is unreachable, this can lose writes.
+
+    If all nodes of the region respond, they hand over their data and then exit, and nothing is
+    lost. Ctrl-C stops the command but not the removal. Until the nodes have exited, 'kvorum leave
+    --region NAME --undo' cancels the removal.
+
+    If no node of the region responds, the region is declared lost, and so are the writes that it
+    had not yet replicated. This cannot be undone, so the command shows the last known replication
+    lag and asks for confirmation. If only some of the nodes respond, the command refuses.
+    """
+    with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+        survey = RegionSurvey(client)
+        _check_removal(survey, name, lost)
+        is_lost = not survey.reachable(name)
+        if is_lost:
+            out.note(f"No node of region {name} responds, so it cannot hand over its data.")
+            epoch = declare_lost(client, survey.topology, survey.statuses, [name], yes, incomplete)
+        else:
+            refuse_region_leave(survey.topology, name, undo=False)
+            epoch = client.change_member(name, "leave", of_region=True)
+            watch_leave(client, name, "region")
+    out.json({"region": name, "lost": is_lost, "epoch": epoch})
+    outcome = "was declared lost" if is_lost else "has handed over its data and left the cluster"
+    out.line(f"ok: region {name} {outcome}")
+
+
+def _check_removal(survey: RegionSurvey, name: str, only_if_lost: bool) -> None:
+    """Raise unless ``name`` is a secondary region that is either entirely up or entirely down."""
+    survey.check_can_change(name)
+    responding, silent = survey.reachable(name), survey.unreachable(name)
+    if len(survey.members) == 1:
+        raise BadRequest(f"{name} is the only region, so it cannot be removed")
+    if name == survey.primary:
+        command = "promote" if responding else "failover"
+        raise BadRequest(
+            f"{name} is the primary region. Choose its successor with kvorum region {command} NAME"
+        )
+    if responding and silent:
+        raise BadRequest(
+            f"only part of region {name} is reachable (responding: {', '.join(responding)}; not "
+            f"responding: {', '.join(silent)}). To remove it without loss, start the missing "
+            "nodes. To declare it lost, stop the others. Then run this command again"
+        )
+    if responding and only_if_lost:
+        raise BadRequest(
+            f"region {name} is still reachable. Omit --lost to remove it without losing writes"
+        )
+    if silent and survey.is_leaving(name):
+        raise BadRequest(
+            f"region {name} became unreachable while it was leaving. To declare it lost, run "
+            f"kvorum leave --region {name} --undo, and then this command again"
+        )

@@ -1,0 +1,213 @@
+"""The ``kvorum region`` commands, run against simulated clusters."""
+
+import io
+import json
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from kvorum.cli import main
+from kvorum.cli.cluster import members, remove_region
+from kvorum.cli.cluster.remove_region import lag_text
+from kvorum.errors import BadRequest
+from kvorum.model.cluster.lost_regions import GIVEN_UP
+from kvorum.testing import Cluster
+from kvorum.testing.clients import SimulatedClient
+from tests.support.command_line import kvorum, lead_commands_to
+
+StartCluster = Callable[..., Cluster]
+
+
+@pytest.fixture
+def start_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[StartCluster]:
+    """Start regions of three nodes each (abc, def, ghi). The first region is the primary."""
+    with ExitStack() as stack:
+
+        def start(*regions: str) -> Cluster:
+            cluster = stack.enter_context(Cluster(regions=regions))
+            lead_commands_to(cluster, monkeypatch)
+            virtual_time = SimpleNamespace(sleep=cluster.sleep, monotonic=lambda: cluster.now / 1e6)
+            monkeypatch.setattr(members, "time", virtual_time)
+            monkeypatch.setattr(remove_region, "time", virtual_time)
+            with cluster.client() as client:
+                client.create_table("seats", resolution="atomic")
+                client.table("seats").put("12A", b"alice")
+            cluster.sleep(5)
+            return cluster
+
+        yield start
+
+
+def listed(field: str) -> dict[str, object]:
+    """Return one field of ``kvorum region list --json`` for each region."""
+    regions = json.loads(kvorum("region", "list", "--json").out)
+    return {region["name"]: region[field] for region in regions}
+
+
+def assert_refused(command: str, message: str, code: int = 1) -> None:
+    roles = listed("role")
+    result = kvorum("region", *command.split())
+    assert (result.code, result.out) == (code, "")
+    assert message in result.err
+    assert listed("role") == roles
+
+
+def test_list_shows_single_region_without_lag(start_cluster: StartCluster) -> None:
+    start_cluster()
+    header, row = (line.split("\t") for line in kvorum("region", "list").out.splitlines())
+    assert header == ["region", "role", "nodes up", "state", "partitions", "lag", "last known lag"]
+    assert row == ["home", "primary", "3 of 3", "up", "-", "-", "-"]
+    assert_refused("remove home", "home is the only region")
+
+
+def test_list_shows_state_and_lag_during_failures(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("eu", "us")
+    assert listed("role") == {"eu": "primary", "us": "secondary"}
+    assert listed("state") == {"eu": "up", "us": "up"}
+    cluster.kill("abcd")
+    assert listed("state") == {"eu": "unreachable", "us": "degraded"}
+    assert listed("reachable_nodes") == {"eu": [], "us": ["e", "f"]}
+
+
+def test_promote_then_remove_keeps_all_data(start_cluster: StartCluster) -> None:
+    start_cluster("eu", "us")
+    assert kvorum("region", "promote", "us").out == "ok: us is now the primary region\n"
+    assert listed("role") == {"eu": "secondary", "us": "primary"}
+    assert json.loads(kvorum("region", "remove", "eu", "--json").out)["lost"] is False
+    assert listed("role") == {"us": "primary"}
+    assert kvorum("get", "12A", "--table", "seats").out == "alice\n"
+
+
+def test_unsafe_or_ambiguous_commands_change_nothing(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("eu", "us")
+    for command in ("promote", "failover", "remove"):
+        assert_refused(f"{command} asia", "there is no region 'asia'; the regions are eu, us")
+    assert_refused("failover us --yes", "Use kvorum region promote us")
+    assert_refused("failover eu --yes", "eu is already the primary region")
+    assert_refused("remove eu --yes", "kvorum region promote NAME")
+    assert_refused("remove us --lost --yes", "Omit --lost")
+    cluster.kill("d")
+    assert_refused("remove us --yes", "responding: e, f; not responding: d")
+    cluster.start("d")
+    cluster.kill("ab")
+    assert_refused("failover us --yes", "still reachable (responding nodes: c)")
+    cluster.kill("c")
+    assert_refused("promote us", "use kvorum region failover us")
+    assert_refused("remove eu --yes", "kvorum region failover NAME")
+    assert_refused("failover us --also-lost us --yes", "cannot both", code=2)
+
+
+def test_failover_warns_with_last_lag_and_needs_no_voters(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("eu", "us")
+    cluster.kill("abc")
+    cluster.sleep(20)
+    last_lag_us, lag_us = listed("last_lag_us")["us"], listed("behind_us")["us"]
+    assert isinstance(last_lag_us, int)
+    assert isinstance(lag_us, int)
+    assert 0 <= last_lag_us < 20_000_000 < lag_us
+    assert_refused("failover us", "nothing was changed", code=2)
+    result = kvorum("region", "failover", "us", "--yes")
+    assert result.out == "ok: us is now the primary region; declared lost: eu\n"
+    assert f"last known replication lag of us is {lag_text(last_lag_us)}." in result.err
+    assert "atomic and DynamoDB tables" in result.err
+    assert listed("role") == {"us": "primary"}
+    assert kvorum("get", "12A", "--table", "seats").out == "alice\n"
+
+
+def test_warning_says_that_lag_is_unknown_after_restart(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("eu", "us")
+    cluster.kill("abcdef")
+    cluster.start("def")
+    assert_refused("failover us --incomplete", "last replication lag of us is unknown", code=2)
+
+
+class Keyboard(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def test_json_prompt_carries_warning_and_can_be_declined(
+    start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start_cluster("eu", "us").kill("abc")
+    screen = Keyboard()
+    monkeypatch.setattr(sys, "stdin", Keyboard("n\n"))
+    monkeypatch.setattr(sys, "stderr", screen)
+    assert main.run(["region", "failover", "us", "--json"]) == 1
+    assert "last known replication lag" in screen.getvalue()
+    assert "Declare eu lost? [y/N]" in screen.getvalue()
+    assert listed("role") == {"eu": "primary", "us": "secondary"}
+
+
+@pytest.mark.parametrize("successor", ["us", "asia"])
+def test_failover_makes_named_survivor_primary(start_cluster: StartCluster, successor: str) -> None:
+    start_cluster("eu", "us", "asia").kill("abc")
+    assert_refused("failover us --also-lost asia --yes", "omit --also-lost asia")
+    done = kvorum("region", "failover", successor, "--yes", "--json")
+    assert done.code == 0, done.err
+    result = json.loads(done.out)
+    assert (result["primary"], result["lost"]) == (successor, ["eu"])
+    assert listed("role") == {"us": "secondary", "asia": "secondary", successor: "primary"}
+    assert kvorum("get", "12A", "--table", "seats").out == "alice\n"
+
+
+def test_failover_requires_naming_other_lost_regions(start_cluster: StartCluster) -> None:
+    start_cluster("eu", "us", "asia").kill("abcdef")
+    assert_refused("failover us --yes", "region us is unreachable, so it cannot become")
+    assert_refused("failover asia --yes", "--also-lost us")
+    assert kvorum("region", "failover", "asia", "--also-lost", "us", "--yes").code == 0
+    assert listed("role") == {"asia": "primary"}
+
+
+def test_remove_declares_unreachable_region_lost_only_with_consent(
+    start_cluster: StartCluster,
+) -> None:
+    start_cluster("eu", "us").kill("def")
+    assert_refused("remove us", "last known replication lag of eu", code=2)
+    result = kvorum("region", "remove", "us", "--yes")
+    assert result.out == "ok: region us was declared lost\n"
+    assert "atomic" not in result.err
+    assert listed("role") == {"eu": "primary"}
+
+
+def test_fenced_region_cannot_remove_the_survivors(
+    start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start_cluster("eu", "us").kill("def")
+    statuses = SimulatedClient.statuses
+
+    def fenced_statuses(client: SimulatedClient) -> dict[str, object]:
+        return {
+            name: replace(status, unwritable_reason=f"{GIVEN_UP} by us")
+            if name in "abc"
+            else status
+            for name, status in statuses(client).items()
+        }
+
+    monkeypatch.setattr(SimulatedClient, "statuses", fenced_statuses)
+    assert listed("state") == {"eu": "fenced", "us": "unreachable"}
+    assert_refused("remove us --yes", "its nodes are fenced")
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+def test_refusal_is_reported_only_if_failover_was_not_applied(
+    start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch, is_applied: bool
+) -> None:
+    start_cluster("eu", "us").kill("abc")
+    recover_topology = SimulatedClient.recover_topology
+
+    def refuse(client: SimulatedClient, *, regions: list[str]) -> int:
+        if is_applied:
+            recover_topology(client, regions=regions)
+        raise BadRequest("refused by a second node")
+
+    monkeypatch.setattr(SimulatedClient, "recover_topology", refuse)
+    assert kvorum("region", "failover", "us", "--yes").code == (0 if is_applied else 1)
+
+
+def test_lag_is_rounded_up() -> None:
+    assert [lag_text(lag) for lag in (-1, 1, 410_000)] == ["unknown", "0.1 s", "0.5 s"]
