@@ -1,16 +1,22 @@
-"""Rows of change logs on their way from a leader to another owner, and the answers.
+"""The encoding of AppendEntries requests and responses (Raft paper, figure 2).
 
-They travel as entries of batches (``wire/batch_client.py``), whose keys begin with the partition's place on the
-ring. The body is
+A request travels as one operation in a batch (``wire/batch_client.py``). The operation's key begins
+with the partition's position on the ring, and its body has these little-endian fields:
 
-    u64 term | u64 number of the row before | u64 that row's term | u64 last decided row |
-    u64 last row that all takers have | u8 flags |
-    for each row: u32 length | row                                   (little-endian)
+    u64 term              the leader's term, which includes the leader's member id
+    u64 prev_index        the index of the entry that precedes the new ones
+    u64 prev_term         the term of that entry
+    u64 commit_index      the leader's commit index
+    u64 min_match_index   the highest index that every replica is known to have
+    u8  flags             IN_SYNC, LOG_START and COMPACTED
+    for each entry:       u32 length, then the entry (``entry.py``)
 
-The answer ``OK`` says that the receiver follows this leader, has all rows up to here, and counts.
-Any other answer has the payload
+The response ``OK`` means that the receiver accepts this leader, has all entries up to the last one
+in the request, and may be counted in a quorum. The three Raft rejections have this payload:
 
-    u8 what | u64 the receiver's term | u64 its last row that may be right
+    u8  reason            STALE_TERM, LOG_MISMATCH or NON_VOTING
+    u64 term              the receiver's current term
+    u64 index             the receiver's last index that may match the leader's log
 """
 
 from struct import Struct
@@ -23,13 +29,17 @@ from mypy_extensions import i64
 from kvorum.model.binary import u32, u64, write_u32, write_u64
 from kvorum.wire.framing import FrameInvalid
 
-LEVEL: Final = 1  # flag: with these rows the receiver has all that the leader has
-BASE: Final = 2  # flag: what comes before was dropped, so the receiver may begin anew here
-OLD: Final = 4  # flag: these rows have left the log, and only programs may want them
+LEVEL: Final = 1  # Request flag: the request reaches the end of the leader's log.
+# Request flag: the leader cannot send earlier entries, so the receiver may restart its log here.
+BASE: Final = 2
+# Request flag: the entries are already compacted. They are sent only for the change feed.
+OLD: Final = 4
 
-HIGHER: Final = 1  # the receiver has entered a higher term
-LACKS: Final = 2  # the rows do not follow what the receiver has
-UNCOUNTED: Final = 3  # the receiver has the rows, and cannot be counted yet
+HIGHER: Final = 1  # Rejection: the receiver is in a higher term than the sender.
+# Rejection: the receiver has no entry that matches ``prev_index`` and ``prev_term``.
+LACKS: Final = 2
+# Rejection: the receiver has stored the entries, but must not be counted in a quorum yet.
+UNCOUNTED: Final = 3
 
 HEAD_BYTES: Final = 41
 LENGTH_BYTES: Final = 4
@@ -46,7 +56,7 @@ def pack_rows(
     flags: int,
     rows: list[bytes],
 ) -> bytes:
-    """Return the body of an entry with rows of a log."""
+    """Return the body of an AppendEntries request."""
     made = BytesWriter()
     write_u64(made, term)
     write_u64(made, before)
@@ -61,7 +71,10 @@ def pack_rows(
 
 
 def unpack_rows(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]:
-    """Return what ``pack_rows`` was given. Raises ``FrameInvalid`` if the body is cut short."""
+    """Return the arguments of ``encode_append_entries``.
+
+    Raises ``FrameInvalid`` if the body is truncated.
+    """
     rows: list[bytes] = []
     position: i64 = HEAD_BYTES
     size: i64 = len(body)
@@ -77,7 +90,7 @@ def unpack_rows(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]
 
 
 def unpack_log_answer(payload: bytes) -> tuple[int, int, int]:
-    """Return the parts of an answer other than ``OK``; zeros if it is malformed."""
+    """Return the reason, term and index of a rejection, or zeros if it is malformed."""
     try:
         what, term, last = _answer.unpack(payload)
     except StructError:

@@ -1,4 +1,7 @@
-"""Writes the records of decided rows: what a get reads, and what exchange and backup see."""
+"""The state machine: applies committed log entries by writing their records to the store.
+
+Gets, anti-entropy and backups see only these records, so they never see an uncommitted write.
+"""
 
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import changes_of
@@ -11,7 +14,7 @@ from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 
 
 class Applying:
-    """The records of one node's atomic tables."""
+    """Applies committed entries to the records of this node's atomic tables."""
 
     __slots__ = ("_core", "_dropped", "_max_clock_skew", "_records", "_store")
 
@@ -23,11 +26,14 @@ class Applying:
         self._store = core.store
 
     def apply(self, seat: Seat, upto: int, is_old: bool = False) -> None:
-        """Write the records of a seat's rows up to a decided one.
+        """Apply the entries of a log up to the committed index ``up_to``.
 
-        A leader hands them to other regions, too. It stops before a record that cannot be read for
-        now, and goes on from there the next time. What old rows have written may be gone by now,
-        deletes included, so they write nothing: exchange brings what is left.
+        A leader also sends the records to the other regions. If the storage engine is unavailable,
+        this method stops before the affected entry, and the next call resumes there.
+
+        Entries that the leader has already compacted are marked as applied without writing
+        anything, because their records may have been deleted and their tombstones removed since.
+        Anti-entropy delivers the records that still exist.
         """
         lead, applied = seat.lead, seat.applied
         regions = lead.regions if lead is not None else []
@@ -41,7 +47,9 @@ class Applying:
             for key, copy in seat.tail[index][1]:
                 if not self._write(key, copy):
                     seat.note_applied(index)
-                    if regions:  # The leader acknowledges committed entries, applied or not.
+                    # The leader acknowledges committed entries even if it cannot apply them, so the
+                    # other regions now lack acknowledged writes.
+                    if regions:
                         self._core.anti_entropy.lag.note_unsent()
                     return
                 if lead is not None and lead.newest.get(key) is copy:
@@ -52,9 +60,9 @@ class Applying:
         seat.note_applied(rows)
 
     def _write(self, key: bytes, copy: bytes) -> bool:
-        """Write an applied record, unless a newer one has come by exchange.
+        """Write a committed record, unless anti-entropy has already delivered a newer one.
 
-        Return False if the engine is away, so that nobody knows what is there.
+        Return False if the storage engine is unavailable, so that the current record is unknown.
         """
         if self._dropped and key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in self._dropped:
             return True
@@ -65,15 +73,16 @@ class Applying:
             return False
         self._records.write(key, held, copy)
         if copy[at + 1] & EXPIRES:
-            # The leader deletes it by its own clock, and waits for no other.
+            # The leader deletes an expired value by its own clock, so the usual allowance for clock
+            # skew is subtracted here.
             expiry = Value(copy[at + HEAD_BYTES :]).expiry
             self._records.note_due(key, expiry - self._max_clock_skew)
         return True
 
     def repair(self, seat: Seat, key: bytes) -> None:
-        """Write a record anew that was damaged, if the log still has its row.
+        """Restore a damaged record from the log, if the entry that wrote it is not compacted yet.
 
-        What another owner has sent in its place may be older.
+        The log is preferred because the record that another owner sends as a repair may be older.
         """
         for number in range(seat.applied, seat.base, -1):
             row = seat.row(number)

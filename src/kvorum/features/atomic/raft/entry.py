@@ -1,22 +1,28 @@
-"""One row of a partition's change log (``features/atomic/raft/log.py``).
+"""The encoding of one Raft log entry.
 
-    u8 format | u8 flags | u16 records | u64 term | u64 time | put id 16 | records
+All fields are little-endian. An entry is
+
+    u8 format | u8 flags | u16 record count | u64 term | u64 time | 16 bytes put id | records
 
 and each record is
 
-    u16 key length | u32 copy length | engine key | copy             (all little-endian)
+    u16 key length | u32 stored record length | engine key | stored record
 
-The records are results, whole and final: who applies a row computes nothing. All are of one
-partition, and take effect together. So a row can also change several keys, or a key with the
-entries of its indexes. The first record is the one that answers the put. A leader's first row has
-no records and no put id; that of the log's first leader has ``FIRST_ROW`` in its place.
+An entry holds the final results of a write rather than a command, so applying it requires no
+computation. All its records belong to one partition and take effect together. The format can
+therefore also change several keys at once, or a key together with its secondary indexes. The
+response to the put is built from the first record.
 
-A put that may arrive again is refused by a row, too. Otherwise its client could be told that
-nothing was written, and an earlier copy of the put could come later and be.
+A new leader first appends a no-op entry, which has no records and no put id. The first leader of a
+log puts ``FIRST_ENTRY_ID`` in place of the put id.
 
-The time is the leader's wall clock in microseconds. A flag that a node does not know makes it
-refuse the row. So later kinds of rows, such as one half of a change of two partitions, cannot be
-taken for this one.
+When a put that may arrive more than once fails its condition, the refusal is logged as an entry
+too. Otherwise the client could be told that nothing was written, and a delayed duplicate of the put
+could then succeed.
+
+The time is the leader's wall clock in microseconds. A node rejects an entry with a flag that it
+does not know, so that future kinds of entries, such as one half of a change to two partitions,
+cannot be mistaken for this kind.
 """
 
 from struct import Struct
@@ -31,24 +37,25 @@ from kvorum.model.records.record import NO_PUT_ID, RecordInvalid
 from kvorum.model.records.stored_record import checked_record_offset
 
 FORMAT: Final = 1
-EXPIRED: Final = 1  # flag: a delete because the value's time was up
-REFUSED: Final = 2  # flag: the put was refused for the record, if any, that was there
-BEFORE: Final = 4  # flag: the last record is the one that was there before
+EXPIRED: Final = 1  # Flag: the entry deletes a value that has expired.
+# Flag: the put was refused. The entry holds the key's record at that time, if there was one.
+REFUSED: Final = 2
+BEFORE: Final = 4  # Flag: the last record is not a change, but the record that the key had before.
 KNOWN_FLAGS: Final = EXPIRED | REFUSED | BEFORE
 PUT_ID_AT: Final = 20
 FIRST_ROW: Final = b"first row of log"
 HEAD_BYTES: Final = 36
 RECORD_HEAD_BYTES: Final = 6
 
-_space: Final = SPACE_LOG  # Compiled code finds this faster than an imported name.
+_space: Final = SPACE_LOG  # Compiled code reads a local constant faster than an imported name.
 _place: Final = Struct(">1sHQ")
 LOG_KEY_BYTES: Final = _place.size
 
-Records = list[tuple[bytes, bytes]]  # engine keys with their copies
+Records = list[tuple[bytes, bytes]]  # Pairs of engine key and stored record.
 
 
 def log_key(partition: int, number: int) -> bytes:
-    """Return the engine key of a row."""
+    """Return the engine key under which a log entry is stored."""
     made = BytesWriter()
     made.write(_space)
     write_i16_be(made, partition - (partition >> 15 << 16))
@@ -57,7 +64,7 @@ def log_key(partition: int, number: int) -> bytes:
 
 
 def place_of_row(key: bytes) -> tuple[int, int]:
-    """Return the partition and the number of a row by its engine key."""
+    """Return the partition and the log index that an entry's engine key contains."""
     _, partition, number = _place.unpack(key)
     return partition, number
 
@@ -65,7 +72,7 @@ def place_of_row(key: bytes) -> tuple[int, int]:
 def pack_row(
     term: int, time: int, put_id: bytes = NO_PUT_ID, records: Records | None = None, flags: int = 0
 ) -> bytes:
-    """Return an encoded row."""
+    """Return an encoded log entry."""
     made = BytesWriter()
     count: i64 = len(records) if records is not None else 0
     write_u32(made, FORMAT | flags << 8 | count << 16)
@@ -82,44 +89,47 @@ def pack_row(
 
 
 def term_and_time(row: bytes) -> tuple[int, int]:
-    """Return the term of the leader that has written a row, and when that was."""
+    """Return the term of an entry and the wall time at which its leader created it."""
     return u64(row, 4), u64(row, 12)
 
 
 def put_id_of(row: bytes) -> bytes:
-    """Return the id of the put that a row has written; ``NO_PUT_ID`` if there is none."""
+    """Return the id of the put that created an entry, or ``NO_PUT_ID`` if there is none."""
     return row[PUT_ID_AT:HEAD_BYTES]
 
 
 def is_first_row(row: bytes) -> bool:
-    """Return whether the log never had an earlier row; not known of early releases' logs."""
+    """Return whether this is the first entry that the log ever had.
+
+    Early releases did not mark their first entry, so the result is False for their logs.
+    """
     return row[PUT_ID_AT:HEAD_BYTES] == FIRST_ROW
 
 
 def is_refusal(row: bytes) -> bool:
-    """Return whether a row changes nothing, and says what a put was refused for."""
+    """Return whether an entry only records that a put was refused."""
     return row[1] & REFUSED != 0
 
 
 def changes_of(row: bytes) -> Records:
-    """Return the records that a valid row writes."""
+    """Return the records that a valid entry writes when it is applied."""
     return changes_among(row, records_of(row))
 
 
 def changes_among(row: bytes, records: Records) -> Records:
-    """Return the records that a row writes, out of all that it has."""
+    """Return those of an entry's decoded ``records`` that are written when it is applied."""
     if row[1] & REFUSED:
         return []
     return records[:-1] if row[1] & BEFORE else records
 
 
 def copy_before(row: bytes) -> bytes:
-    """Return the copy that the row's put has found, if the row has it; else nothing."""
+    """Return the key's stored record before the entry, or ``b""`` if the entry lacks it."""
     return records_of(row)[-1][1] if row[1] & (REFUSED | BEFORE) and row[2] else b""
 
 
 def records_of(row: bytes) -> Records:
-    """Return the records in a row. Raises ``RecordInvalid`` if it is not as long as they are."""
+    """Return all records in an entry. Raises ``RecordInvalid`` if its length is wrong."""
     found: Records = []
     position: i64 = HEAD_BYTES
     size: i64 = len(row)
@@ -136,7 +146,10 @@ def records_of(row: bytes) -> Records:
 
 
 def checked_records(row: bytes) -> Records:
-    """Return the records in a row from another node. Raises ``RecordInvalid`` for unknown kinds."""
+    """Validate an entry from another node and return its records.
+
+    Raises ``RecordInvalid`` if the entry is malformed, or has an unknown format or flag.
+    """
     if len(row) < HEAD_BYTES:
         raise RecordInvalid("a row of a change log is cut short")
     if row[0] != FORMAT or row[1] & ~KNOWN_FLAGS:

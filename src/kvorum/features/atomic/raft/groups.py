@@ -1,28 +1,33 @@
-"""This node's part in the change logs of all its partitions.
+"""All Raft groups of one node: the follower side of the protocol, elections and upkeep.
 
-**Who is heard.** An owner that hears a leader refuses the claims of others, so that one broken
-connection does not have two owners depose each other. If it has heard nothing lately, it asks the
-leader, and agrees to the next claim unless that answers.
+**Disruptive candidates.** An owner that is in contact with a leader rejects other candidates, so
+that one broken connection does not make two owners depose each other in turn. Idle leaders send no
+heartbeats. An owner that has not heard from its leader recently therefore asks it for one, and
+votes in the next election unless the leader responds.
 
-**Who counts.** A disk that is new, or older than one that others have met, has forgotten what it
-has promised and acknowledged. Its seat votes and counts again when, since then,
+**Non-voting replicas.** A disk that is new, or was rolled back to a state older than the one that
+its peers have seen, has forgotten its votes and the entries that it acknowledged. Its replica is
+not counted in any quorum until both of these have happened since the loss:
 
-- every other holder has told it its terms, and has been exchanged with, and
-- it has been *level*: it had all that a leader had.
+- Every other replica has sent its terms and has completed anti-entropy with this one.
+- The replica has been *in sync*, which means that it had the leader's entire log.
 
-A seat that has heard of no log is *blank*. It counts once its copy is complete. Where no majority
-counts, all owners together may choose a leader. If fewer than half count, the log goes on behind a
-gap. A new cluster would look like that, as its copies are not complete yet. So a seat that does not
-count votes for a log's first leader only once its copy has been exchanged.
+A replica that has never heard of a log is *uninitialized*. It becomes voting as soon as its copy of
+the partition is complete. If the voting replicas are not a majority, the owners can still elect a
+leader unanimously. If fewer than half of them are voting, the log then continues after a gap. A new
+cluster would look like that case, because its copies are not complete yet. A non-voting replica
+therefore takes part in a log's first election only after anti-entropy has completed its copy.
 
-**Moves.** A new entry of a partition ends its lead; its owners claim it again. A next owner is
-ready once it has been level in that epoch.
+**Rebalancing.** Any change to a partition's assignment makes its leader step down, and the owners
+hold a new election. A future owner is ready once it has been in sync in the new epoch.
 
-**Another home.** The owners in the region that is to be home take all rows on disk, also old ones,
-for the programs that follow. Their seats count once they have been level and have met home.
+**Changing the primary region.** The owners in the next primary region receive all entries that are
+on disk, including compacted ones, so that change feeds continue. These learners become voting once
+they have been in sync and have completed anti-entropy with the current primary region.
 
-**Way back.** The first owner of a partition should lead it, so that all nodes have equal work. Who
-leads in its place gives the lead back, one partition at every probe interval.
+**Leadership transfer.** The first owner of a partition should be its leader, so that all nodes have
+an equal load. Any other leader transfers the leadership back to it, for one partition in each probe
+interval.
 """
 
 from collections import deque
@@ -53,18 +58,26 @@ from kvorum.wire.messages.raft import LogClaim, Logging, LogTerms, LogVote, LogW
 if TYPE_CHECKING:
     from kvorum.features.atomic.requests import AtomicRequests
 
-HEARD_LATELY: Final = 300_000  # a leader that was heard in this time still leads
-ANSWER_TIME: Final = 50_000  # for a leader that is asked whether it does
-CLAIM_PATIENCE: Final = 100_000  # for votes, before the next claim; up to twice that
-DOUBLED_MAX: Final = 5  # times that the patience is doubled, as disks may be slow
-FIRST_ROW_MAX: Final = 1 << 52  # the year 2112; JavaScript counts to twice as much
-LOG_BYTES_MAX: Final = 16 << 20  # of one partition, where a taker is away for long
-WATCHED_AT_ONCE: Final = 64  # seats in one turn
-WATCH_PAUSE: Final = 5_000  # between two such turns
+# A leader that was heard from within this time is assumed to be alive.
+HEARD_LATELY: Final = 300_000
+# How long a leader may take to respond when it is asked for a heartbeat.
+ANSWER_TIME: Final = 50_000
+# The minimum time between two elections. The actual timeout is random, up to twice as long.
+CLAIM_PATIENCE: Final = 100_000
+# The election timeout doubles after each failed election, because disks may be slow. This is the
+# maximum number of doublings.
+DOUBLED_MAX: Final = 5
+# The highest index at which a log may start. As a time in microseconds, it is in the year 2112.
+# JavaScript can represent integers up to twice this value.
+FIRST_ROW_MAX: Final = 1 << 52
+# A log larger than this is compacted even if an unavailable replica still lacks its entries.
+LOG_BYTES_MAX: Final = 16 << 20
+WATCHED_AT_ONCE: Final = 64  # The number of logs that are checked in one event loop iteration.
+WATCH_PAUSE: Final = 5_000  # The pause between two such batches.
 
 
 class Seats:
-    """The seats of one node, and its leads."""
+    """This node's replicas of all Raft groups. There is one group for each partition."""
 
     __slots__ = (
         "_asked_at", "_claim_again", "_claims", "_core", "_dropped", "_elsewhere", "_known", "_met",
@@ -87,22 +100,33 @@ class Seats:
         self._partitions = core.partitions
         self.home = Home(core)
         self._dropped = core.registry.dropped_ids
-        self._met = core.peer_features.volatile  # has those that this process has met
+        # The keys are the members with which this process has completed a handshake.
+        self._met = core.peer_features.volatile
         self.replica_sets = core.requests.replica_sets
-        self._seats: dict[int, Seat] = {}  # by partition, those in use since the start
-        self.used: dict[int, None] = {}  # partitions whose seats are watched until nothing is due
-        self._round: deque[int] = deque()  # partitions whose seats are still to be watched
-        self._states: dict[int, bytes] = {}  # by partition: what is stored of seats not loaded yet
-        self._known: dict[int, int] = {}  # partitions with a seat: its term when it was last loaded
-        self._elsewhere: dict[int, dict[int, None]] = {}  # by partition without a seat: who has one
-        self.leads: dict[int, Lead] = {}  # by partition
-        self.restless: dict[int, Lead] = {}  # those that still have to send, or to answer
-        self._asked_at: dict[int, int] = {}  # by partition: when its leader was asked to speak
-        self._claim_again: dict[int, int] = {}  # by partition: not before this time
-        self._claims: dict[int, int] = {}  # by partition: how many were in vain
+        # The logs that were opened since the node started, by partition.
+        self._seats: dict[int, Seat] = {}
+        # The partitions whose logs are checked periodically until they have no work left.
+        self.used: dict[int, None] = {}
+        # The partitions that the current periodic check has not reached yet.
+        self._round: deque[int] = deque()
+        # The persistent state of logs that have not been opened yet, by partition.
+        self._states: dict[int, bytes] = {}
+        # Every partition that has a log on this node, with the log's term when it was loaded.
+        self._known: dict[int, int] = {}
+        # For partitions without a local log: the members that have reported one.
+        self._elsewhere: dict[int, dict[int, None]] = {}
+        self.leads: dict[int, Lead] = {}  # The groups that this node leads, by partition.
+        # The leaders that have entries to send or requests to respond to, by partition.
+        self.restless: dict[int, Lead] = {}
+        # When each partition's leader was last asked for a heartbeat.
+        self._asked_at: dict[int, int] = {}
+        # The earliest time at which this node may start an election, by partition.
+        self._claim_again: dict[int, int] = {}
+        # The number of elections that this node has started without a result, by partition.
+        self._claims: dict[int, int] = {}
         self._old_rows = OldRows()
         self.applying = Applying(core)
-        self.payload = b""  # of the answer to the last entry
+        self.payload = b""  # The payload of the response to the latest AppendEntries request.
         end = SPACE_SEATS + b"\xff" * 3
         for key, state in self._store.scan(SPACE_SEATS, end, self.ring.partitions + 1):
             number = int.from_bytes(key[len(SPACE_SEATS) :], "big")
@@ -119,17 +143,18 @@ class Seats:
         return number in self._seats
 
     def find(self, number: int) -> Seat | None:
-        """Return the seat in a partition; None if no log of it has been heard of."""
+        """Return a partition's log, or None if this node knows of no log for it."""
         if number in self._known or number in self._seats:
             return self.open(number)
         return None
 
     def open(self, number: int) -> Seat:
-        """Return the seat in a partition, a new one if there is none."""
+        """Return a partition's log, and create an uninitialized one if there is none."""
         seat = self._seats.get(number)
         if seat is None:
             state = self._states.pop(number, b"")
-            # A state that is damaged was not among those that the start has found.
+            # The scan at startup skips damaged states, so an empty ``state`` does not prove that
+            # the log is new.
             is_blank = self._store.get(key_of_seat(number)) is None
             seat = self._seats[number] = Seat(self._store, number, state, is_blank, self._steady)
             self._known[number] = seat.term
@@ -141,32 +166,43 @@ class Seats:
         return seat
 
     def _steady(self) -> int:
+        """Return the current time on this node's clock for put ids."""
         return self._core.handshakes.steady
 
     @property
     def wall(self) -> int:
-        """The time at which a log begins now: by the clocks of most, as this one may be wrong."""
+        """The index after which a new log starts: the current wall time in microseconds.
+
+        The time is corrected by the clocks of the other nodes, because the local clock may be
+        wrong.
+        """
         now = self.env.wall + self._core.clocks.offset
         return min(max(now, 1), FIRST_ROW_MAX)
 
     def take_any_row(self, members: list[int]) -> bool:
-        """Return whether members take a log that begins with any row; early releases want row 1."""
+        """Return whether all members accept a log that starts at any index.
+
+        Early releases require every log to start at index 1.
+        """
         return all(self._core.peer_features.any_first_index.get(member, True) for member in members)
 
     def epoch_of(self, number: int) -> int:
-        """Return the epoch in which the holders of a partition's log were last changed."""
+        """Return the topology epoch in which the members of a Raft group last changed."""
         return self.home.epoch_of(number)
 
     def repair(self, key: bytes) -> None:
-        """Write a record anew that was damaged, if the log still has its row."""
+        """Restore a damaged record from the log, if the log still has its entry."""
         seat = self.find(self.ring.partition_of_engine_key(key))
         if seat is not None:
             self.applying.repair(seat, key)
 
-    # Rows of leaders.
+    # Log replication, follower side (section 5.3).
 
     def on_rows(self, number: int, epoch: int, body: bytes) -> int:
-        """Take rows of a leader; return the status of the answer, with ``payload`` set."""
+        """Handle an AppendEntries request (figure 2).
+
+        Return the status of the response, and leave its payload in ``response_payload``.
+        """
         self.payload = b""
         if self.home.taken[number] < 0:
             return NOT_READY
@@ -195,11 +231,13 @@ class Seats:
                     seat.take_back_vote()
                     seat.begin(before, before_term)
                     self.home.meet(number, anew=True)
-                elif seat.is_new and not before_term:  # Nothing came before.
+                elif seat.is_new and not before_term:
+                    # The leader's log has no earlier entries, so nothing is missing here.
                     seat.begin(before)
                 else:
                     seat.begin_anew(before, before_term)
-                    self._core.catch_up.on_record_lost(number)  # Exchange brings what came before.
+                    # Anti-entropy delivers the records of the missing entries.
+                    self._core.catch_up.on_record_lost(number)
                 seat.store_rows(before, before_term, rows)
         except RecordInvalid as error:
             self.payload = str(error).encode()
@@ -216,28 +254,30 @@ class Seats:
         return self._answer(UNCOUNTED, seat, seat.last)
 
     def _answer(self, what: int, seat: Seat, last: int) -> int:
+        """Prepare the payload of a rejection, and return its status."""
         self.payload = pack_log_answer(what, seat.term, last)
         return RECORD
 
     def _has_met(self, member: int) -> bool:
-        """Return whether a member has told this process which start of its store it knows.
+        """Return whether this process has completed a handshake with a member.
 
-        Without that, this node cannot know whether its own disk was rolled back.
+        In the handshake, the member reports the latest start of this node's store that it has seen.
+        Without that report, this node cannot know whether its own disk was rolled back.
         """
         return member in self._met
 
     def _is_next(self, number: int) -> bool:
-        """Return whether this node is to own the partition, and does not yet."""
+        """Return whether the partition is moving to this node, which is not an owner yet."""
         return self.me in self.ring.next_owners(number) and self.me not in self.ring.owners(number)
 
     def _settle(self, seat: Seat) -> bool:
-        """Let a seat count again once it has caught up; return whether it counts."""
+        """Make a non-voting replica voting if it has caught up. Return whether it is voting."""
         if not seat.is_read:
             return False
         if not seat.counts and seat.level_in >= 0:
             partition = self._partitions.get(seat.number)
             lacking = len({*partition.awaited, *partition.unmet})
-            # A dead owner may be passed over at the end of a move.
+            # A future owner may lack one peer, because a move can finish without a dead owner.
             if lacking <= self._is_next(seat.number) and seat.level_in == self.epoch_of(
                 seat.number
             ):
@@ -246,9 +286,10 @@ class Seats:
         return seat.counts
 
     def is_ready(self, number: int) -> bool:
-        """Return whether this node has all that the partition's log has decided, if it should.
+        """Return whether this node has the committed entries that it needs to become an owner.
 
-        That is asked of next owners at home, and of the owners in the region that is to be home.
+        This matters for future owners in the primary region, and for the owners in the next primary
+        region.
         """
         home = self.home
         if not home.is_here and (not home.comes or self._is_next(number)):
@@ -259,15 +300,15 @@ class Seats:
             return home.is_here and not any(self.ring.is_owner(each, number) for each in others)
         return self._settle(seat) and seat.level_in == self.epoch_of(number)
 
-    # Terms.
+    # Terms and leader election (sections 5.1, 5.2 and 5.4.1).
 
     def enter(self, seat: Seat, term: int) -> None:
-        """Enter a higher term, which ends this node's lead."""
+        """Enter a higher term, and become a follower."""
         seat.enter(term)
         self.step_down(seat)
 
     def step_down(self, seat: Seat) -> None:
-        """End this node's lead of a partition, or its claim."""
+        """Become a follower, if this node is the leader or a candidate."""
         lead, seat.lead = seat.lead, None
         if lead is not None:
             if seat.leader == self.me:
@@ -277,12 +318,15 @@ class Seats:
             lead.end()
 
     def on_higher(self, seat: Seat, term: int) -> None:
-        """Enter the higher term of another owner."""
+        """Handle a term that a follower has reported in a rejection."""
         if term > seat.term:
             self.enter(seat, term)
 
     def claim(self, seat: Seat, given_by: int = 0) -> None:
-        """Claim the lead of a partition, unless a claim is under way or has just failed."""
+        """Start an election, unless one has started recently or this node cannot win it.
+
+        ``transferred_by`` is the leader that has handed its leadership to this node, if any.
+        """
         number = seat.number
         if (
             self.env.now < self._claim_again.get(number, 0)
@@ -300,23 +344,23 @@ class Seats:
         Lead(self, seat, given_by).claim()
 
     def _await_votes(self, number: int) -> None:
-        """Put off the next claim, so that one that is under way, here or elsewhere, can succeed."""
+        """Postpone this node's next election, so that the current candidate has time to win."""
         patience = CLAIM_PATIENCE << min(self._claims.get(number, 0), DOUBLED_MAX)
         wait = patience + self._random.randrange(patience)
         self._claim_again[number] = self.env.now + wait
 
     def _end_claims(self, number: int) -> None:
-        """Forget how claims went: there is a leader, or the owners have changed."""
+        """Reset the election timeout, because there is a leader or the owners have changed."""
         self._claim_again.pop(number, None)
         self._claims.pop(number, None)
 
     def on_led(self, seat: Seat) -> None:
-        """Act on a claim that has succeeded."""
+        """Resume the waiting requests after this node has won an election."""
         self._end_claims(seat.number)
         self._requests.on_leader(seat)
 
     def led_by(self, seat: Seat) -> int:
-        """Return the leader that this node knows, if it is in reach; else ``NOBODY``."""
+        """Return the member id of the known leader if it is reachable, or else ``NO_LEADER_ID``."""
         leader = seat.leader
         if leader in (NOBODY, self.me):
             return leader
@@ -324,7 +368,11 @@ class Seats:
         return leader if link is not None and link.alive and not link.silent else NOBODY
 
     def _hears(self, seat: Seat) -> int:
-        """Return the leader that this node hears, after asking it if need be; else ``NOBODY``."""
+        """Return the member id of the leader if it may still be active, or else ``NO_LEADER_ID``.
+
+        A leader that has been quiet is asked for a heartbeat, and counts as active until the
+        response is overdue.
+        """
         leader, now, number = self.led_by(seat), self.env.now, seat.number
         lead = seat.lead
         if lead is not None and lead.is_ready:
@@ -345,7 +393,7 @@ class Seats:
             seat.lead.speak(seat.lead.followers)
 
     def claim_if_unheard(self, seat: Seat) -> None:
-        """Claim the lead of a partition, unless its leader is heard, or may answer yet."""
+        """Start an election, unless another node is the leader or may still prove to be."""
         if self._hears(seat) in (NOBODY, self.me):
             self.claim(seat)
         elif self.env.now - seat.heard_at < HEARD_LATELY:
@@ -353,7 +401,11 @@ class Seats:
 
     @property
     def behind(self) -> int:
-        """Number of own logs that have yet to come, or where this node has no vote or majority."""
+        """The number of this node's logs that are not fully available.
+
+        A log counts if this replica is non-voting or cannot reach a majority. In the next primary
+        region, a log counts until it has caught up.
+        """
         if self.home.comes:
             return sum(not self.is_ready(each) for each in self.ring.partitions_of(self.me))
         return sum(
@@ -363,7 +415,7 @@ class Seats:
         )
 
     def on_message(self, member: int, message: Logging) -> None:
-        """Take a message about a log."""
+        """Handle a Raft control message."""
         if isinstance(message, LogTerms):
             self._on_terms(member, message.terms)
             return
@@ -384,6 +436,7 @@ class Seats:
                     self.claim(seat, member)
 
     def _on_claim(self, member: int, asked: LogClaim) -> None:
+        """Handle a RequestVote request (figure 2)."""
         number = asked.partition
         if (
             asked.epoch != self.epoch_of(number)
@@ -394,9 +447,11 @@ class Seats:
             return
         seat = self.open(number)
         if not seat.is_read:
-            return  # Nobody can say whether the claimant lacks any of its rows.
+            # Without reading the log, this node cannot tell whether the candidate is up to date.
+            return
         if not asked.last and not seat.counts and self._partitions.behind[number]:
-            return  # By the next claim it may have caught up.
+            # This is the log's first election. The replica may have caught up by the next attempt.
+            return
         leader = self._hears(seat)
         if leader not in (NOBODY, member, asked.given_by):
             vote = LogVote(number, asked.epoch, asked.term, False, seat.term, leader, seat.counts)
@@ -411,11 +466,13 @@ class Seats:
         if granted:
             self._await_votes(number)
         elif lacks_rows and asked.term == seat.term:
-            # It cannot lead, and might claim the lead again before this node does.
+            # The candidate's log is behind this one. Start an election at once, before that
+            # candidate tries again.
             self._claim_again.pop(number, None)
             self.claim(seat)
 
     def _on_vote(self, member: int, vote: LogVote) -> None:
+        """Handle the response to a RequestVote request."""
         seat = self.find(vote.partition)
         if seat is None or vote.epoch != self.epoch_of(seat.number):
             return
@@ -426,12 +483,12 @@ class Seats:
         elif seat.lead is not None:
             seat.lead.on_vote(member, vote)
 
-    # What happens to copies, disks and connections.
+    # Changes to connections, disks and the topology.
 
     def on_open(self, member: int) -> None:
-        """Tell a member which logs there are: it may have a new disk."""
+        """Send the terms of all logs to a newly connected member, which may have a new disk."""
         for members in self._elsewhere.values():
-            members.pop(member, None)  # It tells this node anew.
+            members.pop(member, None)  # The member reports its logs again on this connection.
         seats = self._seats
         terms = [
             (number, seats[number].term if number in seats else term)
@@ -441,23 +498,27 @@ class Seats:
             self.env.send(member, LogTerms(terms))
 
     def _on_terms(self, member: int, terms: list[tuple[int, int]]) -> None:
-        """Learn the terms of another member. A copy that is not complete begins without a vote."""
+        """Record the logs and terms that another member has reported.
+
+        If the local copy of such a partition is incomplete, its replica starts as non-voting.
+        """
         for number, term in terms:
             if not 0 <= number < self.ring.partitions:
                 continue
             if not self.home.is_here or self._partitions.get(number).part < Part.TAKER:
-                self._elsewhere.setdefault(number, {})[member] = None  # This node may get it.
+                # The partition may move to this node later.
+                self._elsewhere.setdefault(number, {})[member] = None
                 continue
             if number not in self._known and self._partitions.get(number).complete:
-                continue  # It has forgotten nothing.
+                continue  # The local copy is complete, so this node has not lost a log.
             seat = self.open(number)
             if term > seat.term and not seat.counts:
                 self.enter(seat, term)
 
     def on_forgotten(self, numbers: list[int] | None = None) -> None:
-        """Take back the votes of this disk: it may have forgotten what it has acknowledged.
+        """Make replicas non-voting, because the disk may have lost acknowledged entries.
 
-        None stands for all partitions.
+        If ``partitions`` is None, this applies to all partitions.
         """
         for number in list(self._known) if numbers is None else numbers:
             seat = self.find(number)
@@ -466,14 +527,15 @@ class Seats:
                 self.step_down(seat)
 
     def on_closed(self, member: int) -> None:
-        """Note the end of the connection to a member."""
+        """Notify the leaders that the connection to a member has closed."""
         for lead in self.leads.values():
             lead.on_closed(member)
 
     def follow_home(self) -> None:
-        """Go on where home is, or comes to be, another region; elsewhere there are no logs.
+        """Keep or drop the logs after the primary region has changed or started to change.
 
-        If home was lost, logs begin anew: nobody knows what was decided last.
+        Only the current and the next primary region have logs. If the former primary region was
+        declared lost, all logs start afresh, because its last committed entries are unknown.
         """
         home = self.home
         if (home.is_here or home.comes) and not home.is_lost:
@@ -483,9 +545,10 @@ class Seats:
                 self.drop(number)
 
     def on_topology(self, changed: list[int]) -> None:
-        """End the leads of partitions whose entries have changed, and tell the takers of the logs.
+        """Step down in partitions whose assignment has changed, and announce their logs.
 
-        While nobody leads, a next owner would otherwise not know of a log, and begin another.
+        Without the announcement, a future owner would not learn of a log that has no leader, and
+        might start a second one.
         """
         terms: dict[int, list[tuple[int, int]]] = {}
         for number in changed:
@@ -501,7 +564,7 @@ class Seats:
             self.env.send(member, LogTerms(told))
 
     def drop(self, number: int) -> None:
-        """Forget the log of a partition that has left this node."""
+        """Delete the log of a partition that has moved away from this node."""
         seat = self.find(number)
         if seat is not None:
             self.step_down(seat)
@@ -509,10 +572,10 @@ class Seats:
             seat.forget()
             del self._seats[number], self._known[number], self.used[number]
 
-    # Time.
+    # Periodic work.
 
     def look(self) -> bool:
-        """Send what leaders still have to send; return whether there is any."""
+        """Let the active leaders send outstanding entries. Return whether any work remains."""
         busy = False
         for number, lead in list(self.restless.items()):
             if lead.look():
@@ -522,15 +585,17 @@ class Seats:
         return busy
 
     def watch(self) -> None:
-        """Do what is due at every probe interval: drop old rows, and claim what needs a leader.
+        """Run the periodic check: compact logs, and start elections where a leader is needed.
 
-        Only one of the seats that nobody uses is watched each time. The others take several turns,
-        so that clients need not wait for all of them.
+        This is called once in each probe interval. It covers all active logs, but only one of the
+        idle ones. The work is spread over several event loop iterations, so that it does not delay
+        client requests.
         """
         self._give_back()
         if self.home.is_here and self.home.moves:
             self._begin_all()
-        # One of the others in turn, if it can be read. It may have many rows to be loaded.
+        # Check the idle logs in rotation, one at a time, because loading a log may read many
+        # entries. Skip this while the store is unavailable.
         if self._known and self._store.writable:
             number = next(iter(self._known))
             self._known[number] = self._known.pop(number)
@@ -540,7 +605,7 @@ class Seats:
             self._watch_some()
 
     def _begin_all(self) -> None:
-        """Have each partition get a log, so that none begins unseen by the next home."""
+        """Create a log for every partition, so that the next primary region cannot miss one."""
         for number in self.ring.partitions_of(self.me):
             if number not in self._known and self.home.first_in_reach(number) == self.me:
                 self.open(number)
@@ -567,7 +632,9 @@ class Seats:
             leader = self.led_by(seat)
             if leader == NOBODY:
                 self.claim(seat)
-            elif not seat.counts:  # The leader may take it for level, and say nothing more.
+            elif not seat.counts:
+                # The leader may believe that this replica is in sync, and would then send nothing
+                # more.
                 self.env.send(leader, LogWake(number))
                 if self.home.comes:
                     self.home.meet(number)
@@ -588,7 +655,7 @@ class Seats:
         return seat.applied < seat.last and quiet_for > 2 * self.config.probe_interval_ms * 1000
 
     def _give_back(self) -> None:
-        """Leave the lead of one partition to its first owner."""
+        """Transfer the leadership of at most one partition to its first reachable owner."""
         for number, lead in self.leads.items():
             first = self.home.first_in_reach(number)
             if first != self.me and lead.may_give_to(first):
@@ -598,10 +665,12 @@ class Seats:
                 return
 
     def _needs_leader(self, seat: Seat) -> bool:
+        """Return whether a log has work that only a leader can finish."""
         return (
             seat.applied < seat.last
             or not seat.counts
-            or seat.term > seat.last_term  # Who has claimed the lead may lack what is here.
+            # An election was started, and its candidate may lack entries that this replica has.
+            or seat.term > seat.last_term
             or not self.ring.is_settled(seat.number)
             or self.home.learners(seat.number) != ()
         )

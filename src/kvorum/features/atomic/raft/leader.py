@@ -1,19 +1,24 @@
-"""One node's lead of a partition's change log: it claims it, sends rows, and decides them.
+"""The candidate and leader roles of one Raft group, for one term.
 
-**Claim.** The node enters a higher term, and asks the owners to do so. An owner agrees if the
-claimer's log ends no earlier than its own. With a majority the node leads. So it has every decided
-row. It begins with an empty row: once that is decided, all before it is, too.
+**Election (sections 5.2 and 5.4.1).** The candidate enters a higher term and sends RequestVote to
+the other owners. An owner grants its vote if the candidate's log is at least as up to date as its
+own. A candidate with the votes of a majority therefore has every committed entry, and becomes the
+leader. It first appends a no-op entry. Once that entry is committed, all earlier entries are
+committed too.
 
-**Send.** Each row goes to all takers at once. A follower takes rows only behind those that it has.
+**Replication (section 5.3).** The leader sends each new entry to all replicas at once. A follower
+accepts entries only if they continue its own log.
 
-**Decide.** A row of the leader's own term is decided when a majority of the owners has it on disk,
-and while the partition moves also a majority of its next or last owners.
+**Commit (section 5.4.2).** An entry of the leader's own term is committed when a majority of the
+owners has it on disk. While the partition moves, a majority of its future or former owners must
+have it as well.
 
-**Answer.** Every answer rests on the last row of the log at that moment, and waits until that is
-decided. If no row was written for the request, another node may lead by now, unseen. So the answer
-also waits until a majority has answered an entry that was sent after the request came; no clock is
-trusted for that. One such entry does for all requests of a turn. It goes to just enough owners, and
-to the others only if one of them is late.
+**Responses (section 8).** Every response depends on the log as it was when the request was served,
+so it waits until the last entry of that moment is committed. If the request appended no entry, that
+is not enough, because another node may have become the leader unnoticed. Such a response also waits
+until a majority has acknowledged a heartbeat that was sent after the request arrived. This does not
+rely on clocks. One round of heartbeats serves all requests of an event loop iteration. It goes to
+just enough owners for a majority, and to the others only if one of them is late.
 """
 
 from abc import ABC, abstractmethod
@@ -43,32 +48,37 @@ from kvorum.wire.messages.raft import LogClaim, LogVote
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.groups import Seats
 
-SENT_BYTES: Final = 64 << 10  # of rows in one entry, if there are several
-ASK_ALL_AFTER: Final = 10_000  # if too few owners say so soon that they follow
-PAUSE_MAX: Final = 100_000  # between attempts to send to a follower that takes nothing
-BEGUN_ANEW: Final = 1 << 32  # rows skipped where most disks have forgotten what was decided
+# No further entry is added to an AppendEntries request that has reached this size.
+SENT_BYTES: Final = 64 << 10
+# If a majority has not acknowledged a heartbeat within this time, all followers get one.
+ASK_ALL_AFTER: Final = 10_000
+# The longest pause between two attempts to reach a follower that accepts nothing.
+PAUSE_MAX: Final = 100_000
+# The number of indexes that are skipped when most disks have lost committed entries.
+BEGUN_ANEW: Final = 1 << 32
 
 
 class Resting(ABC):
-    """A request whose answer rests on the end of the log."""
+    """A request whose response waits for a commit, and possibly for a round of heartbeats."""
 
     __slots__ = ("beat", "row")
 
     def __init__(self) -> None:
-        self.row = 0  # it can be answered once this one is decided
-        self.beat: int = 0  # and a majority has answered this sending; 0: that does not matter
+        self.row = 0  # The entry at this index must be committed before the response is sent.
+        # A majority must also have acknowledged this round of heartbeats, unless it is 0.
+        self.beat: int = 0
 
     @abstractmethod
     def on_decided(self, lead: "Lead") -> None:
-        """Answer the client."""
+        """Send the response, because everything that it depends on is committed."""
 
     @abstractmethod
     def on_lost(self) -> None:
-        """Go on elsewhere: this node leads no more, and the row may be decided or not."""
+        """Continue with the next leader. The request's entry may or may not be committed."""
 
 
 class Follower:
-    """Another taker, as a leader knows it."""
+    """The leader's view of one follower or learner."""
 
     __slots__ = (
         "attempt", "beat", "bit", "counts", "learns", "link", "match", "member", "next", "paused",
@@ -79,26 +89,36 @@ class Follower:
         self.member = other.member
         self.bit = other.bit
         self.link = other.link
-        self.next = 0  # number of the row to be sent next
-        self.match = 0  # it has all rows up to this one on its disk
-        self.beat = 0  # the last sending that it has answered
-        self.told = 0  # the last decided row of which it knows
-        self.attempt = 0  # raised when rows have to be sent again: older answers do not matter
-        self.paused = False  # it could take nothing; it is tried again later
-        self.paused_at = 0  # since when it takes nothing; 0: it does
+        self.next = 0  # The index of the next entry to send (``nextIndex`` in the paper).
+        # The highest index known to be on the follower's disk (``matchIndex`` in the paper).
+        self.match = 0
+        self.beat = 0  # The latest round of heartbeats that the follower has acknowledged.
+        self.told = 0  # The highest commit index that the follower is known to have received.
+        # Incremented whenever entries must be sent again, so that responses to earlier requests can
+        # be ignored.
+        self.attempt = 0
+        # Whether the last send failed. The leader then waits until ``retry_at``.
+        self.paused = False
+        # The time of the first failure since the last successful response, or 0 if there was none.
+        self.paused_at = 0
         self.try_at = 0
-        self.counts = True  # it says so
-        self.learns = False  # it is to own the log when its region is home
+        # Whether the follower may be counted in a quorum, according to its last response.
+        self.counts = True
+        self.learns = False  # Whether this is an owner in the next primary region.
 
     def pause(self, now: int) -> None:
-        """Try again later, the longer it takes nothing, the more rarely."""
+        """Schedule a retry. The delay grows with the time for which sends have been failing."""
         self.paused = True
         self.paused_at = self.paused_at or now
         self.try_at = now + min((now - self.paused_at) >> 1, PAUSE_MAX)
 
 
 class _Sending(ReplyHandler):
-    """Some rows, or none, on their way to a follower."""
+    """Handles the responses to one AppendEntries request.
+
+    A follower responds once when it has accepted the entries (``on_ok``), and again when they are
+    on its disk (``on_disk``), if the leader has asked for that.
+    """
 
     __slots__ = ("_attempt", "_beat", "_decided", "_follower", "_lead", "_upto")
 
@@ -106,7 +126,8 @@ class _Sending(ReplyHandler):
         super().__init__()
         self._lead = lead
         self._follower = follower
-        self._upto = upto  # the follower has all rows up to this one if it agrees
+        # If the follower accepts the request, its log matches the leader's up to this index.
+        self._upto = upto
         self._attempt = follower.attempt
         self._beat = lead.beat
         self._decided = lead.decided
@@ -130,7 +151,7 @@ class _Sending(ReplyHandler):
         self._lead.decide()
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Take an answer that is not ``OK``."""
+        """Handle a rejection (see ``append_entries.py``)."""
         follower = self._follower
         what, term, last = unpack_log_answer(record)
         if what == HIGHER:
@@ -149,12 +170,13 @@ class _Sending(ReplyHandler):
         self._give_up()
 
     def on_lost(self, peer: int) -> None:
-        """Begin anew: the follower may come back with another disk."""
+        """Reset the match index, because the follower may come back with a different disk."""
         if self._attempt == self._follower.attempt:
             self._follower.match = 0
         self._give_up()
 
     def _give_up(self) -> None:
+        """Pause the follower, and send the uncommitted entries again later."""
         follower = self._follower
         if self._attempt == follower.attempt:
             follower.attempt += 1
@@ -163,7 +185,7 @@ class _Sending(ReplyHandler):
 
 
 class _Storing(AwaitsDisk):
-    """A row on its way to this node's own disk."""
+    """Notifies the leader when an entry has been synced to its own disk."""
 
     __slots__ = ("_lead", "_row")
 
@@ -176,7 +198,7 @@ class _Storing(AwaitsDisk):
 
 
 class Lead:
-    """This node's lead of one partition in one term, or its claim to it."""
+    """This node's state as the candidate, and then the leader, of one group in one term."""
 
     __slots__ = (
         "_beat_at", "_first", "_given_by", "_me", "_owners", "_place", "_sets", "_stored", "_votes",
@@ -189,28 +211,34 @@ class Lead:
         self.seat = seat
         self._given_by = given_by
         self._me = seats.me
-        self._place = seats.ring.partition_range(seat.number)[0].ljust(33, b"\0")  # of entries
+        # The key that identifies the partition in AppendEntries requests.
+        self._place = seats.ring.partition_range(seat.number)[0].ljust(33, b"\0")
         self._owners = seats.home.owners(seat.number)
         self.replicas: ReplicaSet = seats.replica_sets.of(self._place)
         replicas = self.replicas
         self.followers = [Follower(each) for each in replicas.remote_replicas]
-        self._sets = replicas.sets or (replicas.owner_mask,)  # a row needs a majority of each
+        # Bit masks of replicas. A commit requires a majority of each mask.
+        self._sets = replicas.sets or (replicas.owner_mask,)
         self.volatile: int = replicas.volatile
-        # A bit for each owner in the region that is to be home, if answers need a majority of them.
+        # Bit mask of the owners in the next primary region. It is 0 unless commits and reads
+        # require a majority of them.
         self.learners = 0
         self._add_learners(seats.home)
         self.term = make_generation(number_of(seat.term) + 1, seats.me)
-        self._votes: dict[int, bool] = {}  # who agrees, and whether its vote counts
-        self.is_ready = False  # it leads
-        self._first = 0  # its first row
-        self._stored = 0  # its own rows are on its disk up to this one
-        # By engine key: its copy in the last row that changes it, if that is not applied yet.
+        # The members that have granted their vote, and whether each of them is a voting replica.
+        self._votes: dict[int, bool] = {}
+        self.is_ready = False  # Whether the election has been won.
+        self._first = 0  # The index of the no-op entry with which this term began.
+        # The highest index that has been synced to this node's own disk in this term.
+        self._stored = 0
+        # The newest stored record of each engine key that is changed by an unapplied entry.
         self.newest: dict[bytes, bytes] = {}
         self.decided: int = seat.applied
-        self.beat: int = 0  # number of the last sending that answers wait for
-        self.heard = 0  # the last one that a majority has answered
+        self.beat: int = 0  # The sequence number of the latest round of heartbeats.
+        self.heard = 0  # The latest round of heartbeats that a majority has acknowledged.
         self._beat_at = -1
-        self.confirmed_at = -1  # when a majority last answered
+        # When a majority last confirmed this leader, by a commit or a heartbeat.
+        self.confirmed_at = -1
         self.resting: deque[Resting] = deque()
 
     @property
@@ -223,7 +251,7 @@ class Lead:
         return self.seats.replica_sets.of(self._place).regions
 
     def _add_learners(self, home: Home) -> None:
-        """Have the owners in the region that is to be home get all rows, too."""
+        """Add the owners in the next primary region as learners, which receive all entries."""
         bit = 1 << len(self.replicas.bits)
         for member in home.learners(self.seat.number):
             env = self.seats.env
@@ -240,10 +268,10 @@ class Lead:
         if self.learners:
             self._sets = (*self._sets, self.learners)
 
-    # The claim.
+    # Leader election (section 5.2).
 
     def claim(self) -> None:
-        """Enter the term, and ask the other owners to."""
+        """Enter the new term, and request votes as soon as the term is on disk."""
         seat = self.seat
         seat.enter(self.term)
         seat.lead = self
@@ -261,24 +289,26 @@ class Lead:
         self.take_vote(self._me, seat.counts)
 
     def on_vote(self, member: int, vote: LogVote) -> None:
-        """Take the answer of an owner."""
+        """Handle an owner's response to RequestVote."""
         if vote.term == self.term and not self.is_ready and vote.granted:
             self.take_vote(member, vote.counts)
 
     def take_vote(self, member: int, counts: bool) -> None:
-        """Count a vote; begin to lead if there are enough."""
+        """Record a granted vote, and become the leader if there are enough votes."""
         self._votes[member] = counts
         counting = sum(1 for each in self._votes.values() if each)
         if 2 * counting > len(self._owners):
             self._begin()
         elif len(self._votes) == len(self._owners):
-            # All owners are here: nobody knows more. If a majority has forgotten something, their
-            # records may be of any row, so the next one stands above all.
+            # All owners have voted, so no other log can be more up to date. If most of them have
+            # lost data, their records may come from entries at any index. The log then skips far
+            # ahead, so that new records supersede all of those.
             seat = self.seat
             if seat.last and 2 * counting < len(self._owners):
                 self.seats.applying.apply(seat, seat.last)
                 if seat.applied < seat.last:
-                    return  # The engine is away. The next claim goes on from here.
+                    # The storage engine is unavailable. The next election continues from here.
+                    return
                 seat.skip(seat.last + BEGUN_ANEW)
                 self.seats.env.report("changes_forgotten", partition=seat.number)
             seat.counts = True
@@ -286,6 +316,7 @@ class Lead:
             self._begin()
 
     def _begin(self) -> None:
+        """Take office, and append the no-op entry of this term (section 8)."""
         self.is_ready = True
         seat, seats = self.seat, self.seats
         seat.leader = self._me
@@ -305,10 +336,10 @@ class Lead:
         self.append(first_id, [])
         seats.on_led(seat)
 
-    # Rows.
+    # Log replication (section 5.3).
 
     def append(self, put_id: bytes, records: Records, flags: int = 0) -> None:
-        """Write a row here, and send it to all takers."""
+        """Append an entry to the local log, and send it to the followers that are up to date."""
         seat, seats = self.seat, self.seats
         row = pack_row(self.term, seats.env.wall, put_id, records, flags)
         number = seat.append(row, records)
@@ -320,16 +351,17 @@ class Lead:
             self.on_stored(number)
 
     def on_stored(self, row: int) -> None:
-        """Note that a row is on this node's disk."""
+        """Record that the local log has been synced to disk up to ``index``."""
         self._stored = max(self._stored, min(row, self.seat.last))
         if self.seat.lead is self:
             self.decide()
 
     def send(self, followers: list[Follower]) -> None:
-        """Send each follower the rows that it has not been sent yet, and which row is decided."""
+        """Send AppendEntries to each follower, starting at its next index."""
         seat, seats = self.seat, self.seats
         if seat.lead is not self:
-            return  # The log may have rows of another leader by now.
+            # This node has stepped down, and its log may contain another leader's entries by now.
+            return
         entry, entry_first, upto = b"", -1, 0
         for follower in followers:
             least = seat.kept if follower.learns else seat.base + 1
@@ -338,7 +370,8 @@ class Lead:
                 entry_first = first
                 entry, upto = self._entry(first, least)
                 if not entry:
-                    seats.step_down(seat)  # Another owner may have a better copy of the row.
+                    # An entry is damaged on this node. Another owner may have an intact copy.
+                    seats.step_down(seat)
                     return
             link = follower.link
             if link.connected and link.ask_entry(entry, _Sending(self, follower, upto)):
@@ -350,9 +383,10 @@ class Lead:
                 self.pause(follower)
 
     def _entry(self, first: int, least: int) -> tuple[bytes, int]:
-        """Return an entry with rows from this one on, and the last of them; empty if it is gone.
+        """Return an AppendEntries operation that starts at index ``first``, and its last index.
 
-        The receiver may begin its log with the row ``least``.
+        ``oldest`` is the lowest index that this follower can be sent. The operation is empty if an
+        entry cannot be read.
         """
         seat = self.seat
         rows: list[bytes] = []
@@ -368,7 +402,9 @@ class Lead:
         before, upto = first - 1, first - 1 + len(rows)
         before_term = self.term if before >= self._first else seat.term_at(before)
         if first == least <= seat.base and not seat.is_whole:
-            before_term = seat.term_at(first)  # The row before is gone. Any term says that it was.
+            # The previous entry has been deleted. Any nonzero term tells the follower that it
+            # existed.
+            before_term = seat.term_at(first)
         flags = (LEVEL if upto == seat.last else 0) | (BASE if first == least else 0)
         flags |= OLD if is_old else 0
         body = pack_rows(
@@ -383,13 +419,16 @@ class Lead:
         return pack_log(self._place, body, self.seats.epoch_of(seat.number)), upto
 
     def pause(self, follower: Follower) -> None:
-        """Try a follower again later that can take nothing now."""
+        """Schedule a retry for a follower that cannot accept entries now."""
         follower.pause(self.seats.env.now)
         if self.seat.lead is self:
             self.seats.restless[self.seat.number] = self
 
     def confirm(self) -> int:
-        """Return the number of the turn's sending, whose answers prove that this node leads."""
+        """Return the round of heartbeats whose acknowledgment proves that this node still leads.
+
+        This starts a new round, unless one was already sent in this event loop iteration.
+        """
         if self._beat_at != self.seats.env.now:
             near = [
                 each
@@ -403,22 +442,23 @@ class Lead:
         return self.beat
 
     def speak(self, followers: list[Follower]) -> None:
-        """Send followers an entry, perhaps without rows: by answering they confirm the leader."""
+        """Start a round of heartbeats: send AppendEntries, even if there are no new entries."""
         self._beat_at = self.seats.env.now
         self.beat += 1
         self.send(followers)
 
     def may_give_to(self, member: int) -> bool:
-        """Return whether another owner has the whole log on its disk, and so can lead at once."""
+        """Return whether a voting member has the entire log on disk, and so can lead at once."""
         last = self.seat.last
         return any(
             each.member == member and each.counts and each.match == last for each in self.followers
         )
 
     def tell(self) -> None:
-        """Tell followers what is decided, if they do not know, and ask again those without a vote.
+        """Send the commit index to followers that lack it, and poll the non-voting followers.
 
-        Each new row tells them the same. So where many are written, nothing is left to be sent.
+        Every AppendEntries request carries the commit index, so a busy leader has nothing to send
+        here.
         """
         everywhere = min([each.match for each in self.followers], default=self.decided)
         self.seat.everywhere = max(self.seat.everywhere, min(everywhere, self.decided))
@@ -431,7 +471,7 @@ class Lead:
         )
 
     def look(self) -> bool:
-        """Send again what was lost or is late; return whether there is any, or a request waits."""
+        """Resend overdue heartbeats and missing entries. Return whether any work remains."""
         now, last = self.seats.env.now, self.seat.last
         if (
             self.resting
@@ -445,23 +485,27 @@ class Lead:
             if (each.try_at <= now if each.paused else each.next <= last)
         ]
         self.send(lacking)
-        # Who takes nothing is tried again when it connects, and at every probe interval.
+        # Paused followers do not count as remaining work. They are retried when they reconnect, and
+        # in every probe interval.
         return len(self.resting) > 0 or any(not each.paused for each in lacking)
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether nobody has to be tried again."""
+        """Whether no follower is waiting for a retry."""
         return not any(each.paused for each in self.followers)
 
     @property
     def is_told(self) -> bool:
-        """Whether all takers know of all that is decided, and count."""
+        """Whether all followers are voting and know the current commit index."""
         return all(each.counts and each.told >= self.decided for each in self.followers)
 
-    # Decisions.
+    # Committing entries and confirming reads (sections 5.4.2 and 8).
 
     def rest(self, request: Resting, written: bool) -> None:
-        """Have a request answered when the end of the log, as it is now, is decided."""
+        """Queue a request until the current last entry is committed.
+
+        A request that has not ``written`` an entry also waits for a round of heartbeats.
+        """
         request.row = self.seat.last
         if not written:
             request.beat = self.confirm()
@@ -474,7 +518,11 @@ class Lead:
             self.decide()
 
     def decide(self) -> None:
-        """Find the last row that a majority has; apply it, and answer who rests on it."""
+        """Advance the commit index, apply the new entries, and respond to waiting requests.
+
+        Entries of earlier terms are never committed by counting replicas. They are committed
+        together with the first entry of this term (section 5.4.2).
+        """
         seat = self.seat
         if seat.lead is not self or not self.is_ready:
             return
@@ -496,7 +544,7 @@ class Lead:
             request.on_decided(self)
 
     def _is_stored(self, row: int) -> bool:
-        """Return whether a majority has a row on disk, of both sets while the partition moves."""
+        """Return whether an entry is on the disks of a majority of every quorum mask."""
         holders = self.holders(row)
         for members in self._sets:
             if 2 * count_bits(holders & members) <= count_bits(members):
@@ -504,7 +552,7 @@ class Lead:
         return True
 
     def _hear(self) -> None:
-        """Find the last sending that a majority of the owners has answered."""
+        """Find the latest round of heartbeats that a majority has acknowledged."""
         found = [each.beat for each in self.followers if each.bit & self.replicas.owner_mask]
         found.append(self.beat)
         found.sort()
@@ -516,7 +564,7 @@ class Lead:
             self.confirmed_at = self.seats.env.now
 
     def holders(self, row: int) -> int:
-        """Return who is known to have a row on disk, a bit of ``replicas`` for each."""
+        """Return the bit mask of the replicas that are known to have an entry on disk."""
         found = self.replicas.my_bit if self._stored >= row else 0
         for each in self.followers:
             if each.match >= row:
@@ -524,17 +572,18 @@ class Lead:
         return found
 
     def on_closed(self, member: int) -> None:
-        """Forget what a follower has acknowledged: it may come back with another disk."""
+        """Reset a follower's match index, because it may come back with a different disk."""
         for follower in self.followers:
             if follower.member == member:
                 follower.attempt += 1
                 follower.match = 0
                 follower.next = min(follower.next, self.decided + 1)
-                follower.paused_at = 0  # It is tried as soon as it is back.
+                # Reset the backoff, so that the follower is retried as soon as it is back.
+                follower.paused_at = 0
                 self.pause(follower)
 
     def end(self) -> None:
-        """End the lead, and let the requests that wait here ask the next leader."""
+        """Hand the pending requests back, so that they are sent to the next leader."""
         resting, self.resting = self.resting, deque()
         for request in resting:
             request.on_lost()

@@ -1,25 +1,31 @@
-"""One owner's part in the change log of one partition, on its disk.
+"""One replica's Raft log and persistent state for one partition (Raft paper, section 5.3).
 
-A log is a list of numbered rows, the same at all owners (Raft, Ongaro and Ousterhout 2014). A
-*term* is one leader's time in office: a number with the leader's member id. Each row names the term
-in which it was written. What a majority of the owners has on disk is *decided*; only then is it
-*applied*, which writes its records. So records never hold what may yet be undone. Exchange, backup
-and reap rounds treat them like any other.
+The log is a sequence of entries, each with an *index* and the *term* of the leader that created it.
+An entry is *committed* when a majority of the owners has it on disk. Only then is it *applied*,
+which writes its records to the store. Records therefore never contain a write that may still be
+undone, and anti-entropy, backups and tombstone removal can treat them like any other record.
 
-**The first row** has the time at which the log began as its number, in microseconds. So a row's
-number belongs to one history: if a cluster is made anew, or a backup restored into another one, all
-places that programs know lie below the new first rows. (Logs of early releases begin with row 1.)
+An applied record looks like a record of a last-write-wins table. Its clock is its record index
+(``features/atomic/mutations.py``), and its dot consists of the term and the index of its entry.
 
-An applied record looks like one of a last-write-wins table. Its clock is its index
-(``features/atomic/mutations.py``), and its dot consists of the term and the number of its row.
+**The first index** of a log is the wall time at which the log began, in microseconds. An index thus
+belongs to only one history: if a cluster is recreated, or a backup is restored into another
+cluster, all positions that change feed consumers have saved lie before the new logs. Logs that were
+created by early releases start at index 1.
 
-Old rows leave the log. The *base* is the last row that has left it, with the term 0 if none ever
-has. A seat may lack rows that have left the leader's log. Then it begins anew behind the leader's
-base, and exchange brings the records. What has left the log stays on disk for a day, for the
-programs that follow the table (``features/atomic/change_feed.py``).
+**Compaction (section 7).** Applied entries are eventually compacted: they are no longer used for
+replication, but stay on disk for a day for the change feed (``features/atomic/change_feed.py``).
+The indexes are ordered like this:
 
-``counts`` says whether this seat may vote and be counted. It may not if its disk has forgotten what
-it has promised or acknowledged, until the seat has caught up (``groups.py``).
+    first_stored_index - 1  <=  compacted_index  <=  applied_index  <=  last_index
+
+If no entry was ever compacted, ``compacted_index`` is the index before the first entry, and
+``compacted_term`` is 0. A replica that lacks entries which the leader has compacted restarts its
+log after the leader's compacted index, and receives the missing records through anti-entropy.
+
+**Voting.** ``is_voting`` says whether this replica may be counted in elections and commits. A
+replica whose disk has lost votes or acknowledged entries is non-voting until it has caught up
+(``groups.py``).
 """
 
 from collections import deque
@@ -49,27 +55,31 @@ if TYPE_CHECKING:
     from kvorum.features.atomic.raft.leader import Lead
 
 NOBODY: Final = 0
-SAVE_AFTER: Final = 256  # applied rows; a restart applies them again, which changes nothing
+# The applied index is saved after this many entries. After a restart, the entries since the last
+# save are applied again, which is harmless.
+SAVE_AFTER: Final = 256
 SCAN_ROWS: Final = 1024
-TRIMMED: Final = 64  # rows that leave the log together at least, while it is in use
+# While a log is being written to, its compaction points are at least this many entries apart.
+TRIMMED: Final = 64
 
-# Term, base, its term, applied, epoch in which it was level, whether it counts, ``old_bytes``; and
-# ``highest`` if there is one. Later releases may have more behind it.
+# The persistent state: term, compacted index, compacted term, applied index, in-sync epoch plus 1,
+# voting flag and retained bytes. ``max_record_index`` follows if it is not 0. Later releases may
+# append further fields.
 _state: Final = Struct("<QQQQQBQ")
 
 
 def key_of_seat(number: int) -> bytes:
-    """Return the key of the state of a partition's seat."""
+    """Return the engine key of the persistent state of a partition's log."""
     return SPACE_SEATS + number.to_bytes(2, "big")
 
 
 def stored_term(state: bytes) -> int:
-    """Return the term in a stored seat."""
+    """Return the current term from an encoded persistent state."""
     return int.from_bytes(state[:8], "little")
 
 
 class Seat:
-    """The change log of one partition, as this node has it."""
+    """This node's Raft log and Raft state for one partition."""
 
     __slots__ = (
         "_aged", "_clock", "_kept_since", "_marks", "_saved", "_seen", "_store", "_unmarked",
@@ -81,42 +91,57 @@ class Seat:
     def __init__(
         self, store: Store, number: int, state: bytes, is_blank: bool, clock: Callable[[], int]
     ) -> None:
-        """Load the seat with this stored ``state``, which is empty if it is blank or damaged.
+        """Load a log from its persistent ``state``, which is empty if it is missing or damaged.
 
-        ``clock`` is this node's clock for put ids.
+        ``clock`` returns the time on this node's clock for put ids.
         """
         self._store = store
         self._clock = clock
-        self.number = number  # of the partition
-        self.term = 0  # the highest one entered: votes and rows of lower ones are refused
+        self.number = number
+        # The current term (``currentTerm`` in the paper). Requests of lower terms are rejected.
+        self.term = 0
         self.base = self.base_term = 0
-        self.applied = 0  # the last row whose records are written
-        self.everywhere = 0  # all takers have the rows up to this one, as far as known
-        self.size = 0  # of the rows behind the base, in bytes
-        self.kept = 1  # the first row on disk
-        self.old_bytes = 0  # size of the rows from there up to the base
-        self.counted_bytes = 0  # so many of them are in the sum of all seats
-        self.level_in = -1  # the epoch in which this seat last had all that its leader had
-        self.is_blank = is_blank  # it has heard of no log, and nothing of it is stored
+        # The last entry whose records have been written (``lastApplied`` in the paper).
+        self.applied = 0
+        self.everywhere = 0  # The highest index that every replica is known to have.
+        self.size = 0  # The total size of the entries that are not compacted.
+        self.kept = 1  # The index of the oldest entry that is still on disk.
+        self.old_bytes = 0  # The total size of the compacted entries that are still on disk.
+        # The value of ``retained_bytes`` that is included in the node's total (``retention.py``).
+        self.counted_bytes = 0
+        # The last topology epoch in which this replica had the leader's entire log.
+        self.level_in = -1
+        # Whether this replica has never heard of a log, and has stored nothing.
+        self.is_blank = is_blank
         self.counts = False
         self.last = self.last_term = 0
         self.highest = (
-            0  # index of any record, if one was above its row (``features/atomic/mutations.py``)
+            # The highest record index that exceeded the index of its entry, which can happen after
+            # a restore (``features/atomic/mutations.py``), or 0.
+            0
         )
-        self.tail: list[tuple[bytes, Records]] = []  # rows behind ``applied``, and what they write
-        self.written: dict[bytes, int] = {}  # by put id: its row, as long as it may be repeated
-        # Times, each with the last row then, its term, and the bytes since the mark before.
+        # The entries after ``applied_index``, each with the records that it writes.
+        self.tail: list[tuple[bytes, Records]] = []
+        # The log index of each put that its client may still retry, by put id.
+        self.written: dict[bytes, int] = {}
+        # The points up to which the log can be compacted, oldest first. Each has its creation time,
+        # the last index and term at that time, and the bytes appended since the previous point.
         self._marks: deque[tuple[int, int, int, int]] = deque()
-        self._aged = 0  # so many of them are older than any put that may be repeated
-        self._unmarked = 0  # bytes of the rows behind the last one
-        self._seen = 0  # the last row when ``trim`` was called before
-        self._kept_since = 0  # the time of the first row on disk; 0: not known
-        self.written_since = 0  # puts of before that time, by this node's clock, may be forgotten
-        self.leader = NOBODY  # who has sent rows in this term
-        self.heard_at = -1  # when it last did
-        self.lead: Lead | None = None  # this node's own lead, or its claim to one
-        self._saved = 0  # ``applied`` as the store knows it
-        # Whether its rows are known. Until then it neither votes, nor leads, nor takes rows.
+        # The number of compaction points that are older than any put that may still be retried.
+        self._aged = 0
+        self._unmarked = 0  # The bytes appended since the last compaction point.
+        self._seen = 0  # The last index at the previous call of ``compact``.
+        self._kept_since = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
+        # Puts that were first sent before this time, on the clock for put ids, may be missing from
+        # ``index_by_put_id``.
+        self.written_since = 0
+        self.leader = NOBODY  # The member id of the leader of the current term, if it is known.
+        self.heard_at = -1  # When this replica last heard from the leader.
+        # This node's state as candidate or leader. It is None on a follower.
+        self.lead: Lead | None = None
+        self._saved = 0  # The applied index in the persistent state.
+        # Whether the entries could be read from the storage engine. Until they can, this replica
+        # does not vote, lead or accept entries.
         self.is_read = True
         if state:
             self._load(state)
@@ -140,7 +165,7 @@ class Seat:
         self.read_rows()
 
     def read_rows(self) -> None:
-        """Load the rows; ``is_read`` says whether the engine could read them."""
+        """Load the entries from disk, and set ``is_readable`` to whether that succeeded."""
         self.is_read = False
         self.tail = []
         self.size = 0
@@ -164,14 +189,15 @@ class Seat:
         self.applied = min(self.applied, self.last)
         behind = self._key(self.last + 1)
         if low > behind or self._store.buffer.holds_damaged(behind, high):
-            self.take_back_vote()  # A row is damaged. The others behind it go, too.
+            # An entry is damaged, so the entries after it must be discarded as well.
+            self.take_back_vote()
             self._store.drop_range(behind, high)
 
     def _key(self, row: int) -> bytes:
         return log_key(self.number, row)
 
     def save(self) -> None:
-        """Store everything but the rows."""
+        """Write the persistent state to the store. Entries are written separately."""
         self.is_blank = False
         self._saved = self.applied
         state = _state.pack(
@@ -188,13 +214,13 @@ class Seat:
         self._store.put(key_of_seat(self.number), state)
 
     def take_back_vote(self) -> None:
-        """Leave all majorities until the seat has caught up: it lacks what it has acknowledged."""
+        """Leave all quorums until this replica has caught up, because it has lost entries."""
         self.counts = False
         self.level_in = -1
         self.save()
 
     def enter(self, term: int) -> None:
-        """Enter a higher term."""
+        """Enter a higher term, whose leader is not known yet."""
         assert term > self.term
         self.term = term
         self.leader = NOBODY
@@ -202,23 +228,26 @@ class Seat:
 
     @property
     def next_index(self) -> int:
-        """The least index for the record of the next row."""
+        """The lowest record index that the next entry may assign."""
         return max(self.last, self.highest) + 1
 
     def ends_later(self, term: int, last: int) -> bool:
-        """Return whether this log has rows that one with such a last row lacks."""
+        """Return whether this log is more up to date than one with the given last entry.
+
+        This is the election restriction of section 5.4.1.
+        """
         return (self.last_term, self.last) > (term, last)
 
-    # Rows.
+    # Entries.
 
     def row(self, number: int) -> bytes:
-        """Return a row behind the base; empty if it is damaged."""
+        """Return the entry at an index, or ``b""`` if it is damaged or has been deleted."""
         if number > self.applied:
             return self.tail[number - self.applied - 1][0]
         return self._store.get(self._key(number)) or b""
 
     def term_at(self, number: int) -> int:
-        """Return the term of a row, or of the base."""
+        """Return the term of the entry at an index, or 0 if the entry cannot be read."""
         if number == self.last:
             return self.last_term
         if number == self.base:
@@ -227,12 +256,13 @@ class Seat:
         return term_and_time(row)[0] if row else 0
 
     def append(self, row: bytes, records: Records) -> int:
-        """Store one more row, which has these records; return its number."""
+        """Append an entry, whose decoded ``records`` are passed along, and return its index."""
         self._store.put(self._key(self.last + 1), row)
         self._take_in(row, records)
         return self.last
 
     def _take_in(self, row: bytes, records: Records) -> None:
+        """Update the in-memory state for an entry that was appended or loaded."""
         number = self.last = self.last + 1
         self.size += len(row)
         self._unmarked += len(row)
@@ -250,10 +280,11 @@ class Seat:
             self.written[put_id] = number
 
     def store_rows(self, before: int, term: int, rows: list[bytes]) -> bool:
-        """Store rows that follow the row ``before``, of this term; return False if that is missing.
+        """Store a leader's entries, or return False if they do not continue this log.
 
-        They replace the undecided rows of earlier leaders, and none that is applied. Raises
-        ``RecordInvalid`` at a row of an unknown kind, after the rows before it are stored.
+        These are steps 2 to 4 of AppendEntries in figure 2. Conflicting entries of earlier leaders
+        are replaced, but applied entries never are. Raises ``RecordInvalid`` at the first invalid
+        entry, after storing the entries before it.
         """
         if before > self.last or (before > self.applied and self.term_at(before) != term):
             return False
@@ -273,14 +304,15 @@ class Seat:
         return True
 
     def begins_behind(self, before: int, term: int) -> bool:
-        """Return whether this log began later than the row ``before``, which has this term.
+        """Return whether this log began after the entry with the given index and term.
 
-        The row is then of another log, which another leader has begun by its own clock.
+        That entry then belongs to a different log, which another leader started at an earlier time
+        on its own clock.
         """
         return not self.base_term and (before < self.base or (before == self.base and term != 0))
 
     def cut(self, first: int) -> None:
-        """Remove the last rows, from this one on; none of them is decided."""
+        """Remove the uncommitted entries from index ``first`` to the end of the log."""
         assert first > self.applied
         for number in range(self.last, first - 1, -1):
             row, _ = self.tail.pop()
@@ -308,17 +340,18 @@ class Seat:
             self.cut(first)
 
     def note_applied(self, rows: int) -> None:
-        """Note that the records of the next rows are written."""
+        """Advance the applied index by ``count`` entries, whose records have been written."""
         del self.tail[:rows]
         self.applied += rows
         if self.applied - self._saved >= SAVE_AFTER:
             self.save()
 
     def trim(self, before: int, most: int) -> bool:
-        """Forget the ids of puts that are older than ``before``: nobody repeats them any more.
+        """Forget the ids of puts older than ``before``, and compact the log.
 
-        Their rows leave the log once all takers have them. If the log has more than ``most`` bytes,
-        younger applied rows leave it, too. Return whether there are younger puts.
+        Clients no longer retry those puts, so their entries are compacted once all replicas have
+        them. While the log is larger than ``bytes_max``, newer applied entries are compacted too.
+        Return whether the log still has newer puts.
         """
         marks, base = self._marks, self.base
         marked = marks[-1][1] if marks else base
@@ -350,10 +383,10 @@ class Seat:
         return aged < len(marks) or self._unmarked > 0
 
     def drop_old(self, before: int, most: int) -> bool:
-        """Remove some rows from the disk that have left the log and are older than ``before``.
+        """Delete a batch of compacted entries that are older than the wall time ``before``.
 
-        Younger ones go, too, while there are more than ``most`` bytes of them. Return whether there
-        may be more to remove.
+        Newer compacted entries are deleted too while their total size exceeds ``bytes_max``. Return
+        whether there may be more to delete.
         """
         if self._kept_since >= before and self.old_bytes <= most:
             return False
@@ -374,7 +407,7 @@ class Seat:
         return dropped == SCAN_ROWS
 
     def skip(self, base: int) -> None:
-        """Continue the log behind ``base``, far above its rows, which are all applied."""
+        """Continue the log after a much higher index. All entries must have been applied."""
         assert not self.tail
         self.base = self.last = self.applied = base
         self.kept = base + 1
@@ -385,7 +418,7 @@ class Seat:
         self._store.drop_range(self._key(0), self._key(base + 1))
 
     def begin(self, base: int, term: int = 0) -> None:
-        """Begin the log behind ``base``, and remove all rows that are here."""
+        """Delete all entries, and start the log after the given index and term."""
         if self.last:
             self._store.drop_range(self._key(0), self._key((1 << 64) - 1))
         self.base = self.last = self.applied = base
@@ -397,19 +430,23 @@ class Seat:
         self.save()
 
     def begin_anew(self, base: int, term: int) -> None:
-        """Drop all rows, and go on behind ``base``: others have dropped what this seat lacks."""
-        self.take_back_vote()  # First, as a crash may come between the two.
+        """Restart the log after the leader's compacted index, as a non-voting replica.
+
+        This takes the place of InstallSnapshot (section 7).
+        """
+        # This must be saved first, because the node may crash between the two steps.
+        self.take_back_vote()
         self.begin(base, term)
         self.written_since = self._clock()
 
     @property
     def is_new(self) -> bool:
-        """Whether nothing has ever been decided here."""
+        """Whether this replica has never applied an entry."""
         return self.applied == self.base and not self.base_term
 
     @property
     def is_whole(self) -> bool:
-        """Whether all rows that the log ever had are on disk."""
+        """Whether every entry since the start of the log is still on disk."""
         return is_first_row(self.row(self.kept)) if self.kept <= self.last else self.is_new
 
     def _forget_marks(self) -> None:
@@ -417,6 +454,6 @@ class Seat:
         self._aged = self._unmarked = self._kept_since = 0
 
     def forget(self) -> None:
-        """Remove the seat: this node has no copy of the partition any more."""
+        """Delete the log and its state, because this node no longer stores the partition."""
         self._store.delete(key_of_seat(self.number))
         self._store.drop_range(self._key(0), self._key((1 << 64) - 1))

@@ -1,4 +1,4 @@
-"""Waits until the entries that this node's Raft logs have now are applied or discarded.
+"""Waits until all current entries of this node's Raft logs are applied or discarded.
 
 After a crash, an acknowledged write may exist only as a log entry. Anti-entropy compares records,
 so the replication lag cannot be verified before such entries are applied.
@@ -12,15 +12,19 @@ LOADED_AT_ONCE: Final = 32  # Loading a log reads all its entries, and may start
 
 
 class LogDrain:
-    """One such wait. The periodic check in ``Seats`` applies every log that was opened."""
+    """One wait for the logs to be applied.
+
+    This class only opens the logs. The periodic check in ``RaftGroups`` then applies them.
+    """
 
     __slots__ = ("_last_entries", "_seats")
 
     def __init__(self, seats: Seats) -> None:
         self._seats = seats
-        # By partition: the entry to wait for, or None until the log has been read.
+        # The index to wait for in each partition, or None until the partition's log has been read.
         self._last_entries: dict[int, int | None] = {}
-        if seats.home.is_here:  # Elsewhere the logs have only writes of another region.
+        # Logs outside the primary region contain only writes that another region accepted.
+        if seats.home.is_here:
             self._last_entries = dict.fromkeys(seats.partitions)
 
     def is_done(self) -> bool:

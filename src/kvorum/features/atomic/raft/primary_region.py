@@ -1,12 +1,14 @@
-"""Where the logs of atomic tables are: at the owners in the region that is home.
+"""The members of each Raft group: the partition's owners in the primary region.
 
-One writer changes a key after another only if all of them ask one leader. So atomic tables, their
-change streams and what is built on them live in one region, and nodes of other regions pass
-requests on to it. The records of decided rows come to the other regions like those of any table.
+Writes to a key are linearizable only if they all go through one leader. Atomic tables, their change
+feeds and everything built on them therefore live in one region, and nodes in other regions forward
+requests to it. The records of committed entries are replicated to the other regions like those of
+any table.
 
-While another region becomes home (``features/rebalancing/primary_region_change.py``), its owners are *learners*: they get all rows
-from the leaders at home. At first nobody waits for them; in the end rows and answers need a
-majority of them, too.
+While the primary role moves to another region (``features/rebalancing/primary_region_change.py``),
+the owners in that region are *learners*, which receive all entries from the current leaders. At
+first the leaders do not wait for them. In the final, joint phase, commits and reads also require a
+majority of the learners (Raft paper, section 6).
 """
 
 from collections.abc import Sequence
@@ -17,7 +19,7 @@ from kvorum.protocol.replicas.partition_state import NOT_READY
 
 
 class Home:
-    """The owners of all logs under the topology in force, and which of them are in reach."""
+    """The owners of all Raft logs in the current topology, and their reachability."""
 
     __slots__ = (
         "_changed_in", "_core", "_entries", "_next_entries", "_nowhere", "_removals", "comes",
@@ -27,22 +29,30 @@ class Home:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._nowhere = [NOT_READY] * core.ring.partitions
-        self._entries: Entries = ()  # those of home, if this node is in another region
-        self._next_entries: Entries = ()  # those of the next home, if there is one
-        self._changed_in = 0  # the epoch of the last step of a change of home
+        # The partition assignments of the primary region, if this node is in another region.
+        self._entries: Entries = ()
+        # The partition assignments of the next primary region, if a change is in progress.
+        self._next_entries: Entries = ()
+        self._changed_in = 0  # The epoch of the latest step in a change of the primary region.
         self.region = ""
         self.is_here = True
-        self.comes = False  # this node's region becomes home
-        self.is_joint = False  # rows and answers need a majority of the learners
-        self.is_lost = False  # the last topology has given up the home of before, with its logs
+        self.comes = False  # Whether this node's region is becoming the primary region.
+        self.is_joint = False  # Whether commits and reads require a majority of the learners.
+        # Whether the latest topology declared the former primary region lost, along with its logs.
+        self.is_lost = False
         self._removals = len(core.ring.topology.removals)
-        # By partition, as in ``Partitions``: whether this node owns the log, or takes its rows.
+        # Indexed by partition, as in ``Partitions``. A value in ``owned`` is not negative if this
+        # node owns the log, and a value in ``taken`` is not negative if it accepts the log's
+        # entries.
         self.owned = core.partitions.owned
         self.taken = core.partitions.taken
         self.on_topology()
 
     def on_topology(self) -> bool:
-        """Look up where home is, in another topology; return whether that has changed."""
+        """Read the primary region from the current topology. Return whether it has changed.
+
+        Each step of a planned change also counts as a change.
+        """
         ring, partitions = self._core.ring, self._core.partitions
         topology, change = ring.topology, ring.topology.home_change
         before = self.region, self._changed_in
@@ -65,15 +75,15 @@ class Home:
         return before != (self.region, self._changed_in)
 
     def owners(self, number: int) -> tuple[int, ...]:
-        """Return the owners of a partition's log, the first one first."""
+        """Return the owners of a partition's log, with the preferred leader first."""
         return self._core.ring.owners(number) if self.is_here else self._entries[number].owners
 
     def learners(self, number: int) -> tuple[int, ...]:
-        """Return who will own a partition's log when another region is home."""
+        """Return a partition's owners in the next primary region, if there is one."""
         return self._next_entries[number].owners if self._next_entries else ()
 
     def epoch_of(self, number: int) -> int:
-        """Return the epoch in which the holders of a partition's log were last changed."""
+        """Return the topology epoch in which the members of a Raft group last changed."""
         if self.is_here and not self._changed_in:
             return self._core.ring.partition_epoch(number)
         entries = self._core.ring.entries if self.is_here else self._entries
@@ -82,13 +92,15 @@ class Home:
 
     @property
     def moves(self) -> bool:
-        """Whether another region becomes home."""
+        """Whether the primary role is moving to another region."""
         return self._next_entries != ()
 
     def meet(self, number: int, anew: bool = False) -> None:
-        """Have this learner exchange a partition with home: a log lacks what came before it.
+        """Make this learner run anti-entropy with the primary region for a partition.
 
-        Unless ``anew`` is set, only if a member that was to be met has ceased to be an owner.
+        This delivers the records that were written before the first entry of the learner's log.
+        Without ``restart``, it happens only if a peer that the learner was waiting for is no longer
+        an owner.
         """
         core = self._core
         if not core.ring.is_owner(core.me, number):
@@ -104,15 +116,15 @@ class Home:
         return self._core.peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, number: int) -> int:
-        """Return the epoch under which rows must at least be sent."""
+        """Return the lowest epoch in which an AppendEntries request is accepted."""
         if self.is_here and not self._changed_in:
             return self._core.partitions.epochs[number]
         return self.epoch_of(number)
 
     def first_in_reach(self, number: int) -> int:
-        """Return the first owner in this region that answers, which should lead where nobody does.
+        """Return the first responsive owner in this region, which is the preferred leader.
 
-        Clients send most requests to it.
+        Clients send most requests to that owner.
         """
         core = self._core
         for owner in core.ring.owners(number):
@@ -122,7 +134,7 @@ class Home:
         return core.me
 
     def missing(self, number: int) -> str:
-        """Return which owners are out of reach, if the others are not a majority; else nothing."""
+        """Return the names of the unreachable owners if no majority is reachable, or else ""."""
         core = self._core
         owners, links = core.ring.owners(number), core.env.links
         missing = [each for each in owners if each != core.me and not links[each].alive]
@@ -132,14 +144,14 @@ class Home:
         return ", ".join([each.name for each in members if each is not None])
 
     def route(self, number: int) -> list[int]:
-        """Return the owners of a log that answer this node in another region, the best last.
+        """Return the reachable owners of a log, for forwarding from another region.
 
-        That is the first one, who leads unless it has failed.
+        The best choice comes last. It is the first owner, which is the leader unless it has failed.
         """
         return self._best(self.owners(number))[::-1]
 
     def answering(self) -> list[int]:
-        """Return the members at home that answer this node, the best first."""
+        """Return the reachable members of the primary region, with responsive members first."""
         members = self._core.ring.topology.members
         return self._best([member.id for member in members if member.region == self.region])
 
@@ -150,7 +162,7 @@ class Home:
 
     @property
     def name(self) -> str:
-        """The region's name for people."""
+        """The display name of the primary region."""
         return region_name(self.region)
 
     @property

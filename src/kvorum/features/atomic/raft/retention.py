@@ -1,26 +1,27 @@
-"""How long rows stay on disk that have left the logs, for the programs that follow them."""
+"""Limits how long compacted log entries stay on disk for change feed consumers."""
 
 from typing import Final
 
 from kvorum.features.atomic.raft.log import Seat
 
-DAY: Final = 86_400_000_000  # for which programs find old changes
-OLD_BYTES_MAX: Final = 1 << 30  # of old rows at one node
+DAY: Final = 86_400_000_000  # Compacted entries are kept for one day.
+OLD_BYTES_MAX: Final = 1 << 30  # The limit on the size of all compacted entries on one node.
 
 
 class OldRows:
-    """The old rows of all seats of one node."""
+    """Tracks and limits the size of the compacted entries in all logs of one node."""
 
     __slots__ = ("_bytes",)
 
     def __init__(self) -> None:
-        self._bytes = 0  # as far as counted
+        self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
 
     def drop(self, seat: Seat, wall: int, seats: int) -> bool:
-        """Remove rows that have left the log for a day; return whether there may be more of them.
+        """Delete a log's compacted entries that are over a day old. Return whether more may be due.
 
-        Younger rows go only if all ``seats`` together have too many, and then from seats with more
-        than an equal share: a few partitions may have most changes.
+        Newer entries are deleted only if the node's total exceeds the limit, and then only from
+        logs that use more than an equal share. This lets a few busy partitions use most of the
+        space.
         """
         self._bytes += seat.old_bytes - seat.counted_bytes
         seat.counted_bytes = seat.old_bytes
@@ -29,5 +30,5 @@ class OldRows:
         return seat.drop_old(wall - DAY, most)
 
     def forget(self, seat: Seat) -> None:
-        """Count the rows of a seat no more."""
+        """Remove a deleted log from the total."""
         self._bytes -= seat.counted_bytes
