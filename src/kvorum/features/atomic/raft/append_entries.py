@@ -79,13 +79,13 @@ def unpack_rows(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]
     position: i64 = HEAD_BYTES
     size: i64 = len(body)
     if size < position:
-        raise FrameInvalid("an entry of a change log is cut short")
+        raise FrameInvalid("the header of a Raft AppendEntries request is truncated")
     while position + LENGTH_BYTES <= size:
         start = position + LENGTH_BYTES
         position = start + u32(body, position)
         rows.append(body[start:position])
     if position != size:
-        raise FrameInvalid("rows of a change log are cut short")
+        raise FrameInvalid("the entries of a Raft AppendEntries request are truncated")
     return u64(body, 0), u64(body, 8), u64(body, 16), u64(body, 24), u64(body, 32), body[40], rows
 
 

@@ -136,12 +136,14 @@ def records_of(row: bytes) -> Records:
     for _ in range(row[2] | row[3] << 8):
         key_at = position + RECORD_HEAD_BYTES
         if key_at > size:
-            raise RecordInvalid("a row of a change log has fewer records than it says")
+            raise RecordInvalid("a Raft log entry has fewer records than its header declares")
         copy_at: i64 = key_at + (row[position] | row[position + 1] << 8)
         position = copy_at + u32(row, position + 2)
         found.append((row[key_at:copy_at], row[copy_at:position]))
     if position != size:
-        raise RecordInvalid("a row of a change log does not end where its records end")
+        raise RecordInvalid(
+            "the length of a Raft log entry does not match the lengths of its records"
+        )
     return found
 
 
@@ -151,9 +153,11 @@ def checked_records(row: bytes) -> Records:
     Raises ``RecordInvalid`` if the entry is malformed, or has an unknown format or flag.
     """
     if len(row) < HEAD_BYTES:
-        raise RecordInvalid("a row of a change log is cut short")
+        raise RecordInvalid("a Raft log entry is truncated")
     if row[0] != FORMAT or row[1] & ~KNOWN_FLAGS:
-        raise RecordInvalid(f"a row of format {row[0]} with flags {row[1]} is unknown here")
+        raise RecordInvalid(
+            f"this node cannot read a Raft log entry of format {row[0]} with flags {row[1]}"
+        )
     records = records_of(row)
     for _, copy in records:
         checked_record_offset(copy)
