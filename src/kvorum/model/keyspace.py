@@ -40,7 +40,7 @@ KEY_VOTE: Final = b"\x00vote"  # msgpack: this node's ``Vote`` on the next topol
 # By partition: the last generation here, and the last one that dropped something; absent: 0.
 SPACE_GENERATIONS: Final = b"\x00gen"
 SPACE_RAISED: Final = b"\x00raised"  # by partition: u64 BE, the last generation raised here
-SPACE_SEATS: Final = b"\x00seat"  # by partition: this node's ``Seat`` in its change log
+SPACE_SEATS: Final = b"\x00seat"  # by partition: this node's ``RaftLog`` in its change log
 # By member: msgpack, a list that ends with the last start seen: store id, start count, nonce.
 SPACE_STARTS: Final = b"\x00start"
 SPACE_SWEPT: Final = b"\x00swept"  # by table id: 01, no record of this dropped table is left

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
-from kvorum.features.atomic.raft.append_entries import unpack_rows
+from kvorum.features.atomic.raft.append_entries import decode_append_entries
 from kvorum.model.cluster.member_status import Belief, Members, is_news
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.causal_context import context_seen
@@ -287,7 +287,7 @@ class Story:
                 owner = self.host(unpack_hint(body, 0)[0])
                 lines.append(f"ReplicaPut {self.key(key)} = {record}  (hint for {owner})")
             elif op == OP_LOG:
-                _, _, before, _, _, _, taken = unpack_rows(body)
+                _, _, before, _, _, _, taken = decode_append_entries(body)
                 lines.append(f"LogRows: {len(taken)}{'' if before else ', the first ones'}")
             elif op == OP_RANGE:
                 lines.append(_slice_question(body))

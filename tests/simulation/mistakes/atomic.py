@@ -5,9 +5,9 @@ from dataclasses import replace
 from kvorum.features.atomic.change_feed import Feeds
 from kvorum.features.atomic.raft import leader as lead
 from kvorum.features.atomic.raft.entry import Records
-from kvorum.features.atomic.raft.groups import Seats
-from kvorum.features.atomic.raft.leader import Lead, Resting
-from kvorum.features.atomic.raft.log import Seat
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
+from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.requests import AtomicRequest, AtomicRequests
 from kvorum.features.rebalancing import primary_region_change
 from kvorum.simulator.plans.plan import Plan
@@ -23,31 +23,36 @@ def draw_atomic_in_a_new_cluster(seed: int) -> Plan:
 
 @convicted_of("split log", 315, draw_atomic_in_a_new_cluster)
 def acks_rows_before_they_are_on_disk(patch: Patch) -> None:
-    begin, honest = lead._Sending.__init__, Lead.append
+    begin, honest = lead._AppendResponseHandler.__init__, RaftLeader.append
 
-    def send(self: lead._Sending, leader: Lead, follower: lead.Follower, upto: int) -> None:
+    def send(
+        self: lead._AppendResponseHandler,
+        leader: RaftLeader,
+        follower: lead.FollowerProgress,
+        upto: int,
+    ) -> None:
         begin(self, leader, follower, upto)
         self.wants_disk = False
 
-    def append(self: Lead, put_id: bytes, records: Records, flags: int = 0) -> None:
+    def append(self: RaftLeader, put_id: bytes, records: Records, flags: int = 0) -> None:
         honest(self, put_id, records, flags)
-        self.on_stored(self.seat.last)
+        self.on_synced(self.log.last_index)
 
-    patch.setattr(lead._Sending, "__init__", send)
-    patch.setattr(Lead, "append", append)
+    patch.setattr(lead._AppendResponseHandler, "__init__", send)
+    patch.setattr(RaftLeader, "append", append)
 
 
 @convicted_of("not atomic", draw=draw_atomic)
 def answers_before_the_row_is_decided(patch: Patch) -> None:
-    honest = Lead.rest
+    honest = RaftLeader.wait_for_commit
 
-    def rest(self: Lead, request: Resting, written: bool) -> None:
+    def rest(self: RaftLeader, request: PendingRequest, written: bool) -> None:
         honest(self, request, written)
-        if request in self.resting:
-            self.resting.remove(request)
-            request.on_decided(self)
+        if request in self.pending:
+            self.pending.remove(request)
+            request.on_committed(self)
 
-    patch.setattr(Lead, "rest", rest)
+    patch.setattr(RaftLeader, "wait_for_commit", rest)
 
 
 @convicted_of("not atomic", draw=draw_atomic)
@@ -71,12 +76,12 @@ def tells_changes_before_they_are_decided(patch: Patch) -> None:
     honest = Feeds.read
 
     def read(self: Feeds, request: int, table_id: bytes, position: list[int]) -> ChangesAnswer:
-        applied = {seat: seat.applied for seat in self._seats._seats.values()}
+        applied = {seat: seat.applied_index for seat in self._seats._logs.values()}
         for seat in applied:
-            seat.applied = seat.last
+            seat.applied_index = seat.last_index
         answer = honest(self, request, table_id, position)
         for seat, row in applied.items():
-            seat.applied = row
+            seat.applied_index = row
         return answer
 
     patch.setattr(Feeds, "read", read)
@@ -84,18 +89,18 @@ def tells_changes_before_they_are_decided(patch: Patch) -> None:
 
 @convicted_of("feed", draw=draw_atomic)
 def takes_a_high_first_row_for_a_loss(patch: Patch) -> None:
-    patch.setattr(Seat, "is_whole", False)
+    patch.setattr(RaftLog, "has_full_history", False)
 
 
 @convicted_of("feed", 6, draw_atomic_away)
 def takes_a_log_that_cannot_be_read_for_an_empty_one(patch: Patch) -> None:
-    honest = Seat.read_rows
+    honest = RaftLog.load_entries
 
-    def read_rows(self: Seat) -> None:
+    def read_rows(self: RaftLog) -> None:
         honest(self)
-        self.is_read = True
+        self.is_readable = True
 
-    patch.setattr(Seat, "read_rows", read_rows)
+    patch.setattr(RaftLog, "load_entries", read_rows)
 
 
 @convicted_of("feed", draw=draw_atomic)
@@ -106,4 +111,4 @@ def takes_a_late_owner_for_another_history(patch: Patch) -> None:
 @convicted_of("feed", 2, draw_home)
 def makes_a_region_home_that_lacks_the_logs(patch: Patch) -> None:
     patch.setattr(primary_region_change, "has_logs", lambda topology, word: True)
-    patch.setattr(Seats, "is_ready", lambda self, number: True)
+    patch.setattr(RaftGroups, "is_ready", lambda self, number: True)

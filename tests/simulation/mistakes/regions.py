@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.features.atomic.raft.leader import Lead
+from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.ranges.range_read import RangeChunkCoordinator
 from kvorum.features.rebalancing import next_topology, paxos, primary_region_change, transitions
 from kvorum.features.rebalancing.controller import Planning
@@ -194,7 +194,7 @@ def waits_for_a_region_that_is_gone(patch: Patch) -> None:
 
 def streams_to_the_owners_at_its_election(patch: Patch) -> None:
     """A Raft leader never notices that a region was added, or that its owners have changed."""
-    patch.setattr(Lead, "regions", property(lambda self: self.replicas.regions))
+    patch.setattr(RaftLeader, "regions", property(lambda self: self.replicas.regions))
 
 
 def reads_ranges_in_one_region_only(patch: Patch) -> None:

@@ -9,8 +9,8 @@ from itertools import count
 
 import pytest
 
-from kvorum.features.atomic.raft.apply import Applying
-from kvorum.features.atomic.raft.log import Seat
+from kvorum.features.atomic.raft.apply import StateMachine
+from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.protocol.anti_entropy.sessions import Exchange, Session
 from kvorum.protocol.members.handshake import Handshakes
 from kvorum.simulator.checks.lag import NORMAL_LAG
@@ -261,14 +261,14 @@ def test_follower_applies_entries_that_it_could_not_apply_at_first(monkeypatch: 
     """The idle leader does not repeat its commit index, so the follower must ask for it."""
     stage = Stage()
     begin(stage, SIX)
-    honest = Applying.apply
+    honest = StateMachine.apply
 
-    def apply(self: Applying, seat: Seat, upto: int, is_old: bool = False) -> None:
-        if seat.lead is not None:
+    def apply(self: StateMachine, seat: RaftLog, upto: int, is_old: bool = False) -> None:
+        if seat.leadership is not None:
             honest(self, seat, upto, is_old)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Applying, "apply", apply)
+        patch.setattr(StateMachine, "apply", apply)
         stage.play("put a seats:k=1", "pass 5s")
     stage.play("stop b", "start b")  # A restart makes the monitor verify the lag.
     stage.world.lag.check_recovery()

@@ -84,11 +84,11 @@ def test_leader_that_loses_the_partition_does_not_refuse_a_write_in_its_log() ->
     wait_for_response(cluster, 1)
     leader = cluster[cluster[1].client.stored().coordinator]
     seats = leader.node.feature(AtomicTables).seats
-    ((partition, lead),) = seats.leads.items()
+    ((partition, lead),) = seats.leaders.items()
     leader.put(table=table, sloppy=DEFAULT, flags=FORWARDED)
-    seats.home.owned = [-1] * leader.ring.partitions
-    seats.step_down(lead.seat)
-    assert partition not in seats.leads
+    seats.primary_region.owned = [-1] * leader.ring.partitions
+    seats.step_down(lead.log)
+    assert partition not in seats.leaders
     assert isinstance(leader.client.outcome(), Unknown)
 
 

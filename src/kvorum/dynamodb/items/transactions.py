@@ -106,7 +106,7 @@ def transact_write_items(call: Call) -> Steps[bytes]:
     wanted = ABORTED if any(failures) else COMMITTED + contents
     node = call.connection.turns.node
     seats = node.feature(AtomicTables).seats
-    if not any(failures) and not seats.take_any_row(list(node.ring.member_ids)):
+    if not any(failures) and not seats.support_any_start_index(list(node.ring.member_ids)):
         wanted = yield from _earlier_form(call, request)  # Some members are of an older version.
     if (yield from _conclude(call, opened, table, decision, wanted)):
         for each in opened:

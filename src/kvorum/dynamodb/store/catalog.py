@@ -397,7 +397,7 @@ class Catalog:
         nor the sequence numbers and iterators that come with it.
         """
         ring, seats = self._node.ring, self._node.feature(AtomicTables).seats
-        return ring.cluster_id.hex() if seats.take_any_row([*ring.member_ids]) else ""
+        return ring.cluster_id.hex() if seats.support_any_start_index([*ring.member_ids]) else ""
 
     @property
     def _is_upgraded(self) -> bool:

@@ -8,7 +8,7 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import SliceRead, decode_slice_read
-from kvorum.features.atomic.raft.entry import log_key, place_of_row
+from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.wire.client_frames import DEFAULT, SLICE, get_frame
 
 LOGS_AT_ONCE: Final = 128  # that are read while their rows are small
@@ -48,7 +48,7 @@ class RowReader:
 
         Raises ``Failure`` if an owner that may have more rows does not answer.
         """
-        home = self._call.connection.turns.node.feature(AtomicTables).seats.home
+        home = self._call.connection.turns.node.feature(AtomicTables).seats.primary_region
         owners = [range(1, 1 + len(home.owners(partition))) for partition, _, _ in asked]
         questions = [
             log_question(self._table, *span, owner)
@@ -75,12 +75,12 @@ class RowReader:
 
 def start_of(read: SliceRead) -> int:
     """Return the first row of what was read."""
-    return place_of_row(read.start)[1]
+    return parse_log_key(read.start)[1]
 
 
 def end_of(read: SliceRead) -> int:
     """Return the row behind what was read."""
-    return place_of_row(read.end)[1]
+    return parse_log_key(read.end)[1]
 
 
 def log_question(table: bytes, partition: int, first: int, end: int, owner: int = 0) -> Question:
@@ -102,5 +102,5 @@ def log_ends(call: Call, partitions: Sequence[int] = ()) -> Steps[list[int]]:
         questions = [log_question(table, each, LAST_ROW - 1, LAST_ROW) for each in asked]
         for answer in (yield from call.ask(questions)):
             assert answer is not None
-            ends.append(place_of_row(decode_slice_read(answer).end)[1])
+            ends.append(parse_log_key(decode_slice_read(answer).end)[1])
     return ends

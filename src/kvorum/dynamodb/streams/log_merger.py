@@ -26,7 +26,7 @@ from kvorum.dynamodb.store.log_reader import (
 )
 from kvorum.dynamodb.streams.records import Locked, Row, locked_in
 from kvorum.features.atomic.leader_scan import LOG_ROWS, SliceRead
-from kvorum.features.atomic.raft.entry import place_of_row, term_and_time
+from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
 
 FOREVER: Final = 1 << 63
 
@@ -276,7 +276,7 @@ class LogReader:
                 earliest = since + (log.partition < partition)
                 older = bisect_left(read.rows, earliest, key=_time_of)
                 if 0 < older < len(read.rows):
-                    log.row = spans[log] = place_of_row(read.rows[older][0])[1]
+                    log.row = spans[log] = parse_log_key(read.rows[older][0])[1]
                 elif older or (not read.rows and 0 < read.time < earliest):
                     log.row = end
                 else:

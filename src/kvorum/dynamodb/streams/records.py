@@ -19,8 +19,8 @@ from kvorum.dynamodb.store.locks import Lock, lock_of, unlocked
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
     changes_of,
-    copy_before,
-    place_of_row,
+    parse_log_key,
+    previous_record_of,
     term_and_time,
 )
 from kvorum.model.key_hashing import blake2b
@@ -57,11 +57,11 @@ class Row(NamedTuple):
 
     @property
     def partition(self) -> int:
-        return place_of_row(self.place)[0]
+        return parse_log_key(self.place)[0]
 
     @property
     def number(self) -> int:
-        return place_of_row(self.place)[1]
+        return parse_log_key(self.place)[1]
 
 
 def sequence_number(page: int, run: int, row: int) -> str:
@@ -109,7 +109,7 @@ def records_of(
     """Return what clients are told of rows, which come with their sequence numbers."""
     records = []
     for number, (_, place, row) in rows:
-        old = _shown(value_in(copy_before(row)))
+        old = _shown(value_in(previous_record_of(row)))
         for key, copy in changes_of(row):
             new = _shown(value_in(copy))
             if not _differ(old, new):

@@ -22,7 +22,7 @@ from kvorum.dynamodb.store.catalog import StreamRecord
 from kvorum.dynamodb.store.log_reader import RowReader, end_of
 from kvorum.dynamodb.streams.records import value_in
 from kvorum.dynamodb.tables.stream_specification import KEPT_SECONDS
-from kvorum.features.atomic.raft.entry import changes_of, place_of_row
+from kvorum.features.atomic.raft.entry import changes_of, parse_log_key
 from kvorum.model.records.causal_context import context_clock
 
 SHARD_PARTITIONS: Final = 1024  # whose logs are one shard
@@ -160,7 +160,7 @@ class Order:
             for key, copy in changes_of(content):
                 stored = value_in(copy) if key == self._key else None
                 if stored is not None:
-                    found.append(Placed(place_of_row(place)[1], _decode(stored), stored))
+                    found.append(Placed(parse_log_key(place)[1], _decode(stored), stored))
         return found
 
     def told_with(self, placed: Placed, last: Placed) -> Steps[list[int] | None]:

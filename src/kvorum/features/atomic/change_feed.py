@@ -22,13 +22,13 @@ from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
     changes_of,
-    copy_before,
     log_key,
-    place_of_row,
+    parse_log_key,
+    previous_record_of,
     term_and_time,
 )
-from kvorum.features.atomic.raft.groups import Seats
-from kvorum.features.atomic.raft.log import NOBODY
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.log import NO_LEADER_ID
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import HEAD_BYTES, Value
@@ -120,7 +120,7 @@ class _Check(ClientPort):
         if payload[0] == GET_OK:
             _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
             value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
-            is_known = place_of_row(decode_slice_read(value.data).start)[1] > self._row
+            is_known = parse_log_key(decode_slice_read(value.data).start)[1] > self._row
         self._feeds.on_checked(self._reader, is_known)
 
 
@@ -129,7 +129,7 @@ class Feeds:
 
     __slots__ = ("_core", "_last_number", "_looks", "_readers", "_seats")
 
-    def __init__(self, core: Core, seats: Seats) -> None:
+    def __init__(self, core: Core, seats: RaftGroups) -> None:
         self._core = core
         self._seats = seats
         self._readers: dict[int, _Reader] = {}  # by this node's number of the question
@@ -183,7 +183,7 @@ class Feeds:
         """Return an owner in reach that may have the rows, this node if possible; 0: none."""
         core = self._core
         gone = reader.gone.get(partition, {})
-        if self._seats.home.owned[partition] >= 0 and core.me not in gone:
+        if self._seats.primary_region.owned[partition] >= 0 and core.me not in gone:
             return core.me
         for owner in core.ring.owners(partition):
             if owner != core.me and owner not in gone and core.env.reaches(owner):
@@ -304,20 +304,20 @@ class Feeds:
         """
         core = self._core
         _, flags, key_length, number, _, _, _, table_id = unpack_get(payload, 0)
-        owners = self._seats.home.owners(core.ring.partition_of_engine_key(key))
-        owner = owners[place - 1] if place <= len(owners) else NOBODY
+        owners = self._seats.primary_region.owners(core.ring.partition_of_engine_key(key))
+        owner = owners[place - 1] if place <= len(owners) else NO_LEADER_ID
         seat = self._seats.find(core.ring.partition_of_engine_key(key))
-        if owner == core.me and seat is not None and seat.is_read:
+        if owner == core.me and seat is not None and seat.is_readable:
             at = GET_HEAD_BYTES + key_length
             start, end = payload[GET_HEAD_BYTES:at], payload[at:]
             try:
-                record = read_log(core, seat, table_id, start, end, seat.applied)
+                record = read_log(core, seat, table_id, start, end, seat.applied_index)
             except EngineFailed as error:
                 client.send(refused_frame(number, OVERLOADED, str(error) or "the engine is away"))
                 return
             value = record[HEAD_BYTES:]
             client.send(get_ok_frame(number, FOUND, core.me, b"", b"", 1, value))
-        elif owner in (NOBODY, core.me) or flags & FORWARDED or not core.env.reaches(owner):
+        elif owner in (NO_LEADER_ID, core.me) or flags & FORWARDED or not core.env.reaches(owner):
             text = f"owner {place} of the partition is out of reach, or has no log of it"
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:
@@ -335,32 +335,36 @@ class Feeds:
         room, unread = ANSWER_BYTES, READ_BYTES
         found = [NO_ANSWER] * len(position)
         for partition, row in enumerate(position[: self._core.ring.partitions]):
-            if row == NO_ANSWER or self._seats.home.owned[partition] < 0:
+            if row == NO_ANSWER or self._seats.primary_region.owned[partition] < 0:
                 continue
             seat = self._seats.find(partition)
-            if seat is not None and not seat.is_read:
+            if seat is not None and not seat.is_readable:
                 continue  # Another owner may answer.
-            if seat is None or not seat.last:
+            if seat is None or not seat.last_index:
                 found[partition] = GONE if row > 0 else 0
             elif row <= 0 and seat.is_new:
                 found[partition] = 0  # A log with other numbers may yet take the place of this one.
             elif row == NOW:
-                found[partition] = seat.applied
-            elif row != OLDEST and row + 1 < seat.kept and not (row == 0 and seat.is_whole):
+                found[partition] = seat.applied_index
+            elif (
+                row != OLDEST
+                and row + 1 < seat.first_stored_index
+                and not (row == 0 and seat.has_full_history)
+            ):
                 found[partition] = GONE
-            elif row > seat.applied:
+            elif row > seat.applied_index:
                 found[partition] = row
                 ahead.append(partition)
             else:
-                row = first = max(row, seat.kept - 1)
-                while row < seat.applied and room > 0 and unread > 0:
-                    encoded = seat.row(row + 1)
+                row = first = max(row, seat.first_stored_index - 1)
+                while row < seat.applied_index and room > 0 and unread > 0:
+                    encoded = seat.entry_at(row + 1)
                     if not encoded:
                         row = row if row > first else GONE  # It is damaged here.
                         break
                     row += 1
                     unread -= len(encoded)
-                    old_copy = copy_before(encoded)  # It belongs to the row's first record.
+                    old_copy = previous_record_of(encoded)  # It belongs to the row's first record.
                     for key, copy in changes_of(encoded):
                         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
                             time, expired = term_and_time(encoded)[1], encoded[1] & EXPIRED != 0
@@ -370,6 +374,6 @@ class Feeds:
                             room -= len(key) + len(copy) + len(old_copy)
                         old_copy = b""
                 found[partition] = row
-                if row < seat.applied:
+                if row < seat.applied_index:
                     cut_short.append(partition)
         return ChangesAnswer(request, found, changes, ahead, details, cut_short)

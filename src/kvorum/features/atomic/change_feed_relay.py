@@ -9,7 +9,7 @@ from typing import Final
 
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.features.atomic.change_feed import LONGEST, OPEN_MAX, PATIENCE
-from kvorum.features.atomic.raft.primary_region import Home
+from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, Environment, refused
 from kvorum.wire.codec import decode_answer, encode
@@ -52,7 +52,7 @@ class Relay:
 
     __slots__ = ("_core", "_home", "_last_number", "_looks", "_open")
 
-    def __init__(self, core: Core, home: Home) -> None:
+    def __init__(self, core: Core, home: PrimaryRegion) -> None:
         self._core = core
         self._home = home
         self._open: dict[int, _Relayed] = {}  # by this node's number, which is below 0
@@ -73,7 +73,7 @@ class Relay:
         for number, one in list(self._open.items()):
             if one.client.closed:
                 del self._open[number]
-            elif one.asked not in self._home.answering():
+            elif one.asked not in self._home.reachable_members():
                 self._ask_home(number, one)
             elif env.now >= one.until + PATIENCE:
                 problem = QuorumNotMet(f"no node of {self._home.name} has answered in time")
@@ -90,13 +90,15 @@ class Relay:
         env, query = self._core.env, one.query
         wait_ms = max(1, (one.until - env.now) // 1000)
         asked = ChangesQuery(number, query.table_id, query.position, wait_ms)
-        for member in self._home.answering():
+        for member in self._home.reachable_members():
             if env.send(member, asked):
                 one.asked = member
                 return
         one.asked = 0
         if env.now >= one.began_at + PATIENCE:
-            self._finish(number, refused(query.request, QuorumNotMet(self._home.absence)))
+            self._finish(
+                number, refused(query.request, QuorumNotMet(self._home.unreachable_message))
+            )
 
     def on_answer(self, member: int, answer: ChangesAnswer) -> None:
         """Pass on what has changed."""

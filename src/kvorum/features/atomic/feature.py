@@ -37,9 +37,9 @@ class AtomicTables(Feature):
         self.requests = AtomicRequests(core)
         self.seats = self.requests.seats
         self.feeds = self.requests.feeds
-        self.relay = Relay(core, self.seats.home)
-        if not (self.seats.home.is_here or self.seats.home.comes):
-            self.seats.follow_home()  # A crash may have come before the logs were dropped.
+        self.relay = Relay(core, self.seats.primary_region)
+        if not (self.seats.primary_region.is_here or self.seats.primary_region.is_moving_here):
+            self.seats.on_primary_region_changed()  # A crash may have come before the logs were dropped.
 
     def request_handlers(self) -> Mapping[type[Message], Question]:
         return {ChangesQuery: Question(self._follow, readers)}
@@ -63,22 +63,24 @@ class AtomicTables(Feature):
         return {Resolution.ATOMIC: self.requests}
 
     def on_connected(self, member: int) -> None:
-        self.seats.on_open(member)
+        self.seats.on_connected(member)
 
     def on_disconnected(self, member: int) -> None:
-        self.seats.on_closed(member)
+        self.seats.on_disconnected(member)
 
     def on_topology(self, changed: list[int]) -> None:
-        if self.seats.home.on_topology():
-            self.seats.follow_home()
+        if self.seats.primary_region.on_topology():
+            self.seats.on_primary_region_changed()
         # The learners are those of another region, whose partitions move by themselves.
-        self.seats.on_topology(self._ring.affected if self.seats.home.moves else changed)
+        self.seats.on_topology(
+            self._ring.affected if self.seats.primary_region.is_moving else changed
+        )
 
     def on_partition_left(self, partition: int) -> None:
         self.seats.drop(partition)
 
     def on_data_lost(self, partitions: list[int] | None) -> None:
-        self.seats.on_forgotten(partitions)
+        self.seats.on_data_lost(partitions)
 
     def is_ready(self, partition: int) -> bool:
         return self.seats.is_ready(partition)
@@ -90,7 +92,7 @@ class AtomicTables(Feature):
         return self.requests.sweep()
 
     def on_probe_interval(self) -> None:
-        self.seats.watch()
+        self.seats.check_logs()
 
     def on_stop(self) -> None:
         self.feeds.end()
@@ -101,12 +103,12 @@ class AtomicTables(Feature):
         return self.requests.in_flight > 0
 
     def describe(self, status: StatusAnswer) -> None:
-        status.partitions_led = len(self.seats.leads)
-        status.logs_behind = self.seats.behind
+        status.partitions_led = len(self.seats.leaders)
+        status.logs_behind = self.seats.logs_behind
 
     def _follow(self, client: ClientPort, query: ChangesQuery) -> None:
         """Take the question of a program that follows a table."""
-        follow = self.feeds.on_query if self.seats.home.is_here else self.relay.on_query
+        follow = self.feeds.on_query if self.seats.primary_region.is_here else self.relay.on_query
         follow(client, query)
 
     def _read(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:
@@ -125,11 +127,11 @@ class AtomicTables(Feature):
         self.relay.on_answer(member, answer)
 
     def _on_rows(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
-        oldest = self.seats.home.oldest_epoch(partition)
+        oldest = self.seats.primary_region.oldest_epoch(partition)
         if oldest > epoch:
             return OTHER_EPOCH, oldest.to_bytes(4, "little")
         if epoch > self.seats.epoch_of(partition):
             self._replica.saw_newer_topology = True
             return LATER, b""
-        status = self.seats.on_rows(partition, epoch, body)
-        return status, self.seats.payload
+        status = self.seats.on_append_entries(partition, epoch, body)
+        return status, self.seats.response_payload

@@ -17,12 +17,12 @@ from kvorum.features.atomic.mutations import expires_by, is_alive
 from kvorum.features.atomic.raft.entry import (
     LOG_KEY_BYTES,
     log_key,
-    place_of_row,
+    parse_log_key,
     records_of,
     term_and_time,
 )
-from kvorum.features.atomic.raft.leader import Lead
-from kvorum.features.atomic.raft.log import Seat
+from kvorum.features.atomic.raft.leader import RaftLeader
+from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_LOG
@@ -54,21 +54,21 @@ decode_slice_read: Final = msgspec.msgpack.Decoder(SliceRead).decode
 def place_of_slice(ring: Ring, start: bytes, end: bytes) -> bytes:
     """Return an engine key of the partition that a slice is in; empty if there is no such slice."""
     if start[:1] == SPACE_LOG and len(start) == len(end) == LOG_KEY_BYTES and start < end:
-        partition, _ = place_of_row(start)
+        partition, _ = parse_log_key(start)
         return ring.partition_range(partition)[0] if partition < ring.partitions else b""
     is_known = start[:1] == SPACE_RECORDS and len(start) > 2 and end > SPACE_RECORDS and start < end
     return start if is_known else b""
 
 
-def read_slice(core: Core, lead: Lead, payload: bytes) -> bytes:
+def read_slice(core: Core, lead: RaftLeader, payload: bytes) -> bytes:
     """Return a record whose value is the encoded ``SliceRead`` that a get asks for."""
-    seat, newest = lead.seat, lead.newest
+    seat, newest = lead.log, lead.unapplied_records
     _, _, key_length, _, reverse, _, _, table_id = unpack_get(payload, 0)
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
     end = payload[GET_HEAD_BYTES + key_length :]
     if start[:1] == SPACE_LOG:
-        return read_log(core, seat, table_id, start, end, seat.last)
-    end = min(end, core.ring.partition_range(seat.number)[1])
+        return read_log(core, seat, table_id, start, end, seat.last_index)
+    end = min(end, core.ring.partition_range(seat.partition)[1])
     if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:  # the records of one key
         found = core.replica.chunks.read(start, end, reverse != 0, False)
     else:
@@ -89,27 +89,29 @@ def read_slice(core: Core, lead: Lead, payload: bytes) -> bytes:
     return _packed(SliceRead(found.start, found.end, rows))
 
 
-def read_log(core: Core, seat: Seat, table_id: bytes, start: bytes, end: bytes, last: int) -> bytes:
+def read_log(
+    core: Core, seat: RaftLog, table_id: bytes, start: bytes, end: bytes, last: int
+) -> bytes:
     """Return a record whose value is a ``SliceRead`` of the log's rows, up to row ``last``.
 
     It begins later than asked for if the rows there are gone or damaged, and at the end of the log
     if that is before.
     """
-    behind = log_key(seat.number, last + 1)
+    behind = log_key(seat.partition, last + 1)
     found = core.store.scan(start, min(end, behind), LOG_ROWS, False, LOG_BYTES)
     first = min(found[0][0] if found else end, behind)
-    number = place_of_row(first)[1]
+    number = parse_log_key(first)[1]
     rows: list[tuple[bytes, bytes]] = []
     time = 0
     for key, row in found:
-        if key != log_key(seat.number, number):
+        if key != log_key(seat.partition, number):
             break  # One in between is damaged.
         number += 1
         time = term_and_time(row)[1]
         records = records_of(row)
         if records and records[0][0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
             rows.append((key, row))
-    return _packed(SliceRead(first, log_key(seat.number, number), rows, time))
+    return _packed(SliceRead(first, log_key(seat.partition, number), rows, time))
 
 
 def _packed(read: SliceRead) -> bytes:

@@ -32,17 +32,17 @@ from kvorum.features.atomic.mutations import (
     row_of,
 )
 from kvorum.features.atomic.raft.entry import (
-    BEFORE,
     EXPIRED,
+    HAS_PREVIOUS,
     REFUSED,
-    copy_before,
     is_refusal,
+    previous_record_of,
     records_of,
 )
-from kvorum.features.atomic.raft.groups import Seats
-from kvorum.features.atomic.raft.leader import Lead, Resting
-from kvorum.features.atomic.raft.log import NOBODY, Seat
-from kvorum.features.atomic.raft.primary_region import Home
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
+from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog
+from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.relay_flags import is_relayed, marked
 from kvorum.model.binary import write_u64_be
 from kvorum.model.keyspace import SPACE_LOG
@@ -103,7 +103,7 @@ NO_LEADER: Final = "the leader of the key's partition did not take the request i
 RETRY_PAUSE_US: Final = 20_000  # before a request that the leader did not take is routed again
 
 
-class AtomicRequest(Resting):
+class AtomicRequest(PendingRequest):
     """One request of a client, until it has its answer."""
 
     __slots__ = (
@@ -137,10 +137,10 @@ class AtomicRequest(Resting):
         # removed here can survive on another owner, and be committed later.
         self.may_be_written = False
 
-    def on_decided(self, lead: Lead) -> None:
+    def on_committed(self, lead: RaftLeader) -> None:
         self.requests.answer(self, lead)
 
-    def on_lost(self) -> None:
+    def on_leadership_lost(self) -> None:
         """Ask the next leader, who knows whether the row was decided."""
         self.requests.route(self)
 
@@ -164,7 +164,7 @@ class AtomicRequests(TableKind):
         self._forwarder = core.forwarder
         self._requests = core.requests  # those for other tables, which have the same limits
         self._table = core.registry.live
-        self.seats = Seats(core, self)
+        self.seats = RaftGroups(core, self)
         self.feeds = Feeds(core, self.seats)
         self._waiting: dict[int, list[AtomicRequest]] = {}  # by partition: for a leader
         # Requests that the leader did not take, each with the time at which it is routed again.
@@ -247,22 +247,22 @@ class AtomicRequests(TableKind):
     def route(self, request: AtomicRequest) -> None:
         """Serve a request, pass it on, or keep it until there is a leader."""
         number, seats = request.partition, self.seats
-        lead = seats.leads.get(number)
+        lead = seats.leaders.get(number)
         if lead is not None:
             self._serve(request, lead)
             return
         flags = request.payload[1]
-        if seats.home.owned[number] >= 0:
+        if seats.primary_region.owned[number] >= 0:
             seat = seats.open(number)
-            leader = seats.led_by(seat) or seats.home.first_in_reach(number)
-            if leader not in (NOBODY, seats.me) and not is_relayed(request.payload):
+            leader = seats.reachable_leader(seat) or seats.primary_region.preferred_leader(number)
+            if leader not in (NO_LEADER_ID, seats.me) and not is_relayed(request.payload):
                 self._forward(request, True, [seats.me, leader])
             else:
                 self._wait(request, seat)
-        elif flags & FORWARDED and (seats.home.is_here or is_relayed(request.payload)):
+        elif flags & FORWARDED and (seats.primary_region.is_here or is_relayed(request.payload)):
             self._fail(request, NOT_OWNER, "this node does not own the key's partition")
-        elif not seats.home.is_here:
-            order = seats.home.route(number)
+        elif not seats.primary_region.is_here:
+            order = seats.primary_region.route(number)
             if order:  # Who has sent it on may not know yet where home is.
                 self._forward(request, flags & FORWARDED != 0, order)
             else:
@@ -278,7 +278,7 @@ class AtomicRequests(TableKind):
             return
         self.in_flight -= 1  # The forwarder counts it now.
         # An owner takes part in the next election, so it can wait for the result.
-        is_owner = self.seats.home.owned[request.partition] >= 0
+        is_owner = self.seats.primary_region.owned[request.partition] >= 0
         self._forwarder.forward(
             request.client,
             request.number,
@@ -294,27 +294,27 @@ class AtomicRequests(TableKind):
         self.in_flight += 1
         self._retries.append((self.env.now + RETRY_PAUSE_US, request))
 
-    def _wait(self, request: AtomicRequest, seat: Seat) -> None:
-        self._waiting.setdefault(seat.number, []).append(request)
-        self.seats.claim_if_unheard(seat)
+    def _wait(self, request: AtomicRequest, seat: RaftLog) -> None:
+        self._waiting.setdefault(seat.partition, []).append(request)
+        self.seats.campaign_if_leaderless(seat)
 
-    def on_leader(self, seat: Seat) -> None:
+    def on_leader(self, seat: RaftLog) -> None:
         """Go on with the requests that have waited for a leader."""
-        for request in self._waiting.pop(seat.number, ()):
-            if seat.number in self.seats.leads:
+        for request in self._waiting.pop(seat.partition, ()):
+            if seat.partition in self.seats.leaders:
                 self.route(request)
             else:
-                self._forward(request, True, [seat.leader])
+                self._forward(request, True, [seat.leader_id])
 
-    def on_led_elsewhere(self, seat: Seat, member: int) -> None:
+    def on_led_elsewhere(self, seat: RaftLog, member: int) -> None:
         """Pass requests on to an owner that hears a leader, which this node does not."""
-        if self.seats.led_by(seat) == NOBODY:
-            for request in self._waiting.pop(seat.number, ()):
+        if self.seats.reachable_leader(seat) == NO_LEADER_ID:
+            for request in self._waiting.pop(seat.partition, ()):
                 self._forward(request, False, [member])
 
     # At the leader.
 
-    def _serve(self, request: AtomicRequest, lead: Lead) -> None:
+    def _serve(self, request: AtomicRequest, lead: RaftLeader) -> None:
         """Find the answer in the newest row of the key, and have it wait for its decision."""
         put = request.put
         request.refusal = ""
@@ -324,7 +324,7 @@ class AtomicRequests(TableKind):
                     request.record = read_slice(self._core, lead, request.payload)
                 except EngineFailed as error:
                     raise NotWritten(OVERLOADED, str(error) or "the engine is away") from None
-                lead.rest(request, False)
+                lead.wait_for_commit(request, False)
                 return
             record = self._newest(request.key, lead, put)
             if record and record[1] & EXPIRES:
@@ -332,7 +332,7 @@ class AtomicRequests(TableKind):
                 record = self._newest(request.key, lead)
             if put is None:
                 request.record = record
-                lead.rest(request, False)
+                lead.wait_for_commit(request, False)
             elif not self._is_answered(request, put, lead):
                 self._write(request, put, record, lead)
         except NotWritten as refusal:
@@ -344,16 +344,16 @@ class AtomicRequests(TableKind):
                     copy = pack_copy(NO_OWN, put.partition_key, record)
                     there = [(request.key, copy)] if record else []
                     lead.append(put.put_id, there, REFUSED)
-                lead.rest(request, put.again & AGAIN != 0)
+                lead.wait_for_commit(request, put.again & AGAIN != 0)
             else:
                 self._fail(request, refusal.code, refusal.text)
 
-    def _newest(self, key: bytes, lead: Lead, put: PutRequest | None = None) -> bytes:
+    def _newest(self, key: bytes, lead: RaftLeader, put: PutRequest | None = None) -> bytes:
         """Return the record in the key's last row, decided or not; empty if there is none.
 
         A damaged record counts as none for a ``put`` that replaces whatever is there.
         """
-        copy = lead.newest.get(key)
+        copy = lead.unapplied_records.get(key)
         if copy is None:
             copy = self._core.records.get(key)
         if copy is None or (not copy and put is not None and _replaces_all(put)):
@@ -375,7 +375,11 @@ class AtomicRequests(TableKind):
             self.on_expired(key, self._core.records.get(key) or b"")
             return False
         seat = self.seats.find(self._core.ring.partition_of_engine_key(key))
-        return not self.seats.home.is_here if seat is None else row_of(record) <= seat.base
+        return (
+            not self.seats.primary_region.is_here
+            if seat is None
+            else row_of(record) <= seat.compacted_index
+        )
 
     def is_deleted(self, record: bytes) -> bool:
         return not is_alive(record)  # Its clock is an index.
@@ -386,29 +390,29 @@ class AtomicRequests(TableKind):
 
     def on_expired(self, key: bytes, copy: bytes) -> None:
         """Delete a value that has expired, if this node leads its partition."""
-        lead = self.seats.leads.get(self._core.ring.partition_of_engine_key(key))
+        lead = self.seats.leaders.get(self._core.ring.partition_of_engine_key(key))
         if lead is not None and copy and self._core.store.writable:
             self._delete_expired(key, partition_key_of(copy), lead)
 
-    def _delete_expired(self, key: bytes, partition_key: bytes, lead: Lead) -> None:
+    def _delete_expired(self, key: bytes, partition_key: bytes, lead: RaftLeader) -> None:
         """Delete the value if it has expired. Clients see that only once the delete is decided."""
         record = self._newest(key, lead)
         if record and expires_by(record, self.env.wall):
-            row = lead.seat.last + 1
-            index = next_index(record, lead.seat.next_index)
+            row = lead.log.last_index + 1
+            index = next_index(record, lead.log.next_record_index)
             gone = pack_value(_dot(lead.term, row), index, 0, NO_PUT_ID, True, b"", b"")
             self._append(lead, key, partition_key, lww_record(gone), NO_PUT_ID, EXPIRED, record)
 
-    def _is_answered(self, request: AtomicRequest, put: PutRequest, lead: Lead) -> bool:
+    def _is_answered(self, request: AtomicRequest, put: PutRequest, lead: RaftLeader) -> bool:
         """Answer a put that was written before, or may have been; return False for any other."""
-        seat = lead.seat
-        number = seat.written.get(put.put_id)
+        seat = lead.log
+        number = seat.index_by_put_id.get(put.put_id)
         if number is not None:
-            row = seat.row(number)
+            row = seat.entry_at(number)
             if row:
                 self.env.counters.retries_known += 1
                 self._answer_again(request, put, row)
-                lead.rest(request, True)
+                lead.wait_for_commit(request, True)
             else:
                 self.finish(request, unknown_frame(request.number, FORGOTTEN))
             return True
@@ -420,7 +424,7 @@ class AtomicRequests(TableKind):
             self.env.counters.retries_expired += 1
             self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
             return True
-        if put.first_sent <= seat.written_since:
+        if put.first_sent <= seat.put_ids_since:
             self.finish(request, unknown_frame(request.number, FORGOTTEN))
             return True
         return False
@@ -437,34 +441,38 @@ class AtomicRequests(TableKind):
             request.may_be_written = True
         function = function_of(put)
         if function is not None:
-            copy = copy_before(row)
+            copy = previous_record_of(row)
             before = record_of(copy) if copy else b""
             try:
                 request.record = call(function, put, before, _dot(0, 0), 0)[1]
             except NotWritten as refusal:
                 request.refusal = refusal.text
 
-    def _write(self, request: AtomicRequest, put: PutRequest, record: bytes, lead: Lead) -> None:
+    def _write(
+        self, request: AtomicRequest, put: PutRequest, record: bytes, lead: RaftLeader
+    ) -> None:
         """Compute the change that a put makes, and write it into the log."""
         table = self._table(put.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
-        if not self._core.store.writable or self.seats.home.missing(request.partition):
+        if not self._core.store.writable or self.seats.primary_region.missing_majority(
+            request.partition
+        ):
             # Another owner may have room, or reach a majority. This one claims nothing before it
             # does, too.
-            self.seats.step_down(lead.seat)
+            self.seats.step_down(lead.log)
             self.route(request)
             return
         check_condition(put, request.key, record)
-        row = lead.seat.last + 1
-        dot, index = _dot(lead.term, row), next_index(record, lead.seat.next_index)
+        row = lead.log.last_index + 1
+        dot, index = _dot(lead.term, row), next_index(record, lead.log.next_record_index)
         function = function_of(put)
         if function is not None:
             value, request.record = call(function, put, record, dot, index)
             request.may_be_written = True
             written = lww_record(value)
             self._append(lead, request.key, put.partition_key, written, put.put_id, 0, record)
-            lead.rest(request, True)
+            lead.wait_for_commit(request, True)
             return
         ttl = self._requests.ttl_us(put.ttl, table.ttl_seconds)
         expiry = self.env.wall + ttl if ttl else 0
@@ -476,12 +484,12 @@ class AtomicRequests(TableKind):
             request.may_be_written = True
             record = request.record = lww_record(value)
             self._append(lead, request.key, put.partition_key, record, put.put_id, 0)
-        lead.rest(request, value != b"")
+        lead.wait_for_commit(request, value != b"")
 
-    def _check_restored(self, value: bytes, index: int, lead: Lead) -> None:
+    def _check_restored(self, value: bytes, index: int, lead: RaftLeader) -> None:
         """Refuse a restored record whose index is above its row if an owner expects its row."""
         members = [each.member for each in lead.followers]
-        if Value(value).clock > index and not self.seats.take_any_row(members):
+        if Value(value).clock > index and not self.seats.support_any_start_index(members):
             raise NotWritten(
                 OVERLOADED,
                 "an owner runs an older kvorum, which cannot take this record of an atomic table: "
@@ -490,7 +498,7 @@ class AtomicRequests(TableKind):
 
     def _append(
         self,
-        lead: Lead,
+        lead: RaftLeader,
         key: bytes,
         partition_key: bytes,
         record: bytes,
@@ -501,7 +509,7 @@ class AtomicRequests(TableKind):
         records = [(key, pack_copy(NO_OWN, partition_key, record))]
         if is_alive(before):
             records.append((key, pack_copy(NO_OWN, partition_key, before)))
-            flags |= BEFORE
+            flags |= HAS_PREVIOUS
         lead.append(put_id, records, flags)
 
     def _partition_key(self, request: AtomicRequest) -> bytes:
@@ -512,10 +520,10 @@ class AtomicRequests(TableKind):
 
     # Answers.
 
-    def answer(self, request: AtomicRequest, lead: Lead) -> None:
+    def answer(self, request: AtomicRequest, lead: RaftLeader) -> None:
         """Answer a request: the last row that it depends on is decided."""
         put, number, me = request.put, request.number, self.seats.me
-        holders = lead.holders(request.row)
+        holders = lead.replicas_with(request.log_index)
         counters = self.env.counters
         if request.refusal:
             found = self._found(request, lead, holders)[LENGTH_BYTES:]
@@ -535,7 +543,7 @@ class AtomicRequests(TableKind):
         context = context_of(request.key, request.record)
         self.finish(request, put_ok_frame(number, me, lead.replicas.n // 2 + 1, acks, context))
 
-    def _found(self, request: AtomicRequest, lead: Lead, holders: int) -> bytes:
+    def _found(self, request: AtomicRequest, lead: RaftLeader, holders: int) -> bytes:
         """Return the answer to a get of what the request has found."""
         record = request.record
         flags = ATOMIC_ANSWER | FOUND if record else ATOMIC_ANSWER
@@ -575,14 +583,17 @@ class AtomicRequests(TableKind):
         """End overdue requests, and go on with the others; return whether there are any."""
         limit = self.env.now - self.config.request_timeout_ms * 1000
         patience = self.env.now - AWAITED_FOR
-        for lead in list(self.seats.restless.values()):
-            resting = lead.resting
+        for lead in list(self.seats.active_leaders.values()):
+            resting = lead.pending
             while resting:
                 request = resting[0]
                 assert isinstance(request, AtomicRequest)
                 if request.started_at > limit:
-                    if request.started_at <= patience and self.seats.home.missing(lead.seat.number):
-                        self.seats.step_down(lead.seat)  # What rests waits for a leader now.
+                    if (
+                        request.started_at <= patience
+                        and self.seats.primary_region.missing_majority(lead.log.partition)
+                    ):
+                        self.seats.step_down(lead.log)  # What rests waits for a leader now.
                     break
                 resting.popleft()
                 self._give_up(request, NO_TIME_LEFT)
@@ -594,12 +605,12 @@ class AtomicRequests(TableKind):
                 self.route(returned)
         for number, waiting in list(self._waiting.items()):
             self._look_after(number, waiting, limit)
-        busy = self.seats.look()
+        busy = self.seats.resend()
         return busy or self.in_flight > 0
 
     def _look_after(self, number: int, waiting: list[AtomicRequest], limit: int) -> None:
         """End requests that wait for a leader in vain; claim the lead for the others."""
-        home = self.seats.home
+        home = self.seats.primary_region
         if not home.is_here:
             self._look_home(number, waiting, home)
             return
@@ -607,18 +618,18 @@ class AtomicRequests(TableKind):
             for request in self._waiting.pop(number):
                 self.route(request)
             return
-        missing = self.seats.home.missing(number)
+        missing = self.seats.primary_region.missing_majority(number)
         patience = self.env.now - AWAITED_FOR if missing else limit
         while waiting and waiting[0].started_at <= patience:
             request = waiting.pop(0)
             text = f"no majority of the owners is in reach: {missing} missing" if missing else ""
             self._give_up(request, text or NO_TIME_LEFT)
         if waiting:
-            self.seats.claim_if_unheard(self.seats.open(number))
+            self.seats.campaign_if_leaderless(self.seats.open(number))
         else:
             self._waiting.pop(number, None)
 
-    def _look_home(self, number: int, waiting: list[AtomicRequest], home: Home) -> None:
+    def _look_home(self, number: int, waiting: list[AtomicRequest], home: PrimaryRegion) -> None:
         """Pass requests on once home answers; end those that have waited for that in vain."""
         patience = self.env.now - AWAITED_FOR
         while waiting and (home.route(number) or waiting[0].started_at <= patience):
@@ -626,7 +637,7 @@ class AtomicRequests(TableKind):
             if home.route(number):
                 self.route(request)
             else:
-                self._give_up(request, home.absence)
+                self._give_up(request, home.unreachable_message)
         if not waiting:
             self._waiting.pop(number, None)
 

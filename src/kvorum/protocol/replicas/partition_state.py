@@ -405,7 +405,7 @@ class Partitions:
     def met(self, partition: Partition, member: int, is_whole: bool = False) -> None:
         """Note an exchange with a member that was begun in this epoch of the entry.
 
-        ``is_whole`` says that the member's copy was complete by then, and lacked nothing.
+        ``has_full_history`` says that the member's copy was complete by then, and lacked nothing.
         """
         if member in partition.unmet:
             partition.unmet = tuple(each for each in partition.unmet if each != member)

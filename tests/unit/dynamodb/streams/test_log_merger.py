@@ -26,7 +26,7 @@ def test_who_misses_changes_that_are_gone_is_told_so_or_begins_with_the_oldest(
     (shard,) = table.shards
     numbers = [each["dynamodb"]["SequenceNumber"] for each in table.follow([table.iterator(shard)])]
     answer = table.streams.get_records(ShardIterator=table.iterator(shard), Limit=1)
-    for seat in table.node.one.node.feature(AtomicTables).seats._seats.values():
+    for seat in table.node.one.node.feature(AtomicTables).seats._logs.values():
         seat._store.drop_range(seat._key(0), seat._key(place_of_number(numbers[1])[2] + 1))
     follows = {"ShardIterator": answer["NextShardIterator"]}
     assert "TrimmedDataAccessException" in refused(table.streams.get_records, **follows)

@@ -16,7 +16,7 @@ from kvorum.dynamodb.streams.shard_order import Order, Placed
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.features.atomic.raft import leader
-from kvorum.features.atomic.raft.groups import Seats
+from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.records.stored_record import record_of
@@ -64,12 +64,12 @@ class Follower:
 @pytest.fixture
 def wrong_clocks(monkeypatch: pytest.MonkeyPatch) -> Random:
     """Have each row be of a leader with another clock."""
-    random, pack_row = Random(4), leader.pack_row
+    random, pack_row = Random(4), leader.encode_entry
 
     def packed(term: int, time: int, *row: Any) -> bytes:
         return pack_row(term, time + random.randrange(-A_MINUTE, A_MINUTE), *row)
 
-    monkeypatch.setattr(leader, "pack_row", packed)
+    monkeypatch.setattr(leader, "encode_entry", packed)
     return random
 
 
@@ -225,8 +225,8 @@ def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: Str
         table.put(number)
     (shard,) = table.shards
     last = numbers_of(table, table.iterator(shard), Limit=1)[-1]
-    for seat in table.node.one.node.feature(AtomicTables).seats._seats.values():
-        seat._store.drop_range(seat._key(0), seat._key(seat.last + 1))
+    for seat in table.node.one.node.feature(AtomicTables).seats._logs.values():
+        seat._store.drop_range(seat._key(0), seat._key(seat.last_index + 1))
     assert numbers_of(table, after(table, last)) == []
     table.put(30)
     for iterator in (after(table, last), table.iterator(shard)):
@@ -264,7 +264,7 @@ def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(Seats, "take_any_row", lambda *_: False)
+        patch.setattr(RaftGroups, "support_any_start_index", lambda *_: False)
         patch.setattr(Catalog, "_is_upgraded", False)
         table = Streamed()
         for number in range(20):

@@ -29,53 +29,53 @@ from mypy_extensions import i64
 from kvorum.model.binary import u32, u64, write_u32, write_u64
 from kvorum.wire.framing import FrameInvalid
 
-LEVEL: Final = 1  # Request flag: the request reaches the end of the leader's log.
+IN_SYNC: Final = 1  # Request flag: the request reaches the end of the leader's log.
 # Request flag: the leader cannot send earlier entries, so the receiver may restart its log here.
-BASE: Final = 2
+LOG_START: Final = 2
 # Request flag: the entries are already compacted. They are sent only for the change feed.
-OLD: Final = 4
+COMPACTED: Final = 4
 
-HIGHER: Final = 1  # Rejection: the receiver is in a higher term than the sender.
+STALE_TERM: Final = 1  # Rejection: the receiver is in a higher term than the sender.
 # Rejection: the receiver has no entry that matches ``prev_index`` and ``prev_term``.
-LACKS: Final = 2
+LOG_MISMATCH: Final = 2
 # Rejection: the receiver has stored the entries, but must not be counted in a quorum yet.
-UNCOUNTED: Final = 3
+NON_VOTING: Final = 3
 
 HEAD_BYTES: Final = 41
 LENGTH_BYTES: Final = 4
-_answer: Final = Struct("<BQQ")
-pack_log_answer: Final = _answer.pack
+_rejection: Final = Struct("<BQQ")
+encode_rejection: Final = _rejection.pack
 
 
-def pack_rows(
+def encode_append_entries(
     term: int,
-    before: int,
-    before_term: int,
-    decided: int,
-    everywhere: int,
+    prev_index: int,
+    prev_term: int,
+    commit_index: int,
+    min_match_index: int,
     flags: int,
-    rows: list[bytes],
+    entries: list[bytes],
 ) -> bytes:
     """Return the body of an AppendEntries request."""
-    made = BytesWriter()
-    write_u64(made, term)
-    write_u64(made, before)
-    write_u64(made, before_term)
-    write_u64(made, decided)
-    write_u64(made, everywhere)
-    made.append(flags)
-    for row in rows:
-        write_u32(made, len(row))
-        made.write(row)
-    return made.getvalue()
+    writer = BytesWriter()
+    write_u64(writer, term)
+    write_u64(writer, prev_index)
+    write_u64(writer, prev_term)
+    write_u64(writer, commit_index)
+    write_u64(writer, min_match_index)
+    writer.append(flags)
+    for entry in entries:
+        write_u32(writer, len(entry))
+        writer.write(entry)
+    return writer.getvalue()
 
 
-def unpack_rows(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]:
+def decode_append_entries(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]:
     """Return the arguments of ``encode_append_entries``.
 
     Raises ``FrameInvalid`` if the body is truncated.
     """
-    rows: list[bytes] = []
+    entries: list[bytes] = []
     position: i64 = HEAD_BYTES
     size: i64 = len(body)
     if size < position:
@@ -83,16 +83,24 @@ def unpack_rows(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]
     while position + LENGTH_BYTES <= size:
         start = position + LENGTH_BYTES
         position = start + u32(body, position)
-        rows.append(body[start:position])
+        entries.append(body[start:position])
     if position != size:
         raise FrameInvalid("the entries of a Raft AppendEntries request are truncated")
-    return u64(body, 0), u64(body, 8), u64(body, 16), u64(body, 24), u64(body, 32), body[40], rows
+    return (
+        u64(body, 0),
+        u64(body, 8),
+        u64(body, 16),
+        u64(body, 24),
+        u64(body, 32),
+        body[40],
+        entries,
+    )
 
 
-def unpack_log_answer(payload: bytes) -> tuple[int, int, int]:
+def decode_rejection(payload: bytes) -> tuple[int, int, int]:
     """Return the reason, term and index of a rejection, or zeros if it is malformed."""
     try:
-        what, term, last = _answer.unpack(payload)
+        reason, term, index = _rejection.unpack(payload)
     except StructError:
         return 0, 0, 0
-    return what, term, last
+    return reason, term, index

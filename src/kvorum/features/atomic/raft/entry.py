@@ -40,125 +40,127 @@ FORMAT: Final = 1
 EXPIRED: Final = 1  # Flag: the entry deletes a value that has expired.
 # Flag: the put was refused. The entry holds the key's record at that time, if there was one.
 REFUSED: Final = 2
-BEFORE: Final = 4  # Flag: the last record is not a change, but the record that the key had before.
-KNOWN_FLAGS: Final = EXPIRED | REFUSED | BEFORE
+HAS_PREVIOUS: Final = (
+    4  # Flag: the last record is not a change, but the record that the key had before.
+)
+KNOWN_FLAGS: Final = EXPIRED | REFUSED | HAS_PREVIOUS
 PUT_ID_AT: Final = 20
-FIRST_ROW: Final = b"first row of log"
+FIRST_ENTRY_ID: Final = b"first row of log"
 HEAD_BYTES: Final = 36
 RECORD_HEAD_BYTES: Final = 6
 
 _space: Final = SPACE_LOG  # Compiled code reads a local constant faster than an imported name.
-_place: Final = Struct(">1sHQ")
-LOG_KEY_BYTES: Final = _place.size
+_log_key: Final = Struct(">1sHQ")
+LOG_KEY_BYTES: Final = _log_key.size
 
 Records = list[tuple[bytes, bytes]]  # Pairs of engine key and stored record.
 
 
-def log_key(partition: int, number: int) -> bytes:
+def log_key(partition: int, index: int) -> bytes:
     """Return the engine key under which a log entry is stored."""
-    made = BytesWriter()
-    made.write(_space)
-    write_i16_be(made, partition - (partition >> 15 << 16))
-    write_u64_be(made, number)
-    return made.getvalue()
+    writer = BytesWriter()
+    writer.write(_space)
+    write_i16_be(writer, partition - (partition >> 15 << 16))
+    write_u64_be(writer, index)
+    return writer.getvalue()
 
 
-def place_of_row(key: bytes) -> tuple[int, int]:
+def parse_log_key(key: bytes) -> tuple[int, int]:
     """Return the partition and the log index that an entry's engine key contains."""
-    _, partition, number = _place.unpack(key)
-    return partition, number
+    _, partition, index = _log_key.unpack(key)
+    return partition, index
 
 
-def pack_row(
+def encode_entry(
     term: int, time: int, put_id: bytes = NO_PUT_ID, records: Records | None = None, flags: int = 0
 ) -> bytes:
     """Return an encoded log entry."""
-    made = BytesWriter()
+    writer = BytesWriter()
     count: i64 = len(records) if records is not None else 0
-    write_u32(made, FORMAT | flags << 8 | count << 16)
-    write_u64(made, term)
-    write_u64(made, time)
-    made.write(put_id)
+    write_u32(writer, FORMAT | flags << 8 | count << 16)
+    write_u64(writer, term)
+    write_u64(writer, time)
+    writer.write(put_id)
     if records is not None:
-        for key, copy in records:
-            write_u16(made, len(key))
-            write_u32(made, len(copy))
-            made.write(key)
-            made.write(copy)
-    return made.getvalue()
+        for key, stored in records:
+            write_u16(writer, len(key))
+            write_u32(writer, len(stored))
+            writer.write(key)
+            writer.write(stored)
+    return writer.getvalue()
 
 
-def term_and_time(row: bytes) -> tuple[int, int]:
+def term_and_time(entry: bytes) -> tuple[int, int]:
     """Return the term of an entry and the wall time at which its leader created it."""
-    return u64(row, 4), u64(row, 12)
+    return u64(entry, 4), u64(entry, 12)
 
 
-def put_id_of(row: bytes) -> bytes:
+def put_id_of(entry: bytes) -> bytes:
     """Return the id of the put that created an entry, or ``NO_PUT_ID`` if there is none."""
-    return row[PUT_ID_AT:HEAD_BYTES]
+    return entry[PUT_ID_AT:HEAD_BYTES]
 
 
-def is_first_row(row: bytes) -> bool:
+def is_first_entry(entry: bytes) -> bool:
     """Return whether this is the first entry that the log ever had.
 
     Early releases did not mark their first entry, so the result is False for their logs.
     """
-    return row[PUT_ID_AT:HEAD_BYTES] == FIRST_ROW
+    return entry[PUT_ID_AT:HEAD_BYTES] == FIRST_ENTRY_ID
 
 
-def is_refusal(row: bytes) -> bool:
+def is_refusal(entry: bytes) -> bool:
     """Return whether an entry only records that a put was refused."""
-    return row[1] & REFUSED != 0
+    return entry[1] & REFUSED != 0
 
 
-def changes_of(row: bytes) -> Records:
+def changes_of(entry: bytes) -> Records:
     """Return the records that a valid entry writes when it is applied."""
-    return changes_among(row, records_of(row))
+    return changes_among(entry, records_of(entry))
 
 
-def changes_among(row: bytes, records: Records) -> Records:
+def changes_among(entry: bytes, records: Records) -> Records:
     """Return those of an entry's decoded ``records`` that are written when it is applied."""
-    if row[1] & REFUSED:
+    if entry[1] & REFUSED:
         return []
-    return records[:-1] if row[1] & BEFORE else records
+    return records[:-1] if entry[1] & HAS_PREVIOUS else records
 
 
-def copy_before(row: bytes) -> bytes:
+def previous_record_of(entry: bytes) -> bytes:
     """Return the key's stored record before the entry, or ``b""`` if the entry lacks it."""
-    return records_of(row)[-1][1] if row[1] & (REFUSED | BEFORE) and row[2] else b""
+    return records_of(entry)[-1][1] if entry[1] & (REFUSED | HAS_PREVIOUS) and entry[2] else b""
 
 
-def records_of(row: bytes) -> Records:
+def records_of(entry: bytes) -> Records:
     """Return all records in an entry. Raises ``RecordInvalid`` if its length is wrong."""
-    found: Records = []
+    records: Records = []
     position: i64 = HEAD_BYTES
-    size: i64 = len(row)
-    for _ in range(row[2] | row[3] << 8):
+    size: i64 = len(entry)
+    for _ in range(entry[2] | entry[3] << 8):
         key_at = position + RECORD_HEAD_BYTES
         if key_at > size:
             raise RecordInvalid("a Raft log entry has fewer records than its header declares")
-        copy_at: i64 = key_at + (row[position] | row[position + 1] << 8)
-        position = copy_at + u32(row, position + 2)
-        found.append((row[key_at:copy_at], row[copy_at:position]))
+        stored_at: i64 = key_at + (entry[position] | entry[position + 1] << 8)
+        position = stored_at + u32(entry, position + 2)
+        records.append((entry[key_at:stored_at], entry[stored_at:position]))
     if position != size:
         raise RecordInvalid(
             "the length of a Raft log entry does not match the lengths of its records"
         )
-    return found
+    return records
 
 
-def checked_records(row: bytes) -> Records:
+def checked_records(entry: bytes) -> Records:
     """Validate an entry from another node and return its records.
 
     Raises ``RecordInvalid`` if the entry is malformed, or has an unknown format or flag.
     """
-    if len(row) < HEAD_BYTES:
+    if len(entry) < HEAD_BYTES:
         raise RecordInvalid("a Raft log entry is truncated")
-    if row[0] != FORMAT or row[1] & ~KNOWN_FLAGS:
+    if entry[0] != FORMAT or entry[1] & ~KNOWN_FLAGS:
         raise RecordInvalid(
-            f"this node cannot read a Raft log entry of format {row[0]} with flags {row[1]}"
+            f"this node cannot read a Raft log entry of format {entry[0]} with flags {entry[1]}"
         )
-    records = records_of(row)
-    for _, copy in records:
-        checked_record_offset(copy)
+    records = records_of(entry)
+    for _, stored in records:
+        checked_record_offset(stored)
     return records

@@ -26,17 +26,17 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from kvorum.features.atomic.raft.append_entries import (
-    BASE,
-    HIGHER,
-    LACKS,
-    LEVEL,
-    OLD,
-    pack_rows,
-    unpack_log_answer,
+    COMPACTED,
+    IN_SYNC,
+    LOG_MISMATCH,
+    LOG_START,
+    STALE_TERM,
+    decode_rejection,
+    encode_append_entries,
 )
-from kvorum.features.atomic.raft.entry import FIRST_ROW, Records, pack_row
-from kvorum.features.atomic.raft.log import Seat
-from kvorum.features.atomic.raft.primary_region import Home
+from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, Records, encode_entry
+from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.model.binary import count_bits
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.durability_queue import AwaitsDisk
@@ -46,54 +46,67 @@ from kvorum.wire.batch_client import ReplyHandler, pack_log
 from kvorum.wire.messages.raft import LogClaim, LogVote
 
 if TYPE_CHECKING:
-    from kvorum.features.atomic.raft.groups import Seats
+    from kvorum.features.atomic.raft.groups import RaftGroups
 
 # No further entry is added to an AppendEntries request that has reached this size.
-SENT_BYTES: Final = 64 << 10
+APPEND_BYTES_MAX: Final = 64 << 10
 # If a majority has not acknowledged a heartbeat within this time, all followers get one.
-ASK_ALL_AFTER: Final = 10_000
+HEARTBEAT_ALL_AFTER_US: Final = 10_000
 # The longest pause between two attempts to reach a follower that accepts nothing.
-PAUSE_MAX: Final = 100_000
+RETRY_PAUSE_MAX_US: Final = 100_000
 # The number of indexes that are skipped when most disks have lost committed entries.
-BEGUN_ANEW: Final = 1 << 32
+DATA_LOSS_INDEX_GAP: Final = 1 << 32
 
 
-class Resting(ABC):
+class PendingRequest(ABC):
     """A request whose response waits for a commit, and possibly for a round of heartbeats."""
 
-    __slots__ = ("beat", "row")
+    __slots__ = ("log_index", "read_seq")
 
     def __init__(self) -> None:
-        self.row = 0  # The entry at this index must be committed before the response is sent.
+        self.log_index = 0  # The entry at this index must be committed before the response is sent.
         # A majority must also have acknowledged this round of heartbeats, unless it is 0.
-        self.beat: int = 0
+        self.read_seq: int = 0
 
     @abstractmethod
-    def on_decided(self, lead: "Lead") -> None:
+    def on_committed(self, leader: "RaftLeader") -> None:
         """Send the response, because everything that it depends on is committed."""
 
     @abstractmethod
-    def on_lost(self) -> None:
+    def on_leadership_lost(self) -> None:
         """Continue with the next leader. The request's entry may or may not be committed."""
 
 
-class Follower:
+class FollowerProgress:
     """The leader's view of one follower or learner."""
 
     __slots__ = (
-        "attempt", "beat", "bit", "counts", "learns", "link", "match", "member", "next", "paused",
-        "paused_at", "told", "try_at",
+        "attempt",
+        "bit",
+        "commit_index",
+        "is_learner",
+        "is_voting",
+        "link",
+        "match_index",
+        "member",
+        "next_index",
+        "paused",
+        "paused_at",
+        "read_seq",
+        "retry_at",
     )  # fmt: skip
 
-    def __init__(self, other: RemoteReplica) -> None:
-        self.member = other.member
-        self.bit = other.bit
-        self.link = other.link
-        self.next = 0  # The index of the next entry to send (``nextIndex`` in the paper).
+    def __init__(self, replica: RemoteReplica) -> None:
+        self.member = replica.member
+        self.bit = replica.bit
+        self.link = replica.link
+        self.next_index = 0  # The index of the next entry to send (``nextIndex`` in the paper).
         # The highest index known to be on the follower's disk (``matchIndex`` in the paper).
-        self.match = 0
-        self.beat = 0  # The latest round of heartbeats that the follower has acknowledged.
-        self.told = 0  # The highest commit index that the follower is known to have received.
+        self.match_index = 0
+        self.read_seq = 0  # The latest round of heartbeats that the follower has acknowledged.
+        self.commit_index = (
+            0  # The highest commit index that the follower is known to have received.
+        )
         # Incremented whenever entries must be sent again, so that responses to earlier requests can
         # be ignored.
         self.attempt = 0
@@ -101,145 +114,169 @@ class Follower:
         self.paused = False
         # The time of the first failure since the last successful response, or 0 if there was none.
         self.paused_at = 0
-        self.try_at = 0
+        self.retry_at = 0
         # Whether the follower may be counted in a quorum, according to its last response.
-        self.counts = True
-        self.learns = False  # Whether this is an owner in the next primary region.
+        self.is_voting = True
+        self.is_learner = False  # Whether this is an owner in the next primary region.
 
     def pause(self, now: int) -> None:
         """Schedule a retry. The delay grows with the time for which sends have been failing."""
         self.paused = True
         self.paused_at = self.paused_at or now
-        self.try_at = now + min((now - self.paused_at) >> 1, PAUSE_MAX)
+        self.retry_at = now + min((now - self.paused_at) >> 1, RETRY_PAUSE_MAX_US)
 
 
-class _Sending(ReplyHandler):
+class _AppendResponseHandler(ReplyHandler):
     """Handles the responses to one AppendEntries request.
 
     A follower responds once when it has accepted the entries (``on_ok``), and again when they are
     on its disk (``on_disk``), if the leader has asked for that.
     """
 
-    __slots__ = ("_attempt", "_beat", "_decided", "_follower", "_lead", "_upto")
+    __slots__ = ("_attempt", "_commit_index", "_follower", "_last_index", "_leader", "_read_seq")
 
-    def __init__(self, lead: "Lead", follower: Follower, upto: int) -> None:
+    def __init__(self, leader: "RaftLeader", follower: FollowerProgress, last_index: int) -> None:
         super().__init__()
-        self._lead = lead
+        self._leader = leader
         self._follower = follower
         # If the follower accepts the request, its log matches the leader's up to this index.
-        self._upto = upto
+        self._last_index = last_index
         self._attempt = follower.attempt
-        self._beat = lead.beat
-        self._decided = lead.decided
-        self.wants_disk = follower.match < upto and not lead.volatile & follower.bit
+        self._read_seq = leader.read_seq
+        self._commit_index = leader.commit_index
+        self.wants_disk = (
+            follower.match_index < last_index and not leader.volatile_mask & follower.bit
+        )
 
     def on_ok(self, peer: int) -> None:
         follower = self._follower
-        follower.counts = True
-        follower.beat = max(follower.beat, self._beat)
-        follower.told = max(follower.told, self._decided)
+        follower.is_voting = True
+        follower.read_seq = max(follower.read_seq, self._read_seq)
+        follower.commit_index = max(follower.commit_index, self._commit_index)
         follower.paused_at = 0
         if self.wants_disk:
-            if self._lead.heard < self._lead.beat:
-                self._lead.decide()
+            if self._leader.confirmed_read_seq < self._leader.read_seq:
+                self._leader.advance_commit_index()
         else:
             self.on_disk(peer)
 
     def on_disk(self, peer: int) -> None:
         if self._attempt == self._follower.attempt:
-            self._follower.match = max(self._follower.match, self._upto)
-        self._lead.decide()
+            self._follower.match_index = max(self._follower.match_index, self._last_index)
+        self._leader.advance_commit_index()
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Handle a rejection (see ``append_entries.py``)."""
         follower = self._follower
-        what, term, last = unpack_log_answer(record)
-        if what == HIGHER:
-            self._lead.seats.on_higher(self._lead.seat, term)
-        elif what == LACKS:
+        reason, term, retry_after = decode_rejection(record)
+        if reason == STALE_TERM:
+            self._leader.groups.on_higher_term(self._leader.log, term)
+        elif reason == LOG_MISMATCH:
             if self._attempt == follower.attempt:
                 follower.attempt += 1
-                follower.match = min(follower.match, last)
-                follower.next = last + 1
-                self._lead.send([follower])
+                follower.match_index = min(follower.match_index, retry_after)
+                follower.next_index = retry_after + 1
+                self._leader.send_entries([follower])
         else:
-            follower.counts = False
-            follower.told = max(follower.told, self._decided)
+            follower.is_voting = False
+            follower.commit_index = max(follower.commit_index, self._commit_index)
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        self._give_up()
+        self._retry_later()
 
     def on_lost(self, peer: int) -> None:
         """Reset the match index, because the follower may come back with a different disk."""
         if self._attempt == self._follower.attempt:
-            self._follower.match = 0
-        self._give_up()
+            self._follower.match_index = 0
+        self._retry_later()
 
-    def _give_up(self) -> None:
+    def _retry_later(self) -> None:
         """Pause the follower, and send the uncommitted entries again later."""
         follower = self._follower
         if self._attempt == follower.attempt:
             follower.attempt += 1
-            follower.next = min(follower.next, self._lead.decided + 1)
-            self._lead.pause(follower)
+            follower.next_index = min(follower.next_index, self._leader.commit_index + 1)
+            self._leader.pause(follower)
 
 
-class _Storing(AwaitsDisk):
+class _LocalSync(AwaitsDisk):
     """Notifies the leader when an entry has been synced to its own disk."""
 
-    __slots__ = ("_lead", "_row")
+    __slots__ = ("_index", "_leader")
 
-    def __init__(self, lead: "Lead", row: int) -> None:
-        self._lead = lead
-        self._row = row
+    def __init__(self, leader: "RaftLeader", index: int) -> None:
+        self._leader = leader
+        self._index = index
 
     def on_durable(self) -> None:
-        self._lead.on_stored(self._row)
+        self._leader.on_synced(self._index)
 
 
-class Lead:
+class RaftLeader:
     """This node's state as the candidate, and then the leader, of one group in one term."""
 
     __slots__ = (
-        "_beat_at", "_first", "_given_by", "_me", "_owners", "_place", "_sets", "_stored", "_votes",
-        "beat", "confirmed_at", "decided", "followers", "heard", "is_ready", "learners", "newest",
-        "replicas", "resting", "seat", "seats", "term", "volatile",
+        "_heartbeat_at",
+        "_me",
+        "_owners",
+        "_quorum_masks",
+        "_routing_key",
+        "_synced_index",
+        "_term_start_index",
+        "_transferred_by",
+        "_votes",
+        "commit_index",
+        "confirmed_at",
+        "confirmed_read_seq",
+        "followers",
+        "groups",
+        "is_ready",
+        "learner_mask",
+        "log",
+        "pending",
+        "read_seq",
+        "replicas",
+        "term",
+        "unapplied_records",
+        "volatile_mask",
     )  # fmt: skip
 
-    def __init__(self, seats: "Seats", seat: Seat, given_by: int = 0) -> None:
-        self.seats = seats
-        self.seat = seat
-        self._given_by = given_by
-        self._me = seats.me
+    def __init__(self, groups: "RaftGroups", log: RaftLog, transferred_by: int = 0) -> None:
+        self.groups = groups
+        self.log = log
+        self._transferred_by = transferred_by
+        self._me = groups.me
         # The key that identifies the partition in AppendEntries requests.
-        self._place = seats.ring.partition_range(seat.number)[0].ljust(33, b"\0")
-        self._owners = seats.home.owners(seat.number)
-        self.replicas: ReplicaSet = seats.replica_sets.of(self._place)
+        self._routing_key = groups.ring.partition_range(log.partition)[0].ljust(33, b"\0")
+        self._owners = groups.primary_region.owners(log.partition)
+        self.replicas: ReplicaSet = groups.replica_sets.of(self._routing_key)
         replicas = self.replicas
-        self.followers = [Follower(each) for each in replicas.remote_replicas]
+        self.followers = [FollowerProgress(replica) for replica in replicas.remote_replicas]
         # Bit masks of replicas. A commit requires a majority of each mask.
-        self._sets = replicas.sets or (replicas.owner_mask,)
-        self.volatile: int = replicas.volatile
+        self._quorum_masks = replicas.sets or (replicas.owner_mask,)
+        self.volatile_mask: int = replicas.volatile
         # Bit mask of the owners in the next primary region. It is 0 unless commits and reads
         # require a majority of them.
-        self.learners = 0
-        self._add_learners(seats.home)
-        self.term = make_generation(number_of(seat.term) + 1, seats.me)
+        self.learner_mask = 0
+        self._add_learners(groups.primary_region)
+        self.term = make_generation(number_of(log.term) + 1, groups.me)
         # The members that have granted their vote, and whether each of them is a voting replica.
         self._votes: dict[int, bool] = {}
         self.is_ready = False  # Whether the election has been won.
-        self._first = 0  # The index of the no-op entry with which this term began.
+        self._term_start_index = 0  # The index of the no-op entry with which this term began.
         # The highest index that has been synced to this node's own disk in this term.
-        self._stored = 0
+        self._synced_index = 0
         # The newest stored record of each engine key that is changed by an unapplied entry.
-        self.newest: dict[bytes, bytes] = {}
-        self.decided: int = seat.applied
-        self.beat: int = 0  # The sequence number of the latest round of heartbeats.
-        self.heard = 0  # The latest round of heartbeats that a majority has acknowledged.
-        self._beat_at = -1
+        self.unapplied_records: dict[bytes, bytes] = {}
+        self.commit_index: int = log.applied_index
+        self.read_seq: int = 0  # The sequence number of the latest round of heartbeats.
+        self.confirmed_read_seq = (
+            0  # The latest round of heartbeats that a majority has acknowledged.
+        )
+        self._heartbeat_at = -1
         # When a majority last confirmed this leader, by a commit or a heartbeat.
         self.confirmed_at = -1
-        self.resting: deque[Resting] = deque()
+        self.pending: deque[PendingRequest] = deque()
 
     @property
     def regions(self) -> list[list[RemoteReplica]]:
@@ -248,342 +285,379 @@ class Lead:
         They are looked up each time, because a leader stays in office when a region is added or
         the partition moves within another region.
         """
-        return self.seats.replica_sets.of(self._place).regions
+        return self.groups.replica_sets.of(self._routing_key).regions
 
-    def _add_learners(self, home: Home) -> None:
+    def _add_learners(self, primary_region: PrimaryRegion) -> None:
         """Add the owners in the next primary region as learners, which receive all entries."""
         bit = 1 << len(self.replicas.bits)
-        for member in home.learners(self.seat.number):
-            env = self.seats.env
+        for member in primary_region.learners(self.log.partition):
+            env = self.groups.env
             link = env.link_to(member)
             assert link is not None
-            learner = Follower(RemoteReplica(member, bit, link, env.large_links[member]))
-            learner.learns = True
+            learner = FollowerProgress(RemoteReplica(member, bit, link, env.large_links[member]))
+            learner.is_learner = True
             self.followers.append(learner)
-            if home.is_volatile(member):
-                self.volatile |= bit
-            if home.is_joint:
-                self.learners |= bit
+            if primary_region.is_volatile(member):
+                self.volatile_mask |= bit
+            if primary_region.is_joint:
+                self.learner_mask |= bit
             bit <<= 1
-        if self.learners:
-            self._sets = (*self._sets, self.learners)
+        if self.learner_mask:
+            self._quorum_masks = (*self._quorum_masks, self.learner_mask)
 
     # Leader election (section 5.2).
 
-    def claim(self) -> None:
+    def campaign(self) -> None:
         """Enter the new term, and request votes as soon as the term is on disk."""
-        seat = self.seat
-        seat.enter(self.term)
-        seat.lead = self
-        self.seats.when_durable.then(self._ask_for_votes)
+        log = self.log
+        log.enter_term(self.term)
+        log.leadership = self
+        self.groups.when_durable.then(self._request_votes)
 
-    def _ask_for_votes(self) -> None:
-        seat = self.seat
-        if seat.lead is not self or self.is_ready:
+    def _request_votes(self) -> None:
+        log = self.log
+        if log.leadership is not self or self.is_ready:
             return
-        epoch = self.seats.epoch_of(seat.number)
-        asked = LogClaim(seat.number, epoch, self.term, seat.last_term, seat.last, self._given_by)
+        epoch = self.groups.epoch_of(log.partition)
+        request = LogClaim(
+            log.partition, epoch, self.term, log.last_term, log.last_index, self._transferred_by
+        )
         for owner in self._owners:
             if owner != self._me:
-                self.seats.env.send(owner, asked)
-        self.take_vote(self._me, seat.counts)
+                self.groups.env.send(owner, request)
+        self.record_vote(self._me, log.is_voting)
 
     def on_vote(self, member: int, vote: LogVote) -> None:
         """Handle an owner's response to RequestVote."""
         if vote.term == self.term and not self.is_ready and vote.granted:
-            self.take_vote(member, vote.counts)
+            self.record_vote(member, vote.counts)
 
-    def take_vote(self, member: int, counts: bool) -> None:
+    def record_vote(self, member: int, is_voting: bool) -> None:
         """Record a granted vote, and become the leader if there are enough votes."""
-        self._votes[member] = counts
-        counting = sum(1 for each in self._votes.values() if each)
-        if 2 * counting > len(self._owners):
-            self._begin()
+        self._votes[member] = is_voting
+        voting = sum(1 for voter_is_voting in self._votes.values() if voter_is_voting)
+        if 2 * voting > len(self._owners):
+            self._become_leader()
         elif len(self._votes) == len(self._owners):
             # All owners have voted, so no other log can be more up to date. If most of them have
             # lost data, their records may come from entries at any index. The log then skips far
             # ahead, so that new records supersede all of those.
-            seat = self.seat
-            if seat.last and 2 * counting < len(self._owners):
-                self.seats.applying.apply(seat, seat.last)
-                if seat.applied < seat.last:
+            log = self.log
+            if log.last_index and 2 * voting < len(self._owners):
+                self.groups.state_machine.apply(log, log.last_index)
+                if log.applied_index < log.last_index:
                     # The storage engine is unavailable. The next election continues from here.
                     return
-                seat.skip(seat.last + BEGUN_ANEW)
-                self.seats.env.report("changes_forgotten", partition=seat.number)
-            seat.counts = True
-            seat.save()
-            self._begin()
+                log.skip_to(log.last_index + DATA_LOSS_INDEX_GAP)
+                self.groups.env.report("changes_forgotten", partition=log.partition)
+            log.is_voting = True
+            log.save()
+            self._become_leader()
 
-    def _begin(self) -> None:
+    def _become_leader(self) -> None:
         """Take office, and append the no-op entry of this term (section 8)."""
         self.is_ready = True
-        seat, seats = self.seat, self.seats
-        seat.leader = self._me
-        seat.level_in = seats.epoch_of(seat.number)
-        first_id = NO_PUT_ID if seat.last_term else FIRST_ROW
-        if not seat.last and seats.take_any_row([each.member for each in self.followers]):
-            seat.begin(seats.wall)
+        log, groups = self.log, self.groups
+        log.leader_id = self._me
+        log.in_sync_epoch = groups.epoch_of(log.partition)
+        put_id = NO_PUT_ID if log.last_term else FIRST_ENTRY_ID
+        if not log.last_index and groups.support_any_start_index(
+            [follower.member for follower in self.followers]
+        ):
+            log.start_after(groups.start_index)
         else:
-            seat.save()
-        self._first = seat.last + 1
-        for each in self.followers:
-            each.next = self._first
-        for _, changes in seat.tail:
-            self.newest.update(changes)
-        seats.leads[seat.number] = self
-        seats.env.counters.log_leads += 1
-        self.append(first_id, [])
-        seats.on_led(seat)
+            log.save()
+        self._term_start_index = log.last_index + 1
+        for follower in self.followers:
+            follower.next_index = self._term_start_index
+        for _, changes in log.unapplied:
+            self.unapplied_records.update(changes)
+        groups.leaders[log.partition] = self
+        groups.env.counters.log_leads += 1
+        self.append(put_id, [])
+        groups.on_elected(log)
 
     # Log replication (section 5.3).
 
     def append(self, put_id: bytes, records: Records, flags: int = 0) -> None:
         """Append an entry to the local log, and send it to the followers that are up to date."""
-        seat, seats = self.seat, self.seats
-        row = pack_row(self.term, seats.env.wall, put_id, records, flags)
-        number = seat.append(row, records)
-        for key, copy in seat.tail[-1][1]:
-            self.newest[key] = copy
-        seats.used[seat.number] = None
-        self.send([each for each in self.followers if each.next == number and not each.paused])
-        if not seats.when_durable.wait(_Storing(self, number)):
-            self.on_stored(number)
+        log, groups = self.log, self.groups
+        entry = encode_entry(self.term, groups.env.wall, put_id, records, flags)
+        index = log.append(entry, records)
+        for key, stored in log.unapplied[-1][1]:
+            self.unapplied_records[key] = stored
+        groups.active_logs[log.partition] = None
+        self.send_entries(
+            [
+                follower
+                for follower in self.followers
+                if follower.next_index == index and not follower.paused
+            ]
+        )
+        if not groups.when_durable.wait(_LocalSync(self, index)):
+            self.on_synced(index)
 
-    def on_stored(self, row: int) -> None:
+    def on_synced(self, index: int) -> None:
         """Record that the local log has been synced to disk up to ``index``."""
-        self._stored = max(self._stored, min(row, self.seat.last))
-        if self.seat.lead is self:
-            self.decide()
+        self._synced_index = max(self._synced_index, min(index, self.log.last_index))
+        if self.log.leadership is self:
+            self.advance_commit_index()
 
-    def send(self, followers: list[Follower]) -> None:
+    def send_entries(self, followers: list[FollowerProgress]) -> None:
         """Send AppendEntries to each follower, starting at its next index."""
-        seat, seats = self.seat, self.seats
-        if seat.lead is not self:
+        log, groups = self.log, self.groups
+        if log.leadership is not self:
             # This node has stepped down, and its log may contain another leader's entries by now.
             return
-        entry, entry_first, upto = b"", -1, 0
+        operation, operation_first, last_index = b"", -1, 0
         for follower in followers:
-            least = seat.kept if follower.learns else seat.base + 1
-            first = follower.next = max(follower.next, least)
-            if first != entry_first:
-                entry_first = first
-                entry, upto = self._entry(first, least)
-                if not entry:
+            oldest = log.first_stored_index if follower.is_learner else log.compacted_index + 1
+            first = follower.next_index = max(follower.next_index, oldest)
+            if first != operation_first:
+                operation_first = first
+                operation, last_index = self._build_append_entries(first, oldest)
+                if not operation:
                     # An entry is damaged on this node. Another owner may have an intact copy.
-                    seats.step_down(seat)
+                    groups.step_down(log)
                     return
             link = follower.link
-            if link.connected and link.ask_entry(entry, _Sending(self, follower, upto)):
-                follower.next = upto + 1
+            if link.connected and link.ask_entry(
+                operation, _AppendResponseHandler(self, follower, last_index)
+            ):
+                follower.next_index = last_index + 1
                 follower.paused = False
-                if upto < seat.last:
-                    seats.restless[seat.number] = self
+                if last_index < log.last_index:
+                    groups.active_leaders[log.partition] = self
             else:
                 self.pause(follower)
 
-    def _entry(self, first: int, least: int) -> tuple[bytes, int]:
+    def _build_append_entries(self, first: int, oldest: int) -> tuple[bytes, int]:
         """Return an AppendEntries operation that starts at index ``first``, and its last index.
 
         ``oldest`` is the lowest index that this follower can be sent. The operation is empty if an
         entry cannot be read.
         """
-        seat = self.seat
-        rows: list[bytes] = []
+        log = self.log
+        entries: list[bytes] = []
         size = 0
-        is_old = first <= seat.base
-        last = seat.base if is_old else seat.last
-        while first + len(rows) <= last and size < SENT_BYTES:
-            row = seat.row(first + len(rows))
-            if not row:
+        is_compacted = first <= log.compacted_index
+        limit = log.compacted_index if is_compacted else log.last_index
+        while first + len(entries) <= limit and size < APPEND_BYTES_MAX:
+            entry = log.entry_at(first + len(entries))
+            if not entry:
                 return b"", 0
-            rows.append(row)
-            size += len(row)
-        before, upto = first - 1, first - 1 + len(rows)
-        before_term = self.term if before >= self._first else seat.term_at(before)
-        if first == least <= seat.base and not seat.is_whole:
+            entries.append(entry)
+            size += len(entry)
+        prev_index, last_index = first - 1, first - 1 + len(entries)
+        prev_term = self.term if prev_index >= self._term_start_index else log.term_at(prev_index)
+        if first == oldest <= log.compacted_index and not log.has_full_history:
             # The previous entry has been deleted. Any nonzero term tells the follower that it
             # existed.
-            before_term = seat.term_at(first)
-        flags = (LEVEL if upto == seat.last else 0) | (BASE if first == least else 0)
-        flags |= OLD if is_old else 0
-        body = pack_rows(
-            self.term,
-            before,
-            before_term,
-            self.decided,
-            seat.everywhere,
-            flags,
-            rows,
+            prev_term = log.term_at(first)
+        flags = (IN_SYNC if last_index == log.last_index else 0) | (
+            LOG_START if first == oldest else 0
         )
-        return pack_log(self._place, body, self.seats.epoch_of(seat.number)), upto
+        flags |= COMPACTED if is_compacted else 0
+        body = encode_append_entries(
+            self.term,
+            prev_index,
+            prev_term,
+            self.commit_index,
+            log.min_match_index,
+            flags,
+            entries,
+        )
+        return pack_log(self._routing_key, body, self.groups.epoch_of(log.partition)), last_index
 
-    def pause(self, follower: Follower) -> None:
+    def pause(self, follower: FollowerProgress) -> None:
         """Schedule a retry for a follower that cannot accept entries now."""
-        follower.pause(self.seats.env.now)
-        if self.seat.lead is self:
-            self.seats.restless[self.seat.number] = self
+        follower.pause(self.groups.env.now)
+        if self.log.leadership is self:
+            self.groups.active_leaders[self.log.partition] = self
 
-    def confirm(self) -> int:
+    def confirm_leadership(self) -> int:
         """Return the round of heartbeats whose acknowledgment proves that this node still leads.
 
         This starts a new round, unless one was already sent in this event loop iteration.
         """
-        if self._beat_at != self.seats.env.now:
-            near = [
-                each
-                for each in self.followers
-                if each.bit & self.replicas.owner_mask
-                if each.counts and not each.paused and not each.link.silent
+        if self._heartbeat_at != self.groups.env.now:
+            responsive = [
+                follower
+                for follower in self.followers
+                if follower.bit & self.replicas.owner_mask
+                if follower.is_voting and not follower.paused and not follower.link.silent
             ]
-            enough = len(self._owners) // 2
-            is_enough = len(near) >= enough and not self.learners
-            self.speak(near[:enough] if is_enough else self.followers)
-        return self.beat
+            needed = len(self._owners) // 2
+            is_enough = len(responsive) >= needed and not self.learner_mask
+            self.send_heartbeats(responsive[:needed] if is_enough else self.followers)
+        return self.read_seq
 
-    def speak(self, followers: list[Follower]) -> None:
+    def send_heartbeats(self, followers: list[FollowerProgress]) -> None:
         """Start a round of heartbeats: send AppendEntries, even if there are no new entries."""
-        self._beat_at = self.seats.env.now
-        self.beat += 1
-        self.send(followers)
+        self._heartbeat_at = self.groups.env.now
+        self.read_seq += 1
+        self.send_entries(followers)
 
-    def may_give_to(self, member: int) -> bool:
+    def can_transfer_to(self, member: int) -> bool:
         """Return whether a voting member has the entire log on disk, and so can lead at once."""
-        last = self.seat.last
+        last = self.log.last_index
         return any(
-            each.member == member and each.counts and each.match == last for each in self.followers
+            follower.member == member and follower.is_voting and follower.match_index == last
+            for follower in self.followers
         )
 
-    def tell(self) -> None:
+    def send_commit_index(self) -> None:
         """Send the commit index to followers that lack it, and poll the non-voting followers.
 
         Every AppendEntries request carries the commit index, so a busy leader has nothing to send
         here.
         """
-        everywhere = min([each.match for each in self.followers], default=self.decided)
-        self.seat.everywhere = max(self.seat.everywhere, min(everywhere, self.decided))
-        self.send(
+        min_match_index = min(
+            [follower.match_index for follower in self.followers], default=self.commit_index
+        )
+        self.log.min_match_index = max(
+            self.log.min_match_index, min(min_match_index, self.commit_index)
+        )
+        self.send_entries(
             [
-                each
-                for each in self.followers
-                if not each.paused and (each.told < self.decided or not each.counts)
+                follower
+                for follower in self.followers
+                if not follower.paused
+                and (follower.commit_index < self.commit_index or not follower.is_voting)
             ]
         )
 
-    def look(self) -> bool:
+    def resend(self) -> bool:
         """Resend overdue heartbeats and missing entries. Return whether any work remains."""
-        now, last = self.seats.env.now, self.seat.last
+        now, last = self.groups.env.now, self.log.last_index
         if (
-            self.resting
-            and self.resting[0].beat > self.heard
-            and now - self._beat_at >= ASK_ALL_AFTER
+            self.pending
+            and self.pending[0].read_seq > self.confirmed_read_seq
+            and now - self._heartbeat_at >= HEARTBEAT_ALL_AFTER_US
         ):
-            self.speak([each for each in self.followers if each.beat < self.beat])
-        lacking = [
-            each
-            for each in self.followers
-            if (each.try_at <= now if each.paused else each.next <= last)
+            self.send_heartbeats(
+                [follower for follower in self.followers if follower.read_seq < self.read_seq]
+            )
+        due = [
+            follower
+            for follower in self.followers
+            if (follower.retry_at <= now if follower.paused else follower.next_index <= last)
         ]
-        self.send(lacking)
+        self.send_entries(due)
         # Paused followers do not count as remaining work. They are retried when they reconnect, and
         # in every probe interval.
-        return len(self.resting) > 0 or any(not each.paused for each in lacking)
+        return len(self.pending) > 0 or any(not follower.paused for follower in due)
 
     @property
-    def is_at_rest(self) -> bool:
+    def has_no_retries(self) -> bool:
         """Whether no follower is waiting for a retry."""
-        return not any(each.paused for each in self.followers)
+        return not any(follower.paused for follower in self.followers)
 
     @property
-    def is_told(self) -> bool:
+    def followers_are_current(self) -> bool:
         """Whether all followers are voting and know the current commit index."""
-        return all(each.counts and each.told >= self.decided for each in self.followers)
+        return all(
+            follower.is_voting and follower.commit_index >= self.commit_index
+            for follower in self.followers
+        )
 
     # Committing entries and confirming reads (sections 5.4.2 and 8).
 
-    def rest(self, request: Resting, written: bool) -> None:
+    def wait_for_commit(self, request: PendingRequest, written: bool) -> None:
         """Queue a request until the current last entry is committed.
 
         A request that has not ``written`` an entry also waits for a round of heartbeats.
         """
-        request.row = self.seat.last
+        request.log_index = self.log.last_index
         if not written:
-            request.beat = self.confirm()
-        if self.seat.lead is not self:
-            request.on_lost()
+            request.read_seq = self.confirm_leadership()
+        if self.log.leadership is not self:
+            request.on_leadership_lost()
             return
-        self.resting.append(request)
-        self.seats.restless[self.seat.number] = self
+        self.pending.append(request)
+        self.groups.active_leaders[self.log.partition] = self
         if len(self._owners) == 1:
-            self.decide()
+            self.advance_commit_index()
 
-    def decide(self) -> None:
+    def advance_commit_index(self) -> None:
         """Advance the commit index, apply the new entries, and respond to waiting requests.
 
         Entries of earlier terms are never committed by counting replicas. They are committed
         together with the first entry of this term (section 5.4.2).
         """
-        seat = self.seat
-        if seat.lead is not self or not self.is_ready:
+        log = self.log
+        if log.leadership is not self or not self.is_ready:
             return
-        before = upto = max(self.decided, self._first - 1)
-        while upto < seat.last and self._is_stored(upto + 1):
-            upto += 1
-        if upto > before:
-            self.decided = upto
-            self.confirmed_at = self.seats.env.now
-            self.seats.applying.apply(seat, upto)
-        if self.heard < self.beat:
-            self._hear()
-        resting = self.resting
-        while resting and seat.lead is self:
-            request = resting[0]
-            if request.row > self.decided or request.beat > self.heard:
+        start = last_index = max(self.commit_index, self._term_start_index - 1)
+        while last_index < log.last_index and self._is_on_quorum(last_index + 1):
+            last_index += 1
+        if last_index > start:
+            self.commit_index = last_index
+            self.confirmed_at = self.groups.env.now
+            self.groups.state_machine.apply(log, last_index)
+        if self.confirmed_read_seq < self.read_seq:
+            self._update_confirmed_read_seq()
+        pending = self.pending
+        while pending and log.leadership is self:
+            request = pending[0]
+            if request.log_index > self.commit_index or request.read_seq > self.confirmed_read_seq:
                 return
-            resting.popleft()
-            request.on_decided(self)
+            pending.popleft()
+            request.on_committed(self)
 
-    def _is_stored(self, row: int) -> bool:
+    def _is_on_quorum(self, index: int) -> bool:
         """Return whether an entry is on the disks of a majority of every quorum mask."""
-        holders = self.holders(row)
-        for members in self._sets:
-            if 2 * count_bits(holders & members) <= count_bits(members):
+        holders = self.replicas_with(index)
+        for mask in self._quorum_masks:
+            if 2 * count_bits(holders & mask) <= count_bits(mask):
                 return False
         return True
 
-    def _hear(self) -> None:
+    def _update_confirmed_read_seq(self) -> None:
         """Find the latest round of heartbeats that a majority has acknowledged."""
-        found = [each.beat for each in self.followers if each.bit & self.replicas.owner_mask]
-        found.append(self.beat)
-        found.sort()
-        self.heard = found[(len(found) - 1) // 2]
-        if self.learners:
-            learnt = sorted([each.beat for each in self.followers if each.bit & self.learners])
-            self.heard = min(self.heard, learnt[(len(learnt) - 1) // 2])
-        if self.heard == self.beat:
-            self.confirmed_at = self.seats.env.now
+        rounds = [
+            follower.read_seq
+            for follower in self.followers
+            if follower.bit & self.replicas.owner_mask
+        ]
+        rounds.append(self.read_seq)
+        rounds.sort()
+        self.confirmed_read_seq = rounds[(len(rounds) - 1) // 2]
+        if self.learner_mask:
+            learner_rounds = sorted(
+                [
+                    follower.read_seq
+                    for follower in self.followers
+                    if follower.bit & self.learner_mask
+                ]
+            )
+            self.confirmed_read_seq = min(
+                self.confirmed_read_seq, learner_rounds[(len(learner_rounds) - 1) // 2]
+            )
+        if self.confirmed_read_seq == self.read_seq:
+            self.confirmed_at = self.groups.env.now
 
-    def holders(self, row: int) -> int:
+    def replicas_with(self, index: int) -> int:
         """Return the bit mask of the replicas that are known to have an entry on disk."""
-        found = self.replicas.my_bit if self._stored >= row else 0
-        for each in self.followers:
-            if each.match >= row:
-                found |= each.bit
-        return found
+        mask = self.replicas.my_bit if self._synced_index >= index else 0
+        for follower in self.followers:
+            if follower.match_index >= index:
+                mask |= follower.bit
+        return mask
 
-    def on_closed(self, member: int) -> None:
+    def on_disconnected(self, member: int) -> None:
         """Reset a follower's match index, because it may come back with a different disk."""
         for follower in self.followers:
             if follower.member == member:
                 follower.attempt += 1
-                follower.match = 0
-                follower.next = min(follower.next, self.decided + 1)
+                follower.match_index = 0
+                follower.next_index = min(follower.next_index, self.commit_index + 1)
                 # Reset the backoff, so that the follower is retried as soon as it is back.
                 follower.paused_at = 0
                 self.pause(follower)
 
-    def end(self) -> None:
+    def release_pending(self) -> None:
         """Hand the pending requests back, so that they are sent to the next leader."""
-        resting, self.resting = self.resting, deque()
-        for request in resting:
-            request.on_lost()
+        pending, self.pending = self.pending, deque()
+        for request in pending:
+            request.on_leadership_lost()

@@ -39,7 +39,7 @@ from kvorum.features.atomic.raft.entry import (
     Records,
     changes_among,
     checked_records,
-    is_first_row,
+    is_first_entry,
     log_key,
     put_id_of,
     records_of,
@@ -52,15 +52,15 @@ from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
 
 if TYPE_CHECKING:
-    from kvorum.features.atomic.raft.leader import Lead
+    from kvorum.features.atomic.raft.leader import RaftLeader
 
-NOBODY: Final = 0
+NO_LEADER_ID: Final = 0
 # The applied index is saved after this many entries. After a restart, the entries since the last
 # save are applied again, which is harmless.
-SAVE_AFTER: Final = 256
-SCAN_ROWS: Final = 1024
+SAVE_AFTER_ENTRIES: Final = 256
+SCAN_ENTRIES: Final = 1024
 # While a log is being written to, its compaction points are at least this many entries apart.
-TRIMMED: Final = 64
+COMPACTION_ENTRIES_MIN: Final = 64
 
 # The persistent state: term, compacted index, compacted term, applied index, in-sync epoch plus 1,
 # voting flag and retained bytes. ``max_record_index`` follows if it is not 0. Later releases may
@@ -68,9 +68,9 @@ TRIMMED: Final = 64
 _state: Final = Struct("<QQQQQBQ")
 
 
-def key_of_seat(number: int) -> bytes:
+def raft_state_key(partition: int) -> bytes:
     """Return the engine key of the persistent state of a partition's log."""
-    return SPACE_SEATS + number.to_bytes(2, "big")
+    return SPACE_SEATS + partition.to_bytes(2, "big")
 
 
 def stored_term(state: bytes) -> int:
@@ -78,18 +78,50 @@ def stored_term(state: bytes) -> int:
     return int.from_bytes(state[:8], "little")
 
 
-class Seat:
+class RaftLog:
     """This node's Raft log and Raft state for one partition."""
 
     __slots__ = (
-        "_aged", "_clock", "_kept_since", "_marks", "_saved", "_seen", "_store", "_unmarked",
-        "applied", "base", "base_term", "counted_bytes", "counts", "everywhere", "heard_at",
-        "highest", "is_blank", "is_read", "kept", "last", "last_term", "lead", "leader", "level_in",
-        "number", "old_bytes", "size", "tail", "term", "written", "written_since",
+        "_bytes_since_point",
+        "_clock",
+        "_compaction_points",
+        "_expired_points",
+        "_first_stored_time",
+        "_last_index_seen",
+        "_saved_applied_index",
+        "_store",
+        "accounted_bytes",
+        "applied_index",
+        "compacted_index",
+        "compacted_term",
+        "first_stored_index",
+        "in_sync_epoch",
+        "index_by_put_id",
+        "is_readable",
+        "is_uninitialized",
+        "is_voting",
+        "last_index",
+        "last_term",
+        "leader_contact_at",
+        "leader_id",
+        "leadership",
+        "max_record_index",
+        "min_match_index",
+        "partition",
+        "put_ids_since",
+        "retained_bytes",
+        "size_bytes",
+        "term",
+        "unapplied",
     )  # fmt: skip
 
     def __init__(
-        self, store: Store, number: int, state: bytes, is_blank: bool, clock: Callable[[], int]
+        self,
+        store: Store,
+        partition: int,
+        state: bytes,
+        is_uninitialized: bool,
+        clock: Callable[[], int],
     ) -> None:
         """Load a log from its persistent ``state``, which is empty if it is missing or damaged.
 
@@ -97,363 +129,382 @@ class Seat:
         """
         self._store = store
         self._clock = clock
-        self.number = number
+        self.partition = partition
         # The current term (``currentTerm`` in the paper). Requests of lower terms are rejected.
         self.term = 0
-        self.base = self.base_term = 0
+        self.compacted_index = self.compacted_term = 0
         # The last entry whose records have been written (``lastApplied`` in the paper).
-        self.applied = 0
-        self.everywhere = 0  # The highest index that every replica is known to have.
-        self.size = 0  # The total size of the entries that are not compacted.
-        self.kept = 1  # The index of the oldest entry that is still on disk.
-        self.old_bytes = 0  # The total size of the compacted entries that are still on disk.
+        self.applied_index = 0
+        self.min_match_index = 0  # The highest index that every replica is known to have.
+        self.size_bytes = 0  # The total size of the entries that are not compacted.
+        self.first_stored_index = 1  # The index of the oldest entry that is still on disk.
+        self.retained_bytes = 0  # The total size of the compacted entries that are still on disk.
         # The value of ``retained_bytes`` that is included in the node's total (``retention.py``).
-        self.counted_bytes = 0
+        self.accounted_bytes = 0
         # The last topology epoch in which this replica had the leader's entire log.
-        self.level_in = -1
+        self.in_sync_epoch = -1
         # Whether this replica has never heard of a log, and has stored nothing.
-        self.is_blank = is_blank
-        self.counts = False
-        self.last = self.last_term = 0
-        self.highest = (
+        self.is_uninitialized = is_uninitialized
+        self.is_voting = False
+        self.last_index = self.last_term = 0
+        self.max_record_index = (
             # The highest record index that exceeded the index of its entry, which can happen after
             # a restore (``features/atomic/mutations.py``), or 0.
             0
         )
         # The entries after ``applied_index``, each with the records that it writes.
-        self.tail: list[tuple[bytes, Records]] = []
+        self.unapplied: list[tuple[bytes, Records]] = []
         # The log index of each put that its client may still retry, by put id.
-        self.written: dict[bytes, int] = {}
+        self.index_by_put_id: dict[bytes, int] = {}
         # The points up to which the log can be compacted, oldest first. Each has its creation time,
         # the last index and term at that time, and the bytes appended since the previous point.
-        self._marks: deque[tuple[int, int, int, int]] = deque()
+        self._compaction_points: deque[tuple[int, int, int, int]] = deque()
         # The number of compaction points that are older than any put that may still be retried.
-        self._aged = 0
-        self._unmarked = 0  # The bytes appended since the last compaction point.
-        self._seen = 0  # The last index at the previous call of ``compact``.
-        self._kept_since = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
+        self._expired_points = 0
+        self._bytes_since_point = 0  # The bytes appended since the last compaction point.
+        self._last_index_seen = 0  # The last index at the previous call of ``compact``.
+        self._first_stored_time = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
         # Puts that were first sent before this time, on the clock for put ids, may be missing from
         # ``index_by_put_id``.
-        self.written_since = 0
-        self.leader = NOBODY  # The member id of the leader of the current term, if it is known.
-        self.heard_at = -1  # When this replica last heard from the leader.
+        self.put_ids_since = 0
+        self.leader_id = (
+            NO_LEADER_ID  # The member id of the leader of the current term, if it is known.
+        )
+        self.leader_contact_at = -1  # When this replica last heard from the leader.
         # This node's state as candidate or leader. It is None on a follower.
-        self.lead: Lead | None = None
-        self._saved = 0  # The applied index in the persistent state.
+        self.leadership: RaftLeader | None = None
+        self._saved_applied_index = 0  # The applied index in the persistent state.
         # Whether the entries could be read from the storage engine. Until they can, this replica
         # does not vote, lead or accept entries.
-        self.is_read = True
+        self.is_readable = True
         if state:
             self._load(state)
 
     def _load(self, state: bytes) -> None:
         (
             self.term,
-            self.base,
-            self.base_term,
-            self.applied,
-            level_in,
-            counts,
-            self.old_bytes,
+            self.compacted_index,
+            self.compacted_term,
+            self.applied_index,
+            in_sync_epoch,
+            is_voting,
+            self.retained_bytes,
         ) = _state.unpack(state[: _state.size].ljust(_state.size, b"\0"))
-        self.highest = int.from_bytes(state[_state.size : _state.size + 8], "little")
-        self.level_in = level_in - 1
-        self.counts = counts != 0
-        self._saved = self.applied
-        if self.base_term:
-            self.written_since = self._clock()
-        self.read_rows()
+        self.max_record_index = int.from_bytes(state[_state.size : _state.size + 8], "little")
+        self.in_sync_epoch = in_sync_epoch - 1
+        self.is_voting = is_voting != 0
+        self._saved_applied_index = self.applied_index
+        if self.compacted_term:
+            self.put_ids_since = self._clock()
+        self.load_entries()
 
-    def read_rows(self) -> None:
+    def load_entries(self) -> None:
         """Load the entries from disk, and set ``is_readable`` to whether that succeeded."""
-        self.is_read = False
-        self.tail = []
-        self.size = 0
-        self.last, self.last_term = self.base, self.base_term
+        self.is_readable = False
+        self.unapplied = []
+        self.size_bytes = 0
+        self.last_index, self.last_term = self.compacted_index, self.compacted_term
         try:
-            self._read_rows()
+            self._scan_entries()
         except EngineFailed:
             return
-        self.is_read = True
+        self.is_readable = True
 
-    def _read_rows(self) -> None:
-        first = self._store.scan(self._key(0), self._key(self.base + 1), 1)
-        self.kept = int.from_bytes(first[0][0][-8:], "big") if first else self.base + 1
-        low, high = self._key(self.base + 1), self._key((1 << 64) - 1)
-        while rows := self._store.scan(low, high, SCAN_ROWS):
-            for key, row in rows:
-                if key != self._key(self.last + 1):
+    def _scan_entries(self) -> None:
+        first = self._store.scan(self._key(0), self._key(self.compacted_index + 1), 1)
+        self.first_stored_index = (
+            int.from_bytes(first[0][0][-8:], "big") if first else self.compacted_index + 1
+        )
+        low, high = self._key(self.compacted_index + 1), self._key((1 << 64) - 1)
+        while entries := self._store.scan(low, high, SCAN_ENTRIES):
+            for key, entry in entries:
+                if key != self._key(self.last_index + 1):
                     break
-                self._take_in(row, records_of(row))
-            low = rows[-1][0] + b"\0"
-        self.applied = min(self.applied, self.last)
-        behind = self._key(self.last + 1)
-        if low > behind or self._store.buffer.holds_damaged(behind, high):
+                self._track_entry(entry, records_of(entry))
+            low = entries[-1][0] + b"\0"
+        self.applied_index = min(self.applied_index, self.last_index)
+        end_key = self._key(self.last_index + 1)
+        if low > end_key or self._store.buffer.holds_damaged(end_key, high):
             # An entry is damaged, so the entries after it must be discarded as well.
-            self.take_back_vote()
-            self._store.drop_range(behind, high)
+            self.become_non_voting()
+            self._store.drop_range(end_key, high)
 
-    def _key(self, row: int) -> bytes:
-        return log_key(self.number, row)
+    def _key(self, index: int) -> bytes:
+        return log_key(self.partition, index)
 
     def save(self) -> None:
         """Write the persistent state to the store. Entries are written separately."""
-        self.is_blank = False
-        self._saved = self.applied
+        self.is_uninitialized = False
+        self._saved_applied_index = self.applied_index
         state = _state.pack(
             self.term,
-            self.base,
-            self.base_term,
-            self.applied,
-            self.level_in + 1,
-            self.counts,
-            self.old_bytes,
+            self.compacted_index,
+            self.compacted_term,
+            self.applied_index,
+            self.in_sync_epoch + 1,
+            self.is_voting,
+            self.retained_bytes,
         )
-        if self.highest:
-            state += self.highest.to_bytes(8, "little")
-        self._store.put(key_of_seat(self.number), state)
+        if self.max_record_index:
+            state += self.max_record_index.to_bytes(8, "little")
+        self._store.put(raft_state_key(self.partition), state)
 
-    def take_back_vote(self) -> None:
+    def become_non_voting(self) -> None:
         """Leave all quorums until this replica has caught up, because it has lost entries."""
-        self.counts = False
-        self.level_in = -1
+        self.is_voting = False
+        self.in_sync_epoch = -1
         self.save()
 
-    def enter(self, term: int) -> None:
+    def enter_term(self, term: int) -> None:
         """Enter a higher term, whose leader is not known yet."""
         assert term > self.term
         self.term = term
-        self.leader = NOBODY
+        self.leader_id = NO_LEADER_ID
         self.save()
 
     @property
-    def next_index(self) -> int:
+    def next_record_index(self) -> int:
         """The lowest record index that the next entry may assign."""
-        return max(self.last, self.highest) + 1
+        return max(self.last_index, self.max_record_index) + 1
 
-    def ends_later(self, term: int, last: int) -> bool:
+    def is_more_up_to_date(self, last_term: int, last_index: int) -> bool:
         """Return whether this log is more up to date than one with the given last entry.
 
         This is the election restriction of section 5.4.1.
         """
-        return (self.last_term, self.last) > (term, last)
+        return (self.last_term, self.last_index) > (last_term, last_index)
 
     # Entries.
 
-    def row(self, number: int) -> bytes:
+    def entry_at(self, index: int) -> bytes:
         """Return the entry at an index, or ``b""`` if it is damaged or has been deleted."""
-        if number > self.applied:
-            return self.tail[number - self.applied - 1][0]
-        return self._store.get(self._key(number)) or b""
+        if index > self.applied_index:
+            return self.unapplied[index - self.applied_index - 1][0]
+        return self._store.get(self._key(index)) or b""
 
-    def term_at(self, number: int) -> int:
+    def term_at(self, index: int) -> int:
         """Return the term of the entry at an index, or 0 if the entry cannot be read."""
-        if number == self.last:
+        if index == self.last_index:
             return self.last_term
-        if number == self.base:
-            return self.base_term
-        row = self.row(number)
-        return term_and_time(row)[0] if row else 0
+        if index == self.compacted_index:
+            return self.compacted_term
+        entry = self.entry_at(index)
+        return term_and_time(entry)[0] if entry else 0
 
-    def append(self, row: bytes, records: Records) -> int:
+    def append(self, entry: bytes, records: Records) -> int:
         """Append an entry, whose decoded ``records`` are passed along, and return its index."""
-        self._store.put(self._key(self.last + 1), row)
-        self._take_in(row, records)
-        return self.last
+        self._store.put(self._key(self.last_index + 1), entry)
+        self._track_entry(entry, records)
+        return self.last_index
 
-    def _take_in(self, row: bytes, records: Records) -> None:
+    def _track_entry(self, entry: bytes, records: Records) -> None:
         """Update the in-memory state for an entry that was appended or loaded."""
-        number = self.last = self.last + 1
-        self.size += len(row)
-        self._unmarked += len(row)
-        self.last_term = term_and_time(row)[0]
-        changes = changes_among(row, records)
+        index = self.last_index = self.last_index + 1
+        self.size_bytes += len(entry)
+        self._bytes_since_point += len(entry)
+        self.last_term = term_and_time(entry)[0]
+        changes = changes_among(entry, records)
         if changes:
-            copy = changes[0][1]
-            index = index_of(copy, record_offset(copy))
-            if index > number and index > self.highest:
-                self.highest = index
-        if number > self.applied:
-            self.tail.append((row, changes))
-        put_id = put_id_of(row)
+            stored = changes[0][1]
+            record_index = index_of(stored, record_offset(stored))
+            if record_index > index and record_index > self.max_record_index:
+                self.max_record_index = record_index
+        if index > self.applied_index:
+            self.unapplied.append((entry, changes))
+        put_id = put_id_of(entry)
         if put_id != NO_PUT_ID:
-            self.written[put_id] = number
+            self.index_by_put_id[put_id] = index
 
-    def store_rows(self, before: int, term: int, rows: list[bytes]) -> bool:
+    def append_entries(self, prev_index: int, prev_term: int, entries: list[bytes]) -> bool:
         """Store a leader's entries, or return False if they do not continue this log.
 
         These are steps 2 to 4 of AppendEntries in figure 2. Conflicting entries of earlier leaders
         are replaced, but applied entries never are. Raises ``RecordInvalid`` at the first invalid
         entry, after storing the entries before it.
         """
-        if before > self.last or (before > self.applied and self.term_at(before) != term):
+        if prev_index > self.last_index or (
+            prev_index > self.applied_index and self.term_at(prev_index) != prev_term
+        ):
             return False
-        if self.begins_behind(before, term):
+        if self.starts_after(prev_index, prev_term):
             return False
-        number = before
-        for row in rows:
-            number += 1
-            if number <= self.applied:
+        index = prev_index
+        for entry in entries:
+            index += 1
+            if index <= self.applied_index:
                 continue
-            records = checked_records(row)
-            if number <= self.last:
-                if self.term_at(number) == term_and_time(row)[0]:
+            records = checked_records(entry)
+            if index <= self.last_index:
+                if self.term_at(index) == term_and_time(entry)[0]:
                     continue
-                self.cut(number)
-            self.append(row, records)
+                self.truncate(index)
+            self.append(entry, records)
         return True
 
-    def begins_behind(self, before: int, term: int) -> bool:
+    def starts_after(self, index: int, term: int) -> bool:
         """Return whether this log began after the entry with the given index and term.
 
         That entry then belongs to a different log, which another leader started at an earlier time
         on its own clock.
         """
-        return not self.base_term and (before < self.base or (before == self.base and term != 0))
+        return not self.compacted_term and (
+            index < self.compacted_index or (index == self.compacted_index and term != 0)
+        )
 
-    def cut(self, first: int) -> None:
+    def truncate(self, first: int) -> None:
         """Remove the uncommitted entries from index ``first`` to the end of the log."""
-        assert first > self.applied
-        for number in range(self.last, first - 1, -1):
-            row, _ = self.tail.pop()
-            self.size -= len(row)
-            self._unmarked -= len(row)
-            put_id = put_id_of(row)
-            if self.written.get(put_id) == number:
-                del self.written[put_id]
-            self._store.delete(self._key(number))
+        assert first > self.applied_index
+        for index in range(self.last_index, first - 1, -1):
+            entry, _ = self.unapplied.pop()
+            self.size_bytes -= len(entry)
+            self._bytes_since_point -= len(entry)
+            put_id = put_id_of(entry)
+            if self.index_by_put_id.get(put_id) == index:
+                del self.index_by_put_id[put_id]
+            self._store.delete(self._key(index))
         self.last_term = self.term_at(first - 1)
-        self.last = first - 1
-        while self._marks and self._marks[-1][1] >= first:
-            self._unmarked += self._marks.pop()[3]
-        self._aged = min(self._aged, len(self._marks))
+        self.last_index = first - 1
+        while self._compaction_points and self._compaction_points[-1][1] >= first:
+            self._bytes_since_point += self._compaction_points.pop()[3]
+        self._expired_points = min(self._expired_points, len(self._compaction_points))
 
-    def cut_stale(self, leaders_last: int, term: int) -> None:
+    def truncate_stale(self, leader_last_index: int, term: int) -> None:
         """Remove unapplied entries of earlier terms beyond the end of the current leader's log.
 
         The leader's first entry normally replaces them. They remain only if this node has applied
         another entry at that index, which a leader with a rolled-back disk can cause. They can
         never be committed, and would keep a ``LogDrain`` waiting until the next write.
         """
-        first = max(leaders_last, self.applied) + 1
-        if first <= self.last and self.last_term < term:
-            self.cut(first)
+        first = max(leader_last_index, self.applied_index) + 1
+        if first <= self.last_index and self.last_term < term:
+            self.truncate(first)
 
-    def note_applied(self, rows: int) -> None:
+    def mark_applied(self, count: int) -> None:
         """Advance the applied index by ``count`` entries, whose records have been written."""
-        del self.tail[:rows]
-        self.applied += rows
-        if self.applied - self._saved >= SAVE_AFTER:
+        del self.unapplied[:count]
+        self.applied_index += count
+        if self.applied_index - self._saved_applied_index >= SAVE_AFTER_ENTRIES:
             self.save()
 
-    def trim(self, before: int, most: int) -> bool:
+    def compact(self, before: int, bytes_max: int) -> bool:
         """Forget the ids of puts older than ``before``, and compact the log.
 
         Clients no longer retry those puts, so their entries are compacted once all replicas have
         them. While the log is larger than ``bytes_max``, newer applied entries are compacted too.
         Return whether the log still has newer puts.
         """
-        marks, base = self._marks, self.base
-        marked = marks[-1][1] if marks else base
-        if marked < self.last and (
-            self.last - marked >= TRIMMED or self.last == self._seen or self.size > most
+        points, compacted_before = self._compaction_points, self.compacted_index
+        last_point_index = points[-1][1] if points else compacted_before
+        if last_point_index < self.last_index and (
+            self.last_index - last_point_index >= COMPACTION_ENTRIES_MIN
+            or self.last_index == self._last_index_seen
+            or self.size_bytes > bytes_max
         ):
-            marks.append((self._clock(), self.last, self.last_term, self._unmarked))
-            self._unmarked = 0
-        self._seen = self.last
-        aged = self._aged
-        while aged < len(marks) and marks[aged][0] < before:
-            aged += 1
-        if aged > self._aged:
-            upto = marks[aged - 1][1]
-            gone = list(takewhile(lambda put_id: self.written[put_id] <= upto, self.written))
-            for put_id in gone:
-                del self.written[put_id]
-        while marks and marks[0][1] <= self.applied:
-            is_old = aged > 0 and marks[0][1] <= self.everywhere
-            if not is_old and self.size <= most:
+            points.append((self._clock(), self.last_index, self.last_term, self._bytes_since_point))
+            self._bytes_since_point = 0
+        self._last_index_seen = self.last_index
+        expired = self._expired_points
+        while expired < len(points) and points[expired][0] < before:
+            expired += 1
+        if expired > self._expired_points:
+            expired_index = points[expired - 1][1]
+            expired_put_ids = list(
+                takewhile(
+                    lambda put_id: self.index_by_put_id[put_id] <= expired_index,
+                    self.index_by_put_id,
+                )
+            )
+            for put_id in expired_put_ids:
+                del self.index_by_put_id[put_id]
+        while points and points[0][1] <= self.applied_index:
+            is_old = expired > 0 and points[0][1] <= self.min_match_index
+            if not is_old and self.size_bytes <= bytes_max:
                 break
-            _, self.base, self.base_term, length = marks.popleft()
-            self.size -= length
-            self.old_bytes += length
-            aged = max(0, aged - 1)
-        self._aged = aged
-        if self.base > base:
+            _, self.compacted_index, self.compacted_term, length = points.popleft()
+            self.size_bytes -= length
+            self.retained_bytes += length
+            expired = max(0, expired - 1)
+        self._expired_points = expired
+        if self.compacted_index > compacted_before:
             self.save()
-        return aged < len(marks) or self._unmarked > 0
+        return expired < len(points) or self._bytes_since_point > 0
 
-    def drop_old(self, before: int, most: int) -> bool:
+    def delete_compacted(self, before: int, bytes_max: int) -> bool:
         """Delete a batch of compacted entries that are older than the wall time ``before``.
 
         Newer compacted entries are deleted too while their total size exceeds ``bytes_max``. Return
         whether there may be more to delete.
         """
-        if self._kept_since >= before and self.old_bytes <= most:
+        if self._first_stored_time >= before and self.retained_bytes <= bytes_max:
             return False
-        kept, old_bytes = self.kept, self.old_bytes
-        self._kept_since = 0
-        for _ in range(min(SCAN_ROWS, self.base + 1 - kept)):
-            row = self.row(kept)
-            if row and term_and_time(row)[1] >= before and old_bytes <= most:
-                self._kept_since = term_and_time(row)[1]
+        first_index, retained_bytes = self.first_stored_index, self.retained_bytes
+        self._first_stored_time = 0
+        for _ in range(min(SCAN_ENTRIES, self.compacted_index + 1 - first_index)):
+            entry = self.entry_at(first_index)
+            if entry and term_and_time(entry)[1] >= before and retained_bytes <= bytes_max:
+                self._first_stored_time = term_and_time(entry)[1]
                 break
-            kept += 1
-            old_bytes -= len(row)
-        dropped = kept - self.kept
+            first_index += 1
+            retained_bytes -= len(entry)
+        dropped = first_index - self.first_stored_index
         if dropped:
-            self.kept, self.old_bytes = kept, old_bytes
+            self.first_stored_index, self.retained_bytes = first_index, retained_bytes
             self.save()
-            self._store.drop_range(self._key(0), self._key(kept))
-        return dropped == SCAN_ROWS
+            self._store.drop_range(self._key(0), self._key(first_index))
+        return dropped == SCAN_ENTRIES
 
-    def skip(self, base: int) -> None:
+    def skip_to(self, index: int) -> None:
         """Continue the log after a much higher index. All entries must have been applied."""
-        assert not self.tail
-        self.base = self.last = self.applied = base
-        self.kept = base + 1
-        self.base_term = self.last_term
-        self.size = self.old_bytes = 0
-        self._forget_marks()
+        assert not self.unapplied
+        self.compacted_index = self.last_index = self.applied_index = index
+        self.first_stored_index = index + 1
+        self.compacted_term = self.last_term
+        self.size_bytes = self.retained_bytes = 0
+        self._clear_compaction_points()
         self.save()
-        self._store.drop_range(self._key(0), self._key(base + 1))
+        self._store.drop_range(self._key(0), self._key(index + 1))
 
-    def begin(self, base: int, term: int = 0) -> None:
+    def start_after(self, index: int, term: int = 0) -> None:
         """Delete all entries, and start the log after the given index and term."""
-        if self.last:
+        if self.last_index:
             self._store.drop_range(self._key(0), self._key((1 << 64) - 1))
-        self.base = self.last = self.applied = base
-        self.base_term = self.last_term = term
-        self.kept = base + 1
-        self.size = self.old_bytes = self.everywhere = 0
-        self.tail, self.written = [], {}
-        self._forget_marks()
+        self.compacted_index = self.last_index = self.applied_index = index
+        self.compacted_term = self.last_term = term
+        self.first_stored_index = index + 1
+        self.size_bytes = self.retained_bytes = self.min_match_index = 0
+        self.unapplied, self.index_by_put_id = [], {}
+        self._clear_compaction_points()
         self.save()
 
-    def begin_anew(self, base: int, term: int) -> None:
+    def restart_after(self, index: int, term: int) -> None:
         """Restart the log after the leader's compacted index, as a non-voting replica.
 
         This takes the place of InstallSnapshot (section 7).
         """
         # This must be saved first, because the node may crash between the two steps.
-        self.take_back_vote()
-        self.begin(base, term)
-        self.written_since = self._clock()
+        self.become_non_voting()
+        self.start_after(index, term)
+        self.put_ids_since = self._clock()
 
     @property
     def is_new(self) -> bool:
         """Whether this replica has never applied an entry."""
-        return self.applied == self.base and not self.base_term
+        return self.applied_index == self.compacted_index and not self.compacted_term
 
     @property
-    def is_whole(self) -> bool:
+    def has_full_history(self) -> bool:
         """Whether every entry since the start of the log is still on disk."""
-        return is_first_row(self.row(self.kept)) if self.kept <= self.last else self.is_new
+        return (
+            is_first_entry(self.entry_at(self.first_stored_index))
+            if self.first_stored_index <= self.last_index
+            else self.is_new
+        )
 
-    def _forget_marks(self) -> None:
-        self._marks.clear()
-        self._aged = self._unmarked = self._kept_since = 0
+    def _clear_compaction_points(self) -> None:
+        self._compaction_points.clear()
+        self._expired_points = self._bytes_since_point = self._first_stored_time = 0
 
-    def forget(self) -> None:
+    def delete(self) -> None:
         """Delete the log and its state, because this node no longer stores the partition."""
-        self._store.delete(key_of_seat(self.number))
+        self._store.delete(raft_state_key(self.partition))
         self._store.drop_range(self._key(0), self._key((1 << 64) - 1))

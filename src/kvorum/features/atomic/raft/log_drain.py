@@ -6,7 +6,7 @@ so the replication lag cannot be verified before such entries are applied.
 
 from typing import Final
 
-from kvorum.features.atomic.raft.groups import Seats
+from kvorum.features.atomic.raft.groups import RaftGroups
 
 LOADED_AT_ONCE: Final = 32  # Loading a log reads all its entries, and may start an election.
 
@@ -17,30 +17,32 @@ class LogDrain:
     This class only opens the logs. The periodic check in ``RaftGroups`` then applies them.
     """
 
-    __slots__ = ("_last_entries", "_seats")
+    __slots__ = ("_groups", "_last_indexes")
 
-    def __init__(self, seats: Seats) -> None:
-        self._seats = seats
+    def __init__(self, groups: RaftGroups) -> None:
+        self._groups = groups
         # The index to wait for in each partition, or None until the partition's log has been read.
-        self._last_entries: dict[int, int | None] = {}
+        self._last_indexes: dict[int, int | None] = {}
         # Logs outside the primary region contain only writes that another region accepted.
-        if seats.home.is_here:
-            self._last_entries = dict.fromkeys(seats.partitions)
+        if groups.primary_region.is_here:
+            self._last_indexes = dict.fromkeys(groups.partitions)
 
     def is_done(self) -> bool:
         """Load some more logs, and return whether all logs are applied."""
         loaded = 0
-        for partition, last in list(self._last_entries.items()):
-            if not self._seats.is_loaded(partition):
+        for partition, last_index in list(self._last_indexes.items()):
+            if not self._groups.is_loaded(partition):
                 if loaded == LOADED_AT_ONCE:
                     continue
                 loaded += 1
-            seat = self._seats.find(partition)
-            if seat is None:
-                del self._last_entries[partition]
-            elif seat.is_read:
-                last = seat.last if last is None else min(last, seat.last)
-                self._last_entries[partition] = last
-                if seat.applied >= last:
-                    del self._last_entries[partition]
-        return not self._last_entries
+            log = self._groups.find(partition)
+            if log is None:
+                del self._last_indexes[partition]
+            elif log.is_readable:
+                last_index = (
+                    log.last_index if last_index is None else min(last_index, log.last_index)
+                )
+                self._last_indexes[partition] = last_index
+                if log.applied_index >= last_index:
+                    del self._last_indexes[partition]
+        return not self._last_indexes

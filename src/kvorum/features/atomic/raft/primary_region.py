@@ -18,25 +18,36 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import NOT_READY
 
 
-class Home:
+class PrimaryRegion:
     """The owners of all Raft logs in the current topology, and their reachability."""
 
     __slots__ = (
-        "_changed_in", "_core", "_entries", "_next_entries", "_nowhere", "_removals", "comes",
-        "is_here", "is_joint", "is_lost", "owned", "region", "taken",
+        "_assignments",
+        "_change_epoch",
+        "_core",
+        "_next_assignments",
+        "_no_partitions",
+        "_removals",
+        "is_here",
+        "is_joint",
+        "is_lost",
+        "is_moving_here",
+        "owned",
+        "region",
+        "taken",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._nowhere = [NOT_READY] * core.ring.partitions
+        self._no_partitions = [NOT_READY] * core.ring.partitions
         # The partition assignments of the primary region, if this node is in another region.
-        self._entries: Entries = ()
+        self._assignments: Entries = ()
         # The partition assignments of the next primary region, if a change is in progress.
-        self._next_entries: Entries = ()
-        self._changed_in = 0  # The epoch of the latest step in a change of the primary region.
+        self._next_assignments: Entries = ()
+        self._change_epoch = 0  # The epoch of the latest step in a change of the primary region.
         self.region = ""
         self.is_here = True
-        self.comes = False  # Whether this node's region is becoming the primary region.
+        self.is_moving_here = False  # Whether this node's region is becoming the primary region.
         self.is_joint = False  # Whether commits and reads require a majority of the learners.
         # Whether the latest topology declared the former primary region lost, along with its logs.
         self.is_lost = False
@@ -55,47 +66,55 @@ class Home:
         """
         ring, partitions = self._core.ring, self._core.partitions
         topology, change = ring.topology, ring.topology.home_change
-        before = self.region, self._changed_in
+        before = self.region, self._change_epoch
         has_removed = len(topology.removals) > self._removals
         self._removals = len(topology.removals)
         self.region = home_of(topology.members, topology.voters)
         self.is_here = self.region == ring.region
-        self._entries = () if self.is_here else entries_of(topology, self.region)
-        self._next_entries = ()
-        self.comes = self.is_joint = False
+        self._assignments = () if self.is_here else entries_of(topology, self.region)
+        self._next_assignments = ()
+        self.is_moving_here = self.is_joint = False
         if change is not None:
-            self._changed_in = change.epoch
+            self._change_epoch = change.epoch
             if change.next is not None:
-                self._next_entries = entries_of(topology, change.next)
-                self.comes = change.next == ring.region
+                self._next_assignments = entries_of(topology, change.next)
+                self.is_moving_here = change.next == ring.region
                 self.is_joint = change.joint
-        self.owned = partitions.owned if self.is_here else self._nowhere
-        self.taken = partitions.taken if self.is_here or self.comes else self._nowhere
+        self.owned = partitions.owned if self.is_here else self._no_partitions
+        self.taken = (
+            partitions.taken if self.is_here or self.is_moving_here else self._no_partitions
+        )
         self.is_lost = has_removed and self.region != before[0]
-        return before != (self.region, self._changed_in)
+        return before != (self.region, self._change_epoch)
 
-    def owners(self, number: int) -> tuple[int, ...]:
+    def owners(self, partition: int) -> tuple[int, ...]:
         """Return the owners of a partition's log, with the preferred leader first."""
-        return self._core.ring.owners(number) if self.is_here else self._entries[number].owners
+        return (
+            self._core.ring.owners(partition)
+            if self.is_here
+            else self._assignments[partition].owners
+        )
 
-    def learners(self, number: int) -> tuple[int, ...]:
+    def learners(self, partition: int) -> tuple[int, ...]:
         """Return a partition's owners in the next primary region, if there is one."""
-        return self._next_entries[number].owners if self._next_entries else ()
+        return self._next_assignments[partition].owners if self._next_assignments else ()
 
-    def epoch_of(self, number: int) -> int:
+    def epoch_of(self, partition: int) -> int:
         """Return the topology epoch in which the members of a Raft group last changed."""
-        if self.is_here and not self._changed_in:
-            return self._core.ring.partition_epoch(number)
-        entries = self._core.ring.entries if self.is_here else self._entries
-        epoch = max(entries[number].epoch, self._changed_in)
-        return max(epoch, self._next_entries[number].epoch) if self._next_entries else epoch
+        if self.is_here and not self._change_epoch:
+            return self._core.ring.partition_epoch(partition)
+        entries = self._core.ring.entries if self.is_here else self._assignments
+        epoch = max(entries[partition].epoch, self._change_epoch)
+        return (
+            max(epoch, self._next_assignments[partition].epoch) if self._next_assignments else epoch
+        )
 
     @property
-    def moves(self) -> bool:
+    def is_moving(self) -> bool:
         """Whether the primary role is moving to another region."""
-        return self._next_entries != ()
+        return self._next_assignments != ()
 
-    def meet(self, number: int, anew: bool = False) -> None:
+    def sync_learner(self, partition: int, anew: bool = False) -> None:
         """Make this learner run anti-entropy with the primary region for a partition.
 
         This delivers the records that were written before the first entry of the learner's log.
@@ -103,62 +122,68 @@ class Home:
         an owner.
         """
         core = self._core
-        if not core.ring.is_owner(core.me, number):
+        if not core.ring.is_owner(core.me, partition):
             return
-        owners = self.owners(number)
-        there = tuple([each for each in core.anti_entropy.counterparts(number) if each in owners])
-        unmet = core.partitions.get(number).unmet
-        if anew or any(core.ring.is_far(each) and each not in there for each in unmet):
-            core.catch_up.require_sync_with(number, there)
+        owners = self.owners(partition)
+        peers = tuple(
+            [member for member in core.anti_entropy.counterparts(partition) if member in owners]
+        )
+        unsynced = core.partitions.get(partition).unmet
+        if anew or any(core.ring.is_far(member) and member not in peers for member in unsynced):
+            core.catch_up.require_sync_with(partition, peers)
 
     def is_volatile(self, member: int) -> bool:
         """Return whether a member keeps its data in memory only."""
         return self._core.peer_features.volatile.get(member, False)
 
-    def oldest_epoch(self, number: int) -> int:
+    def oldest_epoch(self, partition: int) -> int:
         """Return the lowest epoch in which an AppendEntries request is accepted."""
-        if self.is_here and not self._changed_in:
-            return self._core.partitions.epochs[number]
-        return self.epoch_of(number)
+        if self.is_here and not self._change_epoch:
+            return self._core.partitions.epochs[partition]
+        return self.epoch_of(partition)
 
-    def first_in_reach(self, number: int) -> int:
+    def preferred_leader(self, partition: int) -> int:
         """Return the first responsive owner in this region, which is the preferred leader.
 
         Clients send most requests to that owner.
         """
         core = self._core
-        for owner in core.ring.owners(number):
+        for owner in core.ring.owners(partition):
             link = core.env.links.get(owner)
             if link is None or (link.alive and not link.silent):
                 return owner
         return core.me
 
-    def missing(self, number: int) -> str:
+    def missing_majority(self, partition: int) -> str:
         """Return the names of the unreachable owners if no majority is reachable, or else ""."""
         core = self._core
-        owners, links = core.ring.owners(number), core.env.links
-        missing = [each for each in owners if each != core.me and not links[each].alive]
+        owners, links = core.ring.owners(partition), core.env.links
+        missing = [member for member in owners if member != core.me and not links[member].alive]
         if 2 * len(missing) < len(owners):
             return ""
-        members = [core.ring.member(each) for each in missing]
-        return ", ".join([each.name for each in members if each is not None])
+        missing_members = [core.ring.member(member) for member in missing]
+        return ", ".join([member.name for member in missing_members if member is not None])
 
-    def route(self, number: int) -> list[int]:
+    def route(self, partition: int) -> list[int]:
         """Return the reachable owners of a log, for forwarding from another region.
 
         The best choice comes last. It is the first owner, which is the leader unless it has failed.
         """
-        return self._best(self.owners(number))[::-1]
+        return self._by_responsiveness(self.owners(partition))[::-1]
 
-    def answering(self) -> list[int]:
+    def reachable_members(self) -> list[int]:
         """Return the reachable members of the primary region, with responsive members first."""
         members = self._core.ring.topology.members
-        return self._best([member.id for member in members if member.region == self.region])
+        return self._by_responsiveness(
+            [member.id for member in members if member.region == self.region]
+        )
 
-    def _best(self, members: Sequence[int]) -> list[int]:
+    def _by_responsiveness(self, members: Sequence[int]) -> list[int]:
         env = self._core.env
-        answering = [each for each in members if env.reaches(each)]
-        return sorted(answering, key=lambda each: each in env.links and env.links[each].silent)
+        reachable = [member for member in members if env.reaches(member)]
+        return sorted(
+            reachable, key=lambda member: member in env.links and env.links[member].silent
+        )
 
     @property
     def name(self) -> str:
@@ -166,7 +191,7 @@ class Home:
         return region_name(self.region)
 
     @property
-    def absence(self) -> str:
+    def unreachable_message(self) -> str:
         """The error text for applications while the primary region is unreachable."""
         return (
             f"atomic tables are unavailable in this region, because the primary region {self.name} "

@@ -4,10 +4,16 @@ import msgspec
 import pytest
 
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.raft.append_entries import BASE, LEVEL, OLD, pack_rows, unpack_rows
-from kvorum.features.atomic.raft.entry import FIRST_ROW, pack_row
-from kvorum.features.atomic.raft.groups import Seats
-from kvorum.features.atomic.raft.log import Seat
+from kvorum.features.atomic.raft.append_entries import (
+    COMPACTED,
+    IN_SYNC,
+    LOG_START,
+    decode_append_entries,
+    encode_append_entries,
+)
+from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.rebalancing.primary_region_change import with_next_home
 from kvorum.features.rebalancing.transitions import recovered
 from kvorum.model.cluster.ring import Ring
@@ -31,7 +37,7 @@ def becoming(*, joint: bool = False) -> Topology:
     return msgspec.structs.replace(begun, home_change=change)
 
 
-def node(member: int, topology: Topology) -> tuple[OneNode, Seat]:
+def node(member: int, topology: Topology) -> tuple[OneNode, RaftLog]:
     one = OneNode(member, topology=FOUNDED).connect()
     one.learn(topology, teller=5)
     one.node.catch_up.on_synced(6 if member in EU else 5, [NUMBER], whole=[NUMBER])
@@ -42,17 +48,20 @@ def node(member: int, topology: Topology) -> tuple[OneNode, Seat]:
 def take(one: OneNode, before: int, term: int, flags: int, rows: list[bytes]) -> int:
     """Let the node take rows of a leader at home."""
     seats = one.node.feature(AtomicTables).seats
-    body = pack_rows(make_generation(1, 1), before, term, 1 << 40, 0, flags, rows)
-    return seats.on_rows(NUMBER, seats.epoch_of(NUMBER), body)
+    body = encode_append_entries(make_generation(1, 1), before, term, 1 << 40, 0, flags, rows)
+    return seats.on_append_entries(NUMBER, seats.epoch_of(NUMBER), body)
 
 
 def test_a_learner_has_the_log_once_it_is_level_and_has_met_home() -> None:
     one, seat = node(2, becoming())
     term = make_generation(1, 1)
-    rows = [pack_row(term, one.env.wall, FIRST_ROW), pack_row(term, one.env.wall, NO_PUT_ID)]
+    rows = [
+        encode_entry(term, one.env.wall, FIRST_ENTRY_ID),
+        encode_entry(term, one.env.wall, NO_PUT_ID),
+    ]
     part = one.node.feature(AtomicTables)
-    assert take(one, 70, 0, BASE | LEVEL, rows) == OK
-    assert (seat.last, seat.counts, part.is_ready(NUMBER)) == (72, False, False)
+    assert take(one, 70, 0, LOG_START | IN_SYNC, rows) == OK
+    assert (seat.last_index, seat.is_voting, part.is_ready(NUMBER)) == (72, False, False)
     (met,) = one.node.partitions.get(NUMBER).unmet
     assert met in EU
     one.node.catch_up.on_synced(met, [NUMBER])
@@ -62,30 +71,30 @@ def test_a_learner_has_the_log_once_it_is_level_and_has_met_home() -> None:
 
 def test_old_rows_are_kept_for_followers_and_write_nothing() -> None:
     one, seat = node(2, becoming())
-    row = pack_row(make_generation(1, 1), one.env.wall, NO_PUT_ID)
-    take(one, 70, 5, BASE | OLD, [row, row])
-    assert (seat.kept, seat.applied) == (71, 72)
+    row = encode_entry(make_generation(1, 1), one.env.wall, NO_PUT_ID)
+    take(one, 70, 5, LOG_START | COMPACTED, [row, row])
+    assert (seat.first_stored_index, seat.applied_index) == (71, 72)
 
 
 def test_a_leader_counts_the_learners_only_in_the_joint_step() -> None:
     for joint in (False, True):
         one, seat = node(1, becoming(joint=joint))
         part = one.node.feature(AtomicTables)
-        part.seats.claim(seat)
+        part.seats.campaign(seat)
         one.sync()
-        lead = seat.lead
+        lead = seat.leadership
         assert lead is not None
-        lead.take_vote(3, True)
+        lead.record_vote(3, True)
         one.sync()
-        sent = [unpack_rows(each.body) for each in one.asked(2) if each.op == OP_LOG]
+        sent = [decode_append_entries(each.body) for each in one.asked(2) if each.op == OP_LOG]
         assert len(sent) == 1, "a learner gets each row"
         one.accepts(3)
         one.marks(3)
-        assert (seat.applied == seat.last) is not joint
+        assert (seat.applied_index == seat.last_index) is not joint
         for member in (2, 4):
             one.accepts(member)
             one.marks(member)
-        assert seat.applied == seat.last
+        assert seat.applied_index == seat.last_index
 
 
 def test_a_former_home_drops_its_logs_even_if_it_crashes_before(
@@ -96,7 +105,7 @@ def test_a_former_home_drops_its_logs_even_if_it_crashes_before(
     present = one.node.ring.topology
     moved = next_epoch(present, voters=US, home_change=HomeChange(present.epoch + 1))
     with monkeypatch.context() as patch:
-        patch.setattr(Seats, "follow_home", lambda self: None)
+        patch.setattr(RaftGroups, "on_primary_region_changed", lambda self: None)
         one.learn(moved, teller=4)
     assert one.node.feature(AtomicTables).seats.find(NUMBER) is not None
     one.ring = Ring(moved, 1)
@@ -107,7 +116,7 @@ def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_befor
     """Even where some rows had come there, since nobody knows which were decided last."""
     one, _ = node(2, becoming())
     term = make_generation(1, 1)
-    take(one, 70, 0, BASE, [pack_row(term, one.env.wall, FIRST_ROW)])
+    take(one, 70, 0, LOG_START, [encode_entry(term, one.env.wall, FIRST_ENTRY_ID)])
     topology = one.node.ring.topology
     lost = [
         msgspec.structs.replace(each, state="lost") if each.id in EU else each
@@ -116,11 +125,11 @@ def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_befor
     one.learn(recovered(topology, 4, lost), teller=4)
     one.sync()  # Only what is on the disk gives a region up.
     seats = one.node.feature(AtomicTables).seats
-    assert seats.home.is_here
+    assert seats.primary_region.is_here
     seat = seats.open(NUMBER)
-    assert seat.last == 0
-    seats.claim(seat)
+    assert seat.last_index == 0
+    seats.campaign(seat)
     one.sync()
     vote = LogVote(NUMBER, seats.epoch_of(NUMBER), seat.term, True, seat.term)
     one.node.on_control(4, vote)
-    assert seat.last > 71
+    assert seat.last_index > 71

@@ -31,7 +31,7 @@ def cut_off(one: OneNode) -> None:
 
 def test_a_request_goes_to_the_first_owner_at_home_that_answers() -> None:
     one = in_us()
-    home = one.node.feature(AtomicTables).seats.home
+    home = one.node.feature(AtomicTables).seats.primary_region
     first, second, _ = home.owners(one.ring.partition_of_engine_key(one.key(table=SEATS.id)))
     ports = {member: RecordingPort() for member in HOME}
     one.env.forward_ports |= ports

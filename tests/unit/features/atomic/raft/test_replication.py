@@ -7,17 +7,17 @@ from kvorum.errors import OVERLOADED
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft import leader as lead
 from kvorum.features.atomic.raft.append_entries import (
-    BASE,
-    LACKS,
-    LEVEL,
-    pack_log_answer,
-    pack_rows,
-    unpack_rows,
+    IN_SYNC,
+    LOG_MISMATCH,
+    LOG_START,
+    decode_append_entries,
+    encode_append_entries,
+    encode_rejection,
 )
-from kvorum.features.atomic.raft.apply import Applying
-from kvorum.features.atomic.raft.entry import FIRST_ROW, log_key, pack_row
-from kvorum.features.atomic.raft.groups import Seats
-from kvorum.features.atomic.raft.log import Seat, key_of_seat
+from kvorum.features.atomic.raft.apply import StateMachine
+from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry, log_key
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.log import RaftLog, raft_state_key
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import NO_PUT_ID, Value, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import record_of
@@ -39,7 +39,7 @@ NUMBER = 0  # of the partition
 HOUR = 3_600_000_000
 
 
-def follower(owners: int = 3) -> tuple[OneNode, Seat]:
+def follower(owners: int = 3) -> tuple[OneNode, RaftLog]:
     one = OneNode(count=owners, n=owners).connect()
     one.node.peer_features.volatile |= dict.fromkeys(one.others, False)
     return one, one.node.feature(AtomicTables).seats.open(NUMBER)
@@ -48,13 +48,15 @@ def follower(owners: int = 3) -> tuple[OneNode, Seat]:
 def take_rows(one: OneNode, flags: int, rows: int) -> None:
     """Let the node take so many first rows of node 2's log, of which none is decided."""
     term = make_generation(1, 2)
-    body = pack_rows(term, 0, 0, 0, 0, flags, [pack_row(term, one.env.wall)] * rows)
-    one.node.feature(AtomicTables).seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body)
+    body = encode_append_entries(term, 0, 0, 0, 0, flags, [encode_entry(term, one.env.wall)] * rows)
+    one.node.feature(AtomicTables).seats.on_append_entries(
+        NUMBER, one.ring.partition_epoch(NUMBER), body
+    )
 
 
-def win(one: OneNode, seat: Seat) -> None:
+def win(one: OneNode, seat: RaftLog) -> None:
     """Let the node lead the log with the vote of node 2."""
-    one.node.feature(AtomicTables).seats.claim(seat)
+    one.node.feature(AtomicTables).seats.campaign(seat)
     one.sync()
     vote = LogVote(NUMBER, one.ring.partition_epoch(NUMBER), seat.term, True, seat.term)
     one.node.on_control(2, vote)
@@ -74,30 +76,30 @@ def test_rows_of_earlier_leaders_are_decided_only_with_one_of_the_present_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A majority may have one, and an owner with a later row of another leader lead next."""
-    monkeypatch.setattr(lead, "SENT_BYTES", 1)  # Each row is sent alone.
+    monkeypatch.setattr(lead, "APPEND_BYTES_MAX", 1)  # Each row is sent alone.
     one, seat = follower()
-    take_rows(one, LEVEL, 1)
+    take_rows(one, IN_SYNC, 1)
     one.disconnect(3)
     win(one, seat)
-    one.answers(2, a_record(pack_log_answer(LACKS, seat.term, 0)))
-    (sent,) = [unpack_rows(each.body) for each in one.asked(2) if each.op == OP_LOG]
+    one.answers(2, a_record(encode_rejection(LOG_MISMATCH, seat.term, 0)))
+    (sent,) = [decode_append_entries(each.body) for each in one.asked(2) if each.op == OP_LOG]
     assert (sent[1], len(sent[-1])) == (0, 1), "the first row"
     one.accepts(2)
     one.marks(2)
-    assert (seat.last, seat.applied) == (2, 0)
+    assert (seat.last_index, seat.applied_index) == (2, 0)
     one.advance(20_000)
     one.accepts(2)
     one.marks(2)
-    assert (seat.last, seat.applied) == (2, 2)
+    assert (seat.last_index, seat.applied_index) == (2, 2)
 
 
 def test_a_seat_that_has_forgotten_counts_only_once_it_has_all_that_its_leader_has() -> None:
     one, seat = follower()
-    one.node.feature(AtomicTables).seats.on_forgotten([NUMBER])
+    one.node.feature(AtomicTables).seats.on_data_lost([NUMBER])
     take_rows(one, 0, 1)
-    assert not seat.counts
-    take_rows(one, LEVEL, 2)
-    assert seat.counts
+    assert not seat.is_voting
+    take_rows(one, IN_SYNC, 2)
+    assert seat.is_voting
 
 
 def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> None:
@@ -105,16 +107,16 @@ def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> No
     claim = LogClaim(NUMBER, one.ring.partition_epoch(NUMBER), make_generation(1, 2), 0, 0)
     one.node.catch_up.clear_complete_flag(NUMBER)
     one.node.on_control(2, claim)
-    assert (seat.term, seat.counts) == (0, False)
+    assert (seat.term, seat.is_voting) == (0, False)
     for member in (2, 3):
         one.node.catch_up.on_synced(member, [NUMBER])
     one.node.on_control(2, claim)
-    assert (seat.term, seat.counts) == (claim.term, True)
+    assert (seat.term, seat.is_voting) == (claim.term, True)
 
 
-def win_with_all(one: OneNode, seat: Seat) -> None:
+def win_with_all(one: OneNode, seat: RaftLog) -> None:
     """Let all other owners vote for the node; their disks have forgotten something."""
-    one.node.feature(AtomicTables).seats.claim(seat)
+    one.node.feature(AtomicTables).seats.campaign(seat)
     one.sync()
     epoch = one.ring.partition_epoch(NUMBER)
     for member in one.others:
@@ -127,8 +129,8 @@ def test_a_log_has_a_gap_only_if_a_majority_has_forgotten(owners: int, has_gap: 
     one, seat = follower(owners)
     take_first_rows(one, 2, WALL, rows=2, decided=WALL + 1)
     win_with_all(one, seat)
-    assert NUMBER in one.node.feature(AtomicTables).seats.leads
-    assert seat.is_whole is not has_gap
+    assert NUMBER in one.node.feature(AtomicTables).seats.leaders
+    assert seat.has_full_history is not has_gap
 
 
 def test_a_log_goes_on_behind_a_gap_only_when_its_rows_are_applied(
@@ -138,59 +140,59 @@ def test_a_log_goes_on_behind_a_gap_only_when_its_rows_are_applied(
     seats = one.node.feature(AtomicTables).seats
     take_first_rows(one, 2, WALL, rows=2)
     with monkeypatch.context() as engine_is_away:
-        engine_is_away.setattr(Applying, "apply", lambda *_: None)
+        engine_is_away.setattr(StateMachine, "apply", lambda *_: None)
         win_with_all(one, seat)
-    assert (seats.leads, seat.last) == ({}, WALL + 2)
+    assert (seats.leaders, seat.last_index) == ({}, WALL + 2)
     one.advance(1_000_000)
     win_with_all(one, seat)
-    assert list(seats.leads) == [NUMBER]
-    assert len(seat.tail) == seat.last - seat.applied == 1
+    assert list(seats.leaders) == [NUMBER]
+    assert len(seat.unapplied) == seat.last_index - seat.applied_index == 1
 
 
 def test_a_lead_that_has_ended_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lead, "SENT_BYTES", 1)
+    monkeypatch.setattr(lead, "APPEND_BYTES_MAX", 1)
     one, seat = follower()
-    take_rows(one, LEVEL, 1)
+    take_rows(one, IN_SYNC, 1)
     win(one, seat)
     one.node.feature(AtomicTables).seats.step_down(seat)
-    one.answers(2, a_record(pack_log_answer(LACKS, seat.term, 0)))
+    one.answers(2, a_record(encode_rejection(LOG_MISMATCH, seat.term, 0)))
     assert not one.asked(2)
-    assert not one.node.feature(AtomicTables).seats.restless
+    assert not one.node.feature(AtomicTables).seats.active_leaders
 
 
 def test_a_malformed_row_takes_no_other_ones_place() -> None:
     one, seat = follower()
     take_rows(one, 0, 1)
-    body = pack_rows(make_generation(2, 3), 0, 0, 0, 0, 0, [b"cut short"])
+    body = encode_append_entries(make_generation(2, 3), 0, 0, 0, 0, 0, [b"cut short"])
     epoch = one.ring.partition_epoch(NUMBER)
-    assert one.node.feature(AtomicTables).seats.on_rows(NUMBER, epoch, body) == MALFORMED
-    assert seat.last == 1
+    assert one.node.feature(AtomicTables).seats.on_append_entries(NUMBER, epoch, body) == MALFORMED
+    assert seat.last_index == 1
 
 
 def test_a_seat_whose_last_row_is_damaged_counts_only_once_it_has_it_again() -> None:
     one, _ = follower()
-    take_rows(one, LEVEL, 2)
+    take_rows(one, IN_SYNC, 2)
     one.damage(log_key(NUMBER, 2))
     one.restart().node.peer_features.volatile |= {2: False, 3: False}
     seat = one.node.feature(AtomicTables).seats.open(NUMBER)
     take_rows(one, 0, 1)
-    assert not seat.counts
-    take_rows(one, LEVEL, 2)
-    assert seat.counts
+    assert not seat.is_voting
+    take_rows(one, IN_SYNC, 2)
+    assert seat.is_voting
 
 
 def test_a_node_writes_on_whose_last_row_is_damaged() -> None:
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann")
-    (led,) = one.node.feature(AtomicTables).seats.leads.values()
-    led.seat.save()
-    one.damage(log_key(led.seat.number, led.seat.last))
+    (led,) = one.node.feature(AtomicTables).seats.leaders.values()
+    led.log.save()
+    one.damage(log_key(led.log.partition, led.log.last_index))
     one.restart()
     assert put(one, b"ben")[0] == PUT_OK
     one.get(table=SEATS.id, sloppy=DEFAULT)
     assert one.client.found().data == (b"ben",)
-    assert ("changes_forgotten", {"partition": led.seat.number}) in one.env.reported
+    assert ("changes_forgotten", {"partition": led.log.partition}) in one.env.reported
 
 
 def test_a_delete_is_not_reaped_while_its_row_can_be_sent_again() -> None:
@@ -201,9 +203,9 @@ def test_a_delete_is_not_reaped_while_its_row_can_be_sent_again() -> None:
     key = one.key(table=SEATS.id)
     copy = one.node.records.get(key)
     assert copy
-    (led,) = one.node.feature(AtomicTables).seats.leads.values()
+    (led,) = one.node.feature(AtomicTables).seats.leaders.values()
     assert not one.node.feature(AtomicTables).requests.may_reap(key, record_of(copy))
-    led.seat.trim(0, -1)
+    led.log.compact(0, -1)
     assert one.node.feature(AtomicTables).requests.may_reap(key, record_of(copy))
 
 
@@ -240,9 +242,9 @@ def test_a_put_whose_row_is_gone_is_unknown_when_it_comes_again() -> None:
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann", counter=7)
-    (led,) = one.node.feature(AtomicTables).seats.leads.values()
-    number = led.seat.number
-    one.store.drop_range(log_key(number, 0), log_key(number, led.seat.last + 1))
+    (led,) = one.node.feature(AtomicTables).seats.leaders.values()
+    number = led.log.partition
+    one.store.drop_range(log_key(number, 0), log_key(number, led.log.last_index + 1))
     answer = put(one, b"ann", counter=7)
     assert (answer[0], decode_failure(answer)[0]) == (UNKNOWN, 0)
 
@@ -257,10 +259,10 @@ def test_a_put_that_a_row_may_have_is_not_refused_when_it_cannot_be_passed_on(
         one.sync()
         one.advance(100_000)
     one.put(table=SEATS.id, sloppy=DEFAULT)
-    (lead,) = one.node.feature(AtomicTables).seats.leads.values()
-    monkeypatch.setattr(Seats, "led_by", lambda seats, seat: 2)
+    (lead,) = one.node.feature(AtomicTables).seats.leaders.values()
+    monkeypatch.setattr(RaftGroups, "reachable_leader", lambda seats, seat: 2)
     monkeypatch.setattr(Forwarder, "is_full", lambda forwarder, size: True)
-    one.node.feature(AtomicTables).seats.step_down(lead.seat)
+    one.node.feature(AtomicTables).seats.step_down(lead.log)
     assert "too many requests" in one.client.unknown().text
     one.put(table=SEATS.id, sloppy=DEFAULT)
     assert "too many requests" in one.client.refused().text
@@ -274,7 +276,7 @@ def test_a_next_owner_is_not_ready_without_the_log_that_an_owner_has() -> None:
     assert seats.is_ready(number)
     one.node.on_control(owner, LogTerms([(number, 7 << 16 | owner)]))
     assert not seats.is_ready(number)
-    seats.on_open(owner)  # It may have a new disk now, and tells what it has.
+    seats.on_connected(owner)  # It may have a new disk now, and tells what it has.
     assert seats.is_ready(number)
 
 
@@ -282,7 +284,7 @@ def test_owners_tell_of_their_logs_when_a_partition_moves() -> None:
     one = OneNode(count=3, n=3)
     one.node.tables.learn([SEATS])
     one.put(table=SEATS.id, sloppy=DEFAULT)
-    (number,) = one.node.feature(AtomicTables).seats._seats
+    (number,) = one.node.feature(AtomicTables).seats._logs
     one.env.sent.clear()
     one.node.feature(AtomicTables).seats.on_topology([number])
     told = {to: message for to, message in one.env.sent if isinstance(message, LogTerms)}
@@ -295,14 +297,14 @@ def test_no_turn_looks_after_all_of_many_logs(monkeypatch: pytest.MonkeyPatch) -
     for number in range(256):
         seats.open(number)
     turns: dict[int, list[int]] = {}
-    trim = Seat.trim
+    trim = RaftLog.compact
 
-    def noted(seat: Seat, before: int, most: int) -> bool:
-        turns.setdefault(one.env.now, []).append(seat.number)
+    def noted(seat: RaftLog, before: int, most: int) -> bool:
+        turns.setdefault(one.env.now, []).append(seat.partition)
         return trim(seat, before, most)
 
-    monkeypatch.setattr(Seat, "trim", noted)
-    seats.watch()
+    monkeypatch.setattr(RaftLog, "compact", noted)
+    seats.check_logs()
     for _ in range(10):
         one.advance(10_000)
     assert sorted(number for turn in turns.values() for number in turn) == list(range(256))
@@ -313,7 +315,7 @@ def test_old_changes_stay_while_all_partitions_together_have_room(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Programs that follow a table find them even if one partition has nearly all."""
-    monkeypatch.setattr("kvorum.features.atomic.raft.retention.OLD_BYTES_MAX", 40_000)
+    monkeypatch.setattr("kvorum.features.atomic.raft.retention.RETAINED_BYTES_MAX", 40_000)
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     for number in range(one.ring.partitions):
@@ -322,10 +324,10 @@ def test_old_changes_stay_while_all_partitions_together_have_room(
     def old_bytes_after(puts: int) -> int:
         for _ in range(puts):
             put(one, bytes(1000))
-        (led,) = one.node.feature(AtomicTables).seats.leads.values()
-        led.seat.trim(0, -1)
+        (led,) = one.node.feature(AtomicTables).seats.leaders.values()
+        led.log.compact(0, -1)
         one.advance(10_000_000)
-        return led.seat.old_bytes
+        return led.log.retained_bytes
 
     assert old_bytes_after(20) > 20_000
     assert 38_000 < old_bytes_after(20) <= 40_000
@@ -334,9 +336,11 @@ def test_old_changes_stay_while_all_partitions_together_have_room(
 def take_first_rows(one: OneNode, leader: int, origin: int, rows: int = 1, decided: int = 0) -> int:
     """Let the node take so many rows of a new log, which its leader has begun behind ``origin``."""
     term = make_generation(leader, leader)
-    made = [pack_row(term, one.env.wall, FIRST_ROW)] + [pack_row(term, one.env.wall)] * (rows - 1)
-    body = pack_rows(term, origin, 0, decided, 0, LEVEL | BASE, made)
-    return one.node.feature(AtomicTables).seats.on_rows(
+    made = [encode_entry(term, one.env.wall, FIRST_ENTRY_ID)] + [
+        encode_entry(term, one.env.wall)
+    ] * (rows - 1)
+    body = encode_append_entries(term, origin, 0, decided, 0, IN_SYNC | LOG_START, made)
+    return one.node.feature(AtomicTables).seats.on_append_entries(
         NUMBER, one.ring.partition_epoch(NUMBER), body
     )
 
@@ -346,44 +350,47 @@ def test_a_log_begins_with_the_time() -> None:
     one.node.tables.learn([SEATS])
     begun = one.env.wall
     put(one, b"ann")
-    (led,) = one.node.feature(AtomicTables).seats.leads.values()
-    assert begun < led.seat.last < one.env.wall
-    assert led.seat.is_whole
+    (led,) = one.node.feature(AtomicTables).seats.leaders.values()
+    assert begun < led.log.last_index < one.env.wall
+    assert led.log.has_full_history
     one.restart()
     assert put(one, b"ben", counter=7)[0] == PUT_OK, "none of its puts is forgotten"
-    assert one.node.feature(AtomicTables).seats.open(led.seat.number).last == led.seat.last + 2
+    assert (
+        one.node.feature(AtomicTables).seats.open(led.log.partition).last_index
+        == led.log.last_index + 2
+    )
 
 
 def test_a_log_of_an_early_release_goes_on_with_its_rows() -> None:
     one, seat = follower()
-    take_rows(one, LEVEL, 3)
+    take_rows(one, IN_SYNC, 3)
     win(one, seat)
-    assert (seat.base, seat.last) == (0, 4)
+    assert (seat.compacted_index, seat.last_index) == (0, 4)
 
 
 def test_what_later_releases_add_to_the_state_of_a_log_changes_nothing() -> None:
     one, seat = follower()
-    take_rows(one, LEVEL, 2)
-    seat.highest = 7
+    take_rows(one, IN_SYNC, 2)
+    seat.max_record_index = 7
     seat.save()
     store = one.node.store
-    state = store.get(key_of_seat(NUMBER))
+    state = store.get(raft_state_key(NUMBER))
     assert state
-    again = Seat(store, NUMBER, state + b"more", False, lambda: 0)
-    assert (again.term, again.last, again.highest) == (seat.term, 2, 7)
+    again = RaftLog(store, NUMBER, state + b"more", False, lambda: 0)
+    assert (again.term, again.last_index, again.max_record_index) == (seat.term, 2, 7)
 
 
 def test_a_log_begins_with_row_1_beside_an_early_release() -> None:
     one, seat = follower()
     one.node.peer_features.any_first_index[3] = False
     win(one, seat)
-    assert seat.last == 1
+    assert seat.last_index == 1
 
 
 def test_a_follower_counts_though_the_first_row_of_a_log_is_high() -> None:
     one, seat = follower()
     assert take_first_rows(one, 2, WALL) == OK
-    assert (seat.counts, seat.last) == (True, WALL + 1)
+    assert (seat.is_voting, seat.last_index) == (True, WALL + 1)
 
 
 @pytest.mark.parametrize("shift", [-HOUR, -1, 0, 1, HOUR])
@@ -391,7 +398,11 @@ def test_a_log_that_was_never_decided_gives_way_to_one_by_another_clock(shift: i
     one, seat = follower()
     assert take_first_rows(one, 2, WALL, rows=2) == OK
     assert take_first_rows(one, 3, WALL + shift, decided=WALL + shift + 1) == OK
-    assert (seat.counts, seat.last, seat.applied) == (True, WALL + shift + 1, WALL + shift + 1)
+    assert (seat.is_voting, seat.last_index, seat.applied_index) == (
+        True,
+        WALL + shift + 1,
+        WALL + shift + 1,
+    )
     assert seat.last_term == make_generation(3, 3)
 
 
@@ -407,7 +418,7 @@ def test_a_program_follows_the_log_that_is_decided_in_place_of_another(
     assert place == [0]
     take_first_rows(one, 3, WALL + shift, decided=WALL + shift + 1)
     answer = feeds.read(2, SEATS.id, place)
-    assert (answer.position, answer.ahead) == ([seat.last], [])
+    assert (answer.position, answer.ahead) == ([seat.last_index], [])
 
 
 def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> None:
@@ -415,10 +426,12 @@ def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> N
     one, _ = follower()
     take_first_rows(one, 2, WALL)
     term = make_generation(3, 3)
-    body = pack_rows(term, WALL - HOUR, term, 0, 0, LEVEL, [pack_row(term, one.env.wall)])
+    body = encode_append_entries(
+        term, WALL - HOUR, term, 0, 0, IN_SYNC, [encode_entry(term, one.env.wall)]
+    )
     seats = one.node.feature(AtomicTables).seats
-    assert seats.on_rows(NUMBER, one.ring.partition_epoch(NUMBER), body) == RECORD
-    assert seats.payload == pack_log_answer(LACKS, term, 0)
+    assert seats.on_append_entries(NUMBER, one.ring.partition_epoch(NUMBER), body) == RECORD
+    assert seats.response_payload == encode_rejection(LOG_MISMATCH, term, 0)
 
 
 @pytest.mark.parametrize("gone", [False, True], ids=["held", "released"])
@@ -437,14 +450,14 @@ def test_a_restored_lock_counts_on_from_its_index(gone: bool) -> None:
     assert copy
     assert Value(split_values(record_of(copy))[0]).data == b"cleo"
     put(one, b"", flags=TOMBSTONE)
-    (led,) = one.node.feature(AtomicTables).seats.leads.values()
-    led.seat.trim(0, -1)
+    (led,) = one.node.feature(AtomicTables).seats.leaders.values()
+    led.log.compact(0, -1)
     key = one.key(table=SEATS.id)
     assert one.node.feature(AtomicTables).requests.may_reap(
         key, record_of(one.node.records.get(key) or b"")
     )
     one.store.delete(key)
-    one.restart().node.feature(AtomicTables).seats.open(led.seat.number)
+    one.restart().node.feature(AtomicTables).seats.open(led.log.partition)
     one.advance(1000)
     assert decode_stored(put(one, b"dan"), b"").index == old + 6, "though the delete is forgotten"
 
@@ -458,12 +471,12 @@ def test_no_log_is_loaded_while_the_engine_is_away() -> None:
     seats = one.node.feature(AtomicTables).seats
     one.engine.away = "the database server is away"
     for _ in range(3):
-        seats.watch()
-    assert not seats._seats
+        seats.check_logs()
+    assert not seats._logs
     one.engine.away = ""
-    seats.watch()
-    (seat,) = seats._seats.values()
-    assert seat.last
+    seats.check_logs()
+    (seat,) = seats._logs.values()
+    assert seat.last_index
 
 
 def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
@@ -483,19 +496,19 @@ def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
     with monkeypatch.context() as meanwhile:
         meanwhile.setattr(type(one.engine), "scan", away)
         seat = seats.open(number)
-        counts, term = seat.counts, seat.term
-        assert not seat.is_read
+        counts, term = seat.is_voting, seat.term
+        assert not seat.is_readable
         assert not seats.is_ready(number)
-        seats.claim(seat)
-        assert not seats.leads
-        assert seat.lead is None
-        seats._met[one.node.me] = False
-        body = pack_rows(make_generation(9, one.node.me), 0, 0, 0, 0, LEVEL, [])
-        assert seats.on_rows(number, one.ring.partition_epoch(number), body) == LATER
+        seats.campaign(seat)
+        assert not seats.leaders
+        assert seat.leadership is None
+        seats._handshaken[one.node.me] = False
+        body = encode_append_entries(make_generation(9, one.node.me), 0, 0, 0, 0, IN_SYNC, [])
+        assert seats.on_append_entries(number, one.ring.partition_epoch(number), body) == LATER
     seat = seats.open(number)
-    assert (seat.is_read, seat.counts, seat.term) == (True, counts, term)
-    assert seat.last
-    assert decode_stored(put(one, b"ben"), b"").index == seat.last
+    assert (seat.is_readable, seat.is_voting, seat.term) == (True, counts, term)
+    assert seat.last_index
+    assert decode_stored(put(one, b"ben"), b"").index == seat.last_index
 
 
 def test_a_restored_record_waits_until_no_owner_expects_its_row_as_its_index() -> None:
@@ -510,7 +523,7 @@ def test_a_restored_record_waits_until_no_owner_expects_its_row_as_its_index() -
     record = lww_record(pack_value(bytes(16), WALL, 0, NO_PUT_ID, False, b"", b"ann"))
     one.put(key, record, table=SEATS.id, flags=TOMBSTONE | WHOLE_RECORD, sloppy=DEFAULT)
     assert "upgrade all nodes before the restore" in one.client.refused().text
-    assert seat.last == 1
+    assert seat.last_index == 1
 
 
 def test_a_request_that_waits_for_a_leader_follows_its_partition_to_other_owners() -> None:
