@@ -1,8 +1,9 @@
-"""What clients may ask of a node besides gets and puts: one row for each message.
+"""Describes the control requests that clients may send, besides gets and puts.
 
-A row says who takes the question, which right it needs in a secure cluster, whether the limits of
-users and tables count it, and whether the log names who asked. The rows of the spine stand in
-``dispatch.py``, those of a part in its ``questions``. What has no row is refused.
+Each type of request has a ``RequestHandler``. It names the function that handles the request, the
+right that the request needs in a secure cluster, whether it counts against rate limits, and whether
+it is written to the audit log. The handlers of the core protocol are in ``dispatch.py``, and each
+feature supplies its own. A request without a handler is refused.
 """
 
 from collections.abc import Callable
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Need(NamedTuple):
-    """The right that a question needs: a level for a table, ``MONITOR`` or ``EVERYTHING``."""
+    """A right that a request needs: an access level on a table, ``MONITOR`` or ``EVERYTHING``."""
 
     level: Level
     tables: str
@@ -28,41 +29,42 @@ Needs: TypeAlias = Callable[["Core", Any], list[Need]]
 
 
 def anybody(core: "Core", question: Any) -> list[Need]:
-    """Return what a question needs that everybody with a login may ask."""
+    """Require no rights: every authenticated user may send the request."""
     return []
 
 
 def operators(core: "Core", question: Any) -> list[Need]:
-    """Return what a question about the cluster needs."""
+    """Require the right to monitor the cluster."""
     return [Need(Level.READ, MONITOR)]
 
 
 def owners(core: "Core", question: Any) -> list[Need]:
-    """Return the needs of a question that only the owner of the cluster may ask."""
+    """Require the right to administer the whole cluster."""
     return [Need(Level.ADMIN, EVERYTHING)]
 
 
 def readers(core: "Core", question: Any) -> list[Need]:
-    """Return what a question needs that reads records of the table with its ``table_id``."""
+    """Require the right to read the table that the request's ``table_id`` names."""
     return [need_of_table(core, Level.READ, question.table_id)]
 
 
 def writers(core: "Core", question: Any) -> list[Need]:
-    """Return what a question needs that writes records of the table with its ``table_id``."""
+    """Require the right to write the table that the request's ``table_id`` names."""
     return [need_of_table(core, Level.WRITE, question.table_id)]
 
 
 def need_of_table(core: "Core", level: Level, table_id: bytes) -> Need:
-    """Return the need for a table by its id; none if it is unknown, which the node says itself."""
+    """Return the right needed for a table id. An unknown table needs none; it is refused later."""
     settings = core.registry.live(table_id)
     return NOTHING if settings is None else Need(level, settings.name)
 
 
 def need_to_create(core: "Core", name: str) -> Need:
-    """Return what it needs to ask for a table of this name.
+    """Return the right needed to create a table with this name.
 
-    A table that is there stays as it is, whatever was asked for: programs ask at each start.
-    Whoever may write where followers note how far they are may also make that table.
+    If the table exists, the request changes nothing, and read access is enough, because
+    applications send it at every start. A user who may write to the table of consumer positions may
+    also create that table.
     """
     if core.registry.by_name(name) is not None:
         return Need(Level.READ, name)
@@ -70,9 +72,11 @@ def need_to_create(core: "Core", name: str) -> Need:
 
 
 class Question(NamedTuple):
-    """The method that answers one kind of question, and the checks that come before it."""
+    """The function that handles one type of control request, and the checks that precede it."""
 
-    take: Callable[[ClientPort, Any], None]  # may raise ``Refused``
+    take: Callable[[ClientPort, Any], None]  # Handles the request. It may raise ``Refused``.
     needs: Needs = owners
-    is_counted: bool = False  # by the limits of users and tables
-    is_change: bool = False  # the log names who has asked
+    # Whether the request counts against the rate limits of users and tables.
+    is_counted: bool = False
+    # Whether the request changes the cluster, in which case its sender is logged.
+    is_change: bool = False

@@ -1,12 +1,13 @@
-"""Keeps the stale copies of partitions, until a person has decided about them.
+"""Sets the records of stale replicas aside, and keeps them until an operator has dealt with them.
 
-A stale copy has missed a reap round (``protocol/replicas/reap_generations.py``), so it may hold deleted values.
-It is never served, exchanged or sent to a member. But a person may want values from it: he can list
-its records, put those that are still wanted again as new writes, and discard the rest (``kvorum
-aside``). If a key becomes stale a second time, its two copies are merged.
+A stale replica has missed a reap round (``protocol/replicas/reap_generations.py``), so it may
+contain deleted values. Its records are never served or sent to other members. But an operator may
+want some of them back: ``kvorum aside`` lists the records, writes the wanted ones again as new
+writes, and discards the rest. If a key is set aside a second time, the two records are merged.
 
-A restored disk can hold nothing but stale copies, so they are moved aside by background work, one
-partition at a time. Meanwhile the partition is not served, so no writes interfere.
+After a disk has been restored from an image, all of its replicas may be stale, so the records are
+moved by a background task, one partition at a time. The partition is not served meanwhile, so no
+write can interfere.
 """
 
 from collections.abc import Iterator
@@ -35,28 +36,32 @@ from kvorum.wire.messages.stale_copies import (
     CopyAside,
 )
 
-PAGE_BYTES_MAX: Final = 256 << 10  # records on one page; a page has at least one copy
-TROUBLE_PAUSE: Final = 100_000  # before the next attempt, if the disk or the engine fails
+# Maximum size of one page of a listing. A page always has at least one record.
+PAGE_BYTES_MAX: Final = 256 << 10
+# Pause before the next attempt after a failure of the disk or the engine.
+TROUBLE_PAUSE: Final = 100_000
 
 
 class StaleCopies(Task):
-    """The stale copies of one store, and those that are being moved aside."""
+    """The records that one store has set aside, and the task that moves more records there."""
 
     __slots__ = ("_allowance", "_core", "_moving", "_pauses", "_store", "count")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._store = core.store
-        self._moving: dict[int, Iterator[int]] = {}  # by partition: ``_move``
-        self._allowance = 0  # units for the present step
-        self._pauses = False  # after a failure of disk or engine, until a timer fires
-        # Records and hints that were moved, also by earlier runs.
+        # For each partition that is being moved, its ``_move`` generator.
+        self._moving: dict[int, Iterator[int]] = {}
+        self._allowance = 0  # The work units available to the current step.
+        # True from a failure of the disk or engine until the retry timer fires.
+        self._pauses = False
+        # Number of records and hints that are set aside, including those from before this start.
         self.count = int.from_bytes(core.store.get(KEY_ASIDE) or b"", "big")
 
-    # Moving them aside.
+    # Moving records aside.
 
     def begin(self, partition: int, generation: int, dropped: int) -> None:
-        """Start to move a partition's copy; ``generation`` is to be entered afterwards."""
+        """Start setting a partition's records aside. The node enters ``generation`` afterwards."""
         core = self._core
         self._start_over(partition)
         known = core.generations.known(partition)
@@ -65,14 +70,14 @@ class StaleCopies(Task):
         core.background.wake(self)
 
     def _start_over(self, partition: int) -> None:
-        """Count on nothing that this node's copy of the partition has held."""
+        """Tell the other components not to rely on anything that this replica has held."""
         self._core.catch_up.clear_complete_flag(partition)
         self._core.requests.on_stale_copy(partition)
         for part in self._core.features:
             part.on_data_lost([partition])
 
     def end(self, partition: int) -> None:
-        """Stop to move a partition's copy: this node holds the partition no more."""
+        """Stop moving a partition's records, because it is no longer assigned to this node."""
         self._moving.pop(partition, None)
 
     def work_for(self, allowance: int) -> int:
@@ -82,17 +87,17 @@ class StaleCopies(Task):
         return next(next(iter(self._moving.values())))
 
     def _move(self, partition: int, generation: int, dropped: int) -> Iterator[int]:
-        """Move a partition's records aside, then its hints; yield the cost of each step."""
+        """Move a partition's records aside, and then its hints. Yields the cost of each step."""
         core = self._core
         for space in (SPACE_RECORDS, SPACE_HINTS):
             bounds = partition_range(partition, core.ring.shift, space)
             walk = Walk(self._store, *bounds)
             while (rows := self._read(walk)) != []:
                 yield self._pause() if rows is None else self._move_rows(space, rows)
-            self._store.drop_range(*bounds)  # damaged records
+            self._store.drop_range(*bounds)  # Only damaged records are left in the range.
         del self._moving[partition]
         core.env.counters.partitions_set_aside += 1
-        self._start_over(partition)  # It is empty now.
+        self._start_over(partition)  # The replica is now empty, so it must catch up from scratch.
         core.generations.enter(partition, generation, dropped)
         yield 1
 
@@ -126,7 +131,7 @@ class StaleCopies(Task):
         return cost
 
     def set_aside(self, rows: list[tuple[bytes, bytes]]) -> None:
-        """Keep these records or hints; the caller removes them from where they were."""
+        """Store these records or hints in the set-aside area. The caller removes the originals."""
         for key, held in rows:
             before = self._store.get(SPACE_ASIDE + key)
             self._store.put(SPACE_ASIDE + key, _both(key, before, held) if before else held)
@@ -136,10 +141,10 @@ class StaleCopies(Task):
     def _keep_count(self) -> None:
         self._store.put(KEY_ASIDE, self.count.to_bytes(8, "big"))
 
-    # Requests of clients.
+    # Client requests.
 
     def on_question(self, client: ClientPort, question: AsideQuestion) -> None:
-        """Answer a client that lists or discards stale copies."""
+        """Handle a client's request to list or discard set-aside records."""
         if isinstance(question, AsideQuery):
             self._on_query(client, question)
         else:
@@ -180,17 +185,17 @@ class StaleCopies(Task):
 
 
 def _both(key: bytes, before: bytes, held: bytes) -> bytes:
-    """Return two stale records, or two stale hints, of one key merged into one."""
+    """Merge two set-aside records, or two set-aside hints, of the same key."""
     try:
         if key[:1] == SPACE_RECORDS:
             return joined_copy(before, held)
         return joined(decode_hint(before), decode_hint(held)).encode()
     except OtherKey:
-        return held  # One of the two is damaged; the later one is kept.
+        return held  # One of the two is damaged. Keep the newer one.
 
 
 def _as_message(key: bytes, held: bytes) -> CopyAside:
-    """Return a stored copy as it is sent to a client."""
+    """Convert a set-aside record or hint to the message that is sent to clients."""
     if key[:1] != SPACE_HINTS:
         return CopyAside(key, partition_key_of(held), record_of(held))
     hint = decode_hint(held)

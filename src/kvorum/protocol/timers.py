@@ -1,7 +1,8 @@
-"""Timers for control work, in one heap.
+"""Timers for control work, kept in one heap.
 
-A timer cannot be cancelled: whoever no longer needs it ignores the call. Requests have no
-timers; their deadlines are swept from the head of a queue (``requests/admission.py``).
+A timer cannot be canceled; a component that no longer needs it ignores the callback. Client
+requests do not use timers. Their deadlines are checked by a periodic sweep from the head of a queue
+(``requests/admission.py``).
 """
 
 from collections.abc import Callable
@@ -9,9 +10,9 @@ from heapq import heappop, heappush
 
 
 class Timers:
-    """Deadlines in microseconds of ``Environment.now``.
+    """Callbacks with deadlines, in microseconds on the clock ``Environment.now``.
 
-    Equal ones fire in the order of ``at``.
+    Timers with equal deadlines fire in the order in which they were set.
     """
 
     __slots__ = ("_heap", "_held", "_sequence")
@@ -22,26 +23,26 @@ class Timers:
         self._sequence = 0
 
     def at(self, deadline: int, call: Callable[[], None]) -> None:
-        """Have ``call`` called at ``deadline``."""
+        """Schedule a callback for ``deadline``."""
         self._sequence += 1
         heappush(self._heap, (deadline, self._sequence, call))
 
     def hold(self) -> None:
-        """Keep all present deadlines until ``release``; only later ones fire."""
+        """Suspend all current timers until ``release``. Timers that are set later fire as usual."""
         self._held += self._heap
         self._heap = []
 
     def release(self) -> None:
-        """Go on with what was held; much of it may be overdue."""
+        """Resume the suspended timers. Many of them may be overdue."""
         held, self._held = self._held, []
         for entry in held:
             heappush(self._heap, entry)
 
     def next_deadline(self) -> int:
-        """Return the earliest deadline; -1 if there is none."""
+        """Return the earliest deadline, or -1 if there is none."""
         return self._heap[0][0] if self._heap else -1
 
     def fire(self, now: int) -> None:
-        """Make all calls that are due."""
+        """Run all callbacks that are due."""
         while self._heap and self._heap[0][0] <= now:
             heappop(self._heap)[2]()

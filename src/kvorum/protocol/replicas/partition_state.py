@@ -1,22 +1,24 @@
-r"""What a node knows of each partition: who holds it, and what this node's own copy is good for.
+r"""The state of each partition on this node: the node's role, and what its replica may be used for.
 
-The topology names the holders of a partition: its owners, while it moves the next or last owners
-beside them, the listed fallbacks, and keepers. This node keeps one ``Partition`` object for each
-partition that it knows something of. Where it is a holder itself, its copy is in one of these
-states:
+The topology assigns nodes to a partition: the owners, the future or former owners while the
+partition moves, the listed fallback nodes, and former owners that are still draining their data.
+This node keeps a ``Partition`` object for each partition that it knows something about. If the node
+is assigned to the partition, its replica is in one of these states:
 
-    ABSENT ---> INITIALISING ---> FILLING <---> SERVING
-        \                          ^     ^         |
-         `----> VERIFYING --------'       `- STALE <-'
+    ABSENT ---> INITIALIZING ---> CATCHING_UP <---> SERVING
+        \                          ^     ^             |
+         `----> VERIFYING --------'       `- STALE <---'
 
-A new copy is INITIALISING until it knows the partition's reap generation (``reap_generations.py``). A
-copy that was there before this start is VERIFYING until another holder has confirmed that it missed
-no reap round. A copy that may lack acknowledged writes is FILLING until it has exchanged with all
-who may have them (``catch_up.py``). A SERVING copy answers reads. A copy that did miss a round is
-STALE: it is taken out of use (``../protocol/stale_copies.py``) and then filled again.
+A new replica is INITIALIZING until it has learned the partition's reap generation
+(``reap_generations.py``). A replica from before the current start is VERIFYING until another
+assigned node has confirmed that it missed no reap round. A replica that may lack acknowledged
+writes is CATCHING_UP until it has run anti-entropy with every node that may have them
+(``catch_up.py``). A SERVING replica counts toward read quorums. A replica that did miss a reap
+round is STALE: its records are set aside (``protocol/stale_copies.py``), and it then catches up
+from the other owners.
 
-``Partitions`` alone changes these objects. The request path reads flat lists instead, which
-``Partitions`` keeps up to date: ``current``, ``taken``, ``owned``, ``copied``, ``epochs`` and
+Only ``Partitions`` modifies these objects. For speed, the request path reads flat lists that
+``Partitions`` derives from them: ``current``, ``writable``, ``owned``, ``synced``, ``epochs`` and
 ``behind``.
 """
 
@@ -30,41 +32,47 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
 from kvorum.protocol.core import Core
 
-# In place of a member that a copy awaits: anybody whose copy is complete. What all copies of a
-# region have missed, only another region has.
+# Stands for "any member with a complete replica" in the list of members that a replica waits for.
+# It is needed because writes that all replicas of a region have missed exist only in another
+# region.
 ANYBODY: Final = 0
-FIRST: Final = 0  # the generation that every partition begins with
-NOT_READY: Final = -1  # in place of a generation: the partition is not served here
+FIRST: Final = 0  # The reap generation with which every partition begins.
+NOT_READY: Final = -1  # Takes the place of a generation if this node does not serve the partition.
 
 _generations: Final = Struct("<QQ")
 
 
 class Part(IntEnum):
-    """The role of this node for a partition, by the topology."""
+    """The role that the topology gives this node for a partition."""
 
     NONE = 0
-    KEEPER = 1  # gives the owners what it has, and takes nothing
-    FALLBACK = 2  # keeps hints
-    TAKER = 3  # next or last owner: takes every write, and does not coordinate
+    KEEPER = 1  # A former owner that sends its data to the new owners, and accepts no writes.
+    FALLBACK = 2  # Stores hints for unavailable owners.
+    # A future or former owner during a move. It receives every write but does not coordinate.
+    TAKER = 3
     OWNER = 4
 
 
 class State(IntEnum):
-    """The use that can be made of this node's copy of a partition."""
+    """The state of this node's replica of a partition."""
 
-    ABSENT = 0  # not a holder; records left from an earlier topology are not served
-    INITIALISING = 1  # new, without a reap generation: takes and serves nothing
-    VERIFYING = 2  # waits for another holder to confirm it: takes and serves nothing
-    FILLING = 3  # takes writes; does not count for reads, as it may lack acknowledged writes
-    SERVING = 4  # takes writes and answers reads
-    STALE = 5  # missed a reap round: is taken out of use, then filled again
+    ABSENT = 0  # Not assigned to this node. Records left from an earlier topology are not served.
+    INITIALISING = 1  # New, and without a reap generation yet. Accepts no reads or writes.
+    # Waiting for another node to confirm that it is not stale. Accepts no reads or writes.
+    VERIFYING = 2
+    # Accepts writes, but does not count toward read quorums because it may lack acknowledged
+    # writes.
+    FILLING = 3
+    SERVING = 4  # Accepts writes and serves reads.
+    # Missed a reap round. Its records are being set aside, and it will then catch up again.
+    STALE = 5
 
 
-OPEN: Final = (State.FILLING, State.SERVING)  # states in which a copy takes writes
+OPEN: Final = (State.FILLING, State.SERVING)  # The states in which a replica accepts writes.
 
 
 class Partition:
-    """One partition as this node knows it. Only ``Partitions`` may change it."""
+    """This node's view of one partition. Only ``Partitions`` may modify it."""
 
     __slots__ = (
         "awaited", "complete", "dropped", "generation", "lost_at", "number", "objection", "owners",
@@ -73,26 +81,31 @@ class Partition:
 
     def __init__(self, number: int, owners: tuple[int, ...]) -> None:
         self.number = number
-        self.owners = owners  # member ids, in the order of the preference list
-        self.part = Part.NONE  # this node's
-        self.state = State.ABSENT  # of this node's copy
-        self.generation = FIRST  # the reap generation that this node has entered
-        self.dropped = FIRST  # the last generation whose round dropped anything, as far as known
-        self.complete = False  # this store has once held every record of the partition
-        self.awaited: tuple[int, ...] = ()  # members that may have what this copy lacks
-        # While it moves: owners with which it was not exchanged in this epoch of its entry.
+        self.owners = owners  # The owners' member ids, in the order of the preference list.
+        self.part = Part.NONE  # This node's role for the partition.
+        self.state = State.ABSENT  # The state of this node's replica.
+        self.generation = FIRST  # The reap generation that this node has entered.
+        # The last generation whose reap round is known to have removed anything.
+        self.dropped = FIRST
+        # Whether this store has held all records of the partition at some time.
+        self.complete = False
+        # The members that may have writes that this replica lacks.
+        self.awaited: tuple[int, ...] = ()
+        # During a move: the owners that this node has not synced with since the partition's
+        # assignment last changed.
         self.unmet: tuple[int, ...] = ()
-        self.lost_at = 0  # number of the last loss of records here (``CatchUp.losses``)
-        # Generation and last drop of another holder that prove a copy under verification stale.
+        self.lost_at = 0  # The value of ``CatchUp.losses`` when this partition last lost records.
+        # Another node's generation and last drop, if they prove that this VERIFYING replica is
+        # stale.
         self.objection: tuple[int, int] | None = None
 
     def awaits(self, member: int) -> bool:
-        """Return whether this node has yet to exchange the partition with ``member``."""
+        """Return whether this node must still sync the partition with ``member``."""
         return member in self.awaited or member in self.unmet or ANYBODY in self.awaited
 
 
 class Partitions:
-    """All partitions, under the topology in force."""
+    """The state of all partitions on this node, under the current topology."""
 
     __slots__ = (
         "_all", "_complete", "_left", "_store", "awaiting", "behind", "copied", "current", "epochs",
@@ -100,30 +113,38 @@ class Partitions:
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
-        """Restore what the store knows. ``ring`` is updated in place by ``change``."""
+        """Load the partition states from the store. ``change`` later updates the ring in place."""
         ring = core.ring
         self._store = core.store
         self.ring = ring
         self.me = core.me
         self._all: dict[int, Partition] = {}
-        # By state.
+        # Indexes of the partitions in certain states, by partition number.
         self.initialising: dict[int, Partition] = {}
         self.verifying: dict[int, Partition] = {}
         self.stale: dict[int, Partition] = {}
-        self.awaiting: dict[int, Partition] = {}  # those with ``Partition.awaited``
-        self.unmet: dict[int, Partition] = {}  # those with ``Partition.unmet``
-        # By partition: the generation under which this node serves it, or ``NOT_READY``.
-        self.current = [NOT_READY] * ring.partitions  # in any part
-        self.taken = [NOT_READY] * ring.partitions  # the same if it takes the writes as its own
-        self.owned = [NOT_READY] * ring.partitions  # the same if it is an owner
-        self.copied = [NOT_READY] * ring.partitions  # the same if it compares its copy with others
-        # The epoch of each entry that the cluster itself has changed; 0 for the others. Whoever
-        # coordinates under an older one is refused.
+        self.awaiting: dict[int, Partition] = {}  # The partitions whose ``awaited`` is not empty.
+        # The partitions whose ``unsynced_owners`` is not empty.
+        self.unmet: dict[int, Partition] = {}
+        # The next four lists hold, for each partition, the generation under which this node serves
+        # it for one purpose, or ``NOT_READY``.
+        # Set if the node serves the partition in any role.
+        self.current = [NOT_READY] * ring.partitions
+        # Set if the node stores writes as records rather than as hints.
+        self.taken = [NOT_READY] * ring.partitions
+        self.owned = [NOT_READY] * ring.partitions  # Set if the node is an owner.
+        self.copied = [NOT_READY] * ring.partitions  # Set if the node takes part in anti-entropy.
+        # For each partition, the epoch in which the cluster last changed its assignment, or 0 if it
+        # never has. Requests from a coordinator with an older epoch are refused.
         self.epochs = [0] * ring.partitions
-        self.behind = [0] * ring.partitions  # 1 if this copy may lack acknowledged writes
-        self._left: list[int] = []  # taken from this node, with a copy still to be removed
-        # The complete marks as they are stored, which happens for each of thousands of partitions
-        # when a whole disk turns out to be stale.
+        # For each partition, 1 if the replica may lack acknowledged writes.
+        self.behind = [0] * ring.partitions
+        # Partitions that are no longer assigned to this node and whose records must still be
+        # deleted.
+        self._left: list[int] = []
+        # The complete flags in their stored form. Keeping the bitmap ready matters when a whole
+        # disk turns out to be stale, because it is then stored once for each of thousands of
+        # partitions.
         self._complete = bytearray(ring.partitions + 7 >> 3)
         self._load()
 
@@ -135,7 +156,7 @@ class Partitions:
             partition.generation, partition.dropped = _generations.unpack(encoded)
         listed = store.get(KEY_UNADOPTED)
         alone = len(ring.member_ids) == 1
-        # A node that was the only member has written no list; it knows all generations.
+        # A node that was the only member never stored this list. It knows all generations.
         was_alone = (
             listed is None
             and store.start_count > 1
@@ -146,7 +167,9 @@ class Partitions:
         for number in range(ring.partitions):
             self._note_epoch(number)
             if ring.partition_epoch(number) > epoch:
-                self._reassign(self.get(number))  # The store does not name the last owners.
+                # The assignment changed while the node was down, and the store does not record the
+                # previous owners.
+                self._reassign(self.get(number))
                 continue
             part = self._part_in(number)
             if part == Part.NONE:
@@ -168,47 +191,50 @@ class Partitions:
             self.keep_initialising()
 
     def get(self, number: int) -> Partition:
-        """Return the partition with this number; this node need not hold it."""
+        """Return the partition with this number, whether or not it is assigned to this node."""
         found = self._all.get(number)
         if found is None:
             found = self._all[number] = Partition(number, self.ring.owners(number))
         return found
 
     def part_in(self, number: int) -> Part:
-        """Return what this node is to a partition."""
+        """Return this node's role for a partition."""
         found = self._all.get(number)
         return Part.NONE if found is None else found.part
 
     def held(self) -> Iterable[Partition]:
-        """Return the partitions that this node holds."""
+        """Return the partitions that are assigned to this node."""
         return [each for each in self._all.values() if each.state != State.ABSENT]
 
     def entered(self) -> Iterable[Partition]:
-        """Return the partitions beyond the first generation, held or not."""
+        """Return the partitions whose generation has been raised, including unassigned ones."""
         return [each for each in self._all.values() if each.generation]
 
     @property
     def not_ready(self) -> int:
-        """The number of partitions that this node holds but does not serve."""
+        """The number of partitions that are assigned to this node but not served yet."""
         return len(self.initialising) + len(self.verifying) + len(self.stale)
 
-    # The topology.
+    # Topology changes.
 
     def change(self, topology: Topology) -> list[int]:
-        """Put a newer topology in force; return the partitions whose entries differ.
+        """Apply a newer topology, and return the partitions whose assignment has changed.
 
-        There is no other way to change the topology. Where this node becomes a taker, it exchanges
-        with all owners before its answers count for reads. Where it stops being a holder, it serves
-        its records no longer. If the cluster itself has moved the partition it also removes them,
-        since every owner has what they say.
+        This is the only way to change the topology. Where this node starts to receive a partition's
+        writes, it must sync with all owners before it counts toward read quorums. Where it is no
+        longer assigned, it stops serving the records. If the cluster itself has moved the
+        partition, the node also deletes the records, because every owner has them by then.
         """
         had_far = bool(self.ring.far)
         changed = self.ring.put_in_force(topology)
         if had_far and not self.ring.far:
             for partition in list(self.awaiting.values()):
-                self._met(partition, ANYBODY)  # Nobody else can have more than those here.
+                # The last remote region is gone, so no replica can be more complete than the local
+                # ones.
+                self._met(partition, ANYBODY)
         if self.ring.far and not had_far:
-            # New disks may have begun with the founders' topology, which names one region.
+            # A node with a new disk may have started with the initial topology, which has only one
+            # region.
             for partition in list(self.awaiting.values()):
                 self._await_new(partition, partition.awaited)
         for number in changed:
@@ -222,7 +248,7 @@ class Partitions:
         self.epochs[number] = entry_epoch if is_decided(self.ring.topology) else 0
 
     def _part_in(self, number: int) -> Part:
-        """Return what this node is to a partition."""
+        """Compute this node's role for a partition from the topology."""
         entry, me = self.ring.entries[number], self.me
         if me in entry.owners:
             return Part.OWNER
@@ -233,7 +259,7 @@ class Partitions:
         return Part.FALLBACK if me in self.ring.fallbacks(number) else Part.NONE
 
     def _reassign(self, partition: Partition) -> None:
-        """Apply the topology's entry for the partition, which has changed."""
+        """Update a partition after its assignment in the topology has changed."""
         ring, number = self.ring, partition.number
         before, last_owners = partition.part, partition.owners
         part = partition.part = self._part_in(number)
@@ -248,7 +274,7 @@ class Partitions:
                     if each == ANYBODY or (each in self._copies(number) and each != passed)
                 ]
                 if not is_decided(ring.topology):
-                    # Nobody has waited for the new owners to get their copies.
+                    # The topology was edited by hand, so the new owners have not received the data.
                     awaited += [each for each in partition.owners if each not in last_owners]
                 self.await_members(partition, tuple(awaited))
             else:
@@ -265,23 +291,23 @@ class Partitions:
             if is_decided(ring.topology):
                 self._forget(partition)
         elif partition.state in OPEN:
-            self.open(partition)  # The lists depend on this node's part.
+            self.open(partition)  # Refresh the flat lists, which depend on this node's role.
         elif partition.state == State.ABSENT:
             low, high = ring.partition_range(number)
             has_copy = partition.generation or self._store.scan(low, high, 1)
             self.become(partition, State.VERIFYING if has_copy else State.INITIALISING)
 
     def _begin_to_meet(self, partition: Partition) -> None:
-        """Note the owners that a move of the partition makes this node exchange with."""
+        """Record which owners this node must sync with because the partition is moving."""
         next_owners = self.ring.next_owners(partition.number)
         moves = self.me in next_owners or partition.part == Part.KEEPER
         far: tuple[int, ...] = ()
-        if partition.part == Part.OWNER:  # Only owners compare their copies with other regions.
+        if partition.part == Part.OWNER:  # Only owners run anti-entropy with other regions.
             far = tuple([each for each in partition.unmet if self.ring.is_far(each)])
         self.meet(partition, far + partition.owners if moves else far)
 
     def meet(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Set the members to exchange with though this copy lacks nothing of before."""
+        """Require anti-entropy with these members, without marking the replica as catching up."""
         partition.unmet = self._but_me(members)
         if partition.unmet:
             self.unmet[partition.number] = partition
@@ -289,7 +315,7 @@ class Partitions:
             self.unmet.pop(partition.number, None)
 
     def _copies(self, number: int) -> tuple[int, ...]:
-        """Return the members that may have records of a partition besides hints."""
+        """Return the members that may store records of a partition, not counting hints."""
         return self.ring.takers(number) + self.ring.keepers(number)
 
     def _but_me(self, members: tuple[int, ...]) -> tuple[int, ...]:
@@ -298,27 +324,27 @@ class Partitions:
         return tuple(others)
 
     def _forget(self, partition: Partition) -> None:
-        """Remove this node's copy, and its generation: every owner has what it held."""
+        """Schedule the replica for deletion and forget its generation. The owners have its data."""
         self._left.append(partition.number)
         if partition.generation:
             partition.generation = partition.dropped = FIRST
             self._store.delete(SPACE_GENERATIONS + partition.number.to_bytes(2, "big"))
 
     def take_left(self) -> list[int]:
-        """Return the partitions that the cluster has taken from this node, once each."""
+        """Return and clear the list of partitions that are no longer assigned to this node."""
         left, self._left = self._left, []
         return left
 
     def _keep_epoch(self) -> None:
-        """Store the marks that depend on the topology, and then its epoch."""
+        """Store the flags that depend on the topology, and then the topology's epoch."""
         self.keep_initialising()
         self.keep_complete()
         self._store.put(KEY_EPOCH, self.ring.epoch.to_bytes(8, "little"))
 
-    # States.
+    # State transitions.
 
     def become(self, partition: Partition, state: State) -> None:
-        """Change the state of this node's copy, and the lists that depend on it."""
+        """Set the state of this node's replica, and update the lists that are derived from it."""
         number = partition.number
         for index in (self.initialising, self.verifying, self.stale):
             index.pop(number, None)
@@ -340,43 +366,49 @@ class Partitions:
             self.stale[number] = partition
 
     def open(self, partition: Partition) -> None:
-        """Start to serve the partition, as FILLING or SERVING."""
+        """Start serving the partition, in the state CATCHING_UP or SERVING."""
         self.become(partition, State.FILLING if partition.awaited else State.SERVING)
 
-    # Generations.
+    # Reap generations.
 
     def adopt(self, partition: Partition, generation: int, dropped: int) -> None:
-        """Set the generation that the other holders know, before the partition is served."""
+        """Set the generation that the other assigned nodes have reported."""
         partition.generation = generation
         self.note_drop(partition, dropped)
 
     def enter(self, partition: Partition, generation: int, dropped: int) -> None:
-        """Serve the partition under a higher generation, which one log entry records."""
+        """Serve the partition under a higher generation. The change is one
+        write-ahead log entry.
+        """
         assert generation > partition.generation
         self.adopt(partition, generation, dropped)
         self.open(partition)
 
     def note_drop(self, partition: Partition, dropped: int) -> None:
-        """Store the partition's generation and its last drop, which never goes down."""
+        """Store the partition's generation and its last drop, which never decreases."""
         partition.dropped = max(partition.dropped, dropped)
         state = _generations.pack(partition.generation, partition.dropped)
         self._store.put(SPACE_GENERATIONS + partition.number.to_bytes(2, "big"), state)
 
     def keep_initialising(self) -> None:
-        """Store which partitions are INITIALISING."""
+        """Store the set of partitions that are INITIALIZING."""
         self._store.put(KEY_UNADOPTED, self.bit_map(self.initialising))
 
     def bit_map(self, partitions: Iterable[int]) -> bytes:
-        """Return a bit map of the ring's partitions in which those given are set."""
+        """Return a bitmap with one bit for each partition, in which the given
+        partitions are set.
+        """
         bits = bytearray((self.ring.partitions + 7) >> 3)
         for number in partitions:
             bits[number >> 3] |= 1 << (number & 7)
         return bytes(bits)
 
-    # Completeness.
+    # Catching up.
 
     def await_members(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Set the members still to be exchanged with. None at all completes the copy."""
+        """Set the members that the replica must still sync with. If there are none,
+        it is complete.
+        """
         number = partition.number
         awaited = partition.awaited = self._but_me(members) if members else ()
         self.behind[number] = 1 if awaited else 0
@@ -390,22 +422,24 @@ class Partitions:
             partition.state = State.FILLING if awaited else State.SERVING
 
     def await_all(self, partition: Partition) -> None:
-        """Require an exchange with everybody who may have records that this node lacks."""
+        """Require anti-entropy with every member that may have records that this node lacks."""
         number = partition.number
         if partition.part >= Part.TAKER:
             self._await_new(partition, self._copies(number))
         self._begin_to_meet(partition)
 
     def _await_new(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Await these members and, if this copy has never been complete, one that is."""
+        """Wait for these members, and also for any complete replica if this one
+        never was complete.
+        """
         if self.ring.far and not partition.complete:
             members += (ANYBODY,)
         self.await_members(partition, members)
 
     def met(self, partition: Partition, member: int, is_whole: bool = False) -> None:
-        """Note an exchange with a member that was begun in this epoch of the entry.
+        """Record an anti-entropy run with a member that began under the current assignment.
 
-        ``has_full_history`` says that the member's copy was complete by then, and lacked nothing.
+        ``is_whole`` says that the member's replica was complete and not catching up at that time.
         """
         if member in partition.unmet:
             partition.unmet = tuple(each for each in partition.unmet if each != member)
@@ -416,14 +450,17 @@ class Partitions:
             self._met(partition, ANYBODY)
 
     def lacks_far_only(self, number: int) -> bool:
-        """Return whether a copy has met all near ones, and waits for one that is complete."""
+        """Return whether a replica has synced with its own region and only waits for a complete
+        one.
+        """
         return self.get(number).awaited == (ANYBODY,)
 
     def lacks_far(self, key: bytes, are_behind: bool) -> bool:
-        """Return whether only another region may have all that there is of an engine key.
+        """Return whether the latest version of a key may exist only in another region.
 
-        Owners know that their copies wait for a complete one. Whoever stands in for them does not,
-        so it has to think so if they answer, and ``are_behind``.
+        An owner knows whether its replica still waits for a complete one. A fallback node does not
+        know that, so it must assume so whenever the owners that responded are catching up
+        (``are_behind``).
         """
         partition = self.get(self.ring.partition_of_engine_key(key))
         if partition.part < Part.TAKER:
@@ -436,7 +473,7 @@ class Partitions:
             self.await_members(partition, left)
 
     def forget_complete(self, partitions: Iterable[Partition]) -> None:
-        """Clear the complete marks: this store may lack records that it once held."""
+        """Clear the complete flags, because this store may lack records that it once held."""
         for partition in partitions:
             self._set_complete(partition, False)
         self.keep_complete()
@@ -451,21 +488,21 @@ class Partitions:
 
     @property
     def complete_marks(self) -> bytes:
-        """A bit map of the partitions that this store has once held every record of."""
+        """A bitmap of the partitions whose records this store has held completely at some time."""
         return bytes(self._complete)
 
     def keep_complete(self) -> None:
-        """Store the complete marks if any has changed, unless the store takes no writes."""
+        """Store the complete flags if they have changed and the store accepts writes."""
         marks = self.complete_marks
         if self._store.writable and marks != (self._store.get(KEY_COMPLETE) or bytes(len(marks))):
             self._store.put(KEY_COMPLETE, marks)
 
 
 def is_decided(topology: Topology) -> bool:
-    """Return whether the cluster itself has made this topology; the first one is a person's."""
+    """Return whether the cluster agreed on this topology, as opposed to an operator writing it."""
     return bool(topology.previous)
 
 
 def is_set(bits: bytes | bytearray, number: int) -> bool:
-    """Return the bit of a partition in a bit map; partitions beyond its end are not set."""
+    """Return a partition's bit in a bitmap. Bits beyond the end of the bitmap count as unset."""
     return number >> 3 < len(bits) and bool(bits[number >> 3] >> (number & 7) & 1)

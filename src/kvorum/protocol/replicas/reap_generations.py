@@ -1,24 +1,25 @@
-"""Reap generations: they keep deleted values from coming back.
+"""Reap generations prevent deleted values from reappearing after their tombstones are removed.
 
-When all owners remove a tombstone, an older copy of the key may still be on its way between two
-nodes. If it arrived afterwards the deleted value would be back. So every holder of a partition
-keeps a durable **generation**, and each message with a record names the generation under which the
-record was *read*. A reap round raises the generation before it removes anything. A receiver refuses
-records of a lower generation; the sender then enters the higher one, reads the record again and
-sends that.
+When all owners remove (reap) a tombstone, an older version of the key may still be in transit
+between two nodes. If it arrived afterwards, the deleted value would reappear. To prevent this,
+every node that is assigned to a partition stores a **generation** for it, and every message with a
+record carries the generation under which that record was *read*. A reap round raises the generation
+before it removes anything. A receiver refuses records of a lower generation. The sender then enters
+the higher generation, reads the record again, and sends the result.
 
-Beside the generation stands the *last drop*: the latest generation whose round removed something. A
-store that never entered that generation has missed the round, because its disk was rolled back or
-restored from a backup. Its copy is **stale**: it is not served or sent, it is moved aside
-(``../protocol/stale_copies.py``), and the other owners fill the partition again.
+Along with the generation, a node stores the *last drop*: the latest generation whose round removed
+something. A store that never entered that generation has missed the round, because its disk was
+rolled back or restored from an image. Its replica is **stale**. A stale replica is neither served
+nor sent to other nodes. Its records are set aside (``protocol/stale_copies.py``), and the other
+owners refill the partition.
 
-Before it serves a partition, a store makes sure that it has missed no round:
+Before a store serves a partition, it makes sure that it has not missed a round:
 
-- A *new* copy first adopts the highest generation that the other holders know.
-- A copy from *before the start* first waits for another holder to confirm it, one second at most. A
-  clean stop is no proof: a restored disk image contains that, too.
+- A *new* replica first adopts the highest generation that the other assigned nodes know.
+- A replica from *before the current start* waits up to one second for another assigned node to
+  confirm it. A clean shutdown proves nothing here, because a restored disk image also contains one.
 
-``features/tombstones/reap_rounds.py`` runs the rounds that raise generations.
+The rounds that raise generations are in ``features/tombstones/reap_rounds.py``.
 """
 
 from struct import Struct
@@ -37,16 +38,19 @@ from kvorum.protocol.replicas.partition_state import (
 )
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
-ADOPTION_PATIENCE: Final = 1_000_000  # for all holders to answer, counted from the first answer
-CONFIRM_PATIENCE: Final = 1_000_000  # for a holder to confirm copies from before the start
-ASK_PAUSE: Final = 20_000  # between two queries about one partition
+# How long a new replica waits for all assigned nodes to report, counted from the first report.
+ADOPTION_PATIENCE: Final = 1_000_000
+# How long a replica from before the current start waits for another node to confirm it.
+CONFIRM_PATIENCE: Final = 1_000_000
+ASK_PAUSE: Final = 20_000  # Minimum interval between two queries about the same partition.
 
-_stale: Final = Struct("<QQ")  # payload of ``STALE_GENERATION``: the generation, and the last drop
+# The payload of a ``STALE_GENERATION`` refusal: the current generation and the last drop.
+_stale: Final = Struct("<QQ")
 pack_stale: Final = _stale.pack
 
 
 def number_of(generation: int) -> int:
-    """Return the generation's number, without the member that raised it."""
+    """Return the sequence number of a generation, without the id of the member that raised it."""
     return generation >> 16
 
 
@@ -56,12 +60,12 @@ def raised_by(generation: int) -> int:
 
 
 def make_generation(number: int, member: int) -> int:
-    """Return the generation with this number; the member id keeps two raisers apart."""
+    """Build a generation. The member id keeps the rounds of two different members distinct."""
     return number << 16 | member
 
 
 class _Report:
-    """The generations that a member has told."""
+    """The generations that one member has reported."""
 
     __slots__ = ("_entered", "epoch", "unadopted")
 
@@ -73,14 +77,15 @@ class _Report:
         }
 
     def generation_of(self, number: int) -> tuple[int, int]:
-        """Return its generation of a partition, and the last drop."""
+        """Return the member's generation and last drop for a partition."""
         return self._entered.get(number, (FIRST, FIRST))
 
 
 class Generations:
-    """Keeps this node's reap generations in step with those of the other holders.
+    """Keeps this node's reap generations in step with those of the other assigned nodes.
 
-    ``Partitions`` has them in lists, which are read for every message.
+    The generations themselves are stored in the lists of ``Partitions``, which are read for every
+    message.
     """
 
     __slots__ = (
@@ -92,43 +97,53 @@ class Generations:
         self._core = core
         self._partitions = core.partitions
         self._partition_of = core.ring.partition_of_engine_key
-        # Partition -> writes of this run under lower generations went into a stale copy.
+        # For each partition that was found stale: writes under generations below this value went
+        # into the stale replica.
         self._stale_below: dict[int, int] = {}
-        self._asked: dict[int, int] = {}  # partition -> when its holders were last asked
-        self._reported: dict[int, _Report] = {}  # member -> its latest states
+        # For each partition, when the other assigned nodes were last queried.
+        self._asked: dict[int, int] = {}
+        self._reported: dict[int, _Report] = {}  # The latest report of each member.
         self._first_reported_at = -1
-        # Partition -> key -> digest of the version reaped under the present generation.
+        # For each partition and key, the digest of the version that was reaped under the current
+        # generation.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
         if core.partitions.verifying:
             core.timers.at(core.env.now + CONFIRM_PATIENCE, self._end_verification)
         if core.partitions.initialising and not self._find_tellers():
-            core.timers.at(core.env.now, self._ask_again)  # No report will come that begins it.
+            # There is no other node to ask, so no report will arrive to trigger the adoption.
+            core.timers.at(core.env.now, self._ask_again)
 
     def known(self, partition: int) -> int:
-        """Return the generation that this node has entered, served or not."""
+        """Return the generation that this node has entered, even if it does not serve the
+        partition.
+        """
         return self._partitions.get(partition).generation
 
     def dropped(self, partition: int) -> int:
-        """Return the last generation whose round dropped anything; ``FIRST`` if there was none."""
+        """Return the last generation whose round removed anything, or the first generation if none
+        did.
+        """
         return self._partitions.get(partition).dropped
 
-    # Higher generations.
+    # Entering higher generations.
 
     def enter(self, partition: int, generation: int, dropped: int) -> None:
-        """Enter a higher generation, by one log entry before anything else is written."""
+        """Enter a higher generation. It is logged before any write that depends on it."""
         self._reaped.pop(partition, None)
         self._partitions.enter(self._partitions.get(partition), generation, dropped)
 
     def note_drop(self, partition: int, generation: int) -> None:
-        """Record that the round of ``generation`` is about to drop. This node has entered it."""
+        """Record that the round of ``generation``, which this node has entered, will remove
+        records.
+        """
         self._partitions.note_drop(self._partitions.get(partition), generation)
 
     def learn(self, partition: int, generation: int, dropped: int) -> bool:
-        """Enter the generation that another holder has reported, if it is higher.
+        """Enter the generation that another node has reported, if it is higher than ours.
 
-        Returns whether this node is at ``generation`` afterwards. If the report proves this node's
-        copy stale, the copy is taken out of use. While the store takes no writes nothing happens;
-        the generation will be reported again.
+        Returns whether this node is at ``generation`` afterwards. If the report proves that the
+        local replica is stale, the replica is set aside. Nothing happens while the store cannot
+        accept writes, because the generation will be reported again.
         """
         partitions = self._partitions
         mine = self.known(partition)
@@ -139,7 +154,8 @@ class Generations:
         ):
             return False
         if dropped > generation:
-            return False  # Malformed: a round cannot drop before its generation is entered.
+            # The report is malformed: a round cannot remove records before its generation exists.
+            return False
         if not self._core.store.writable or self._core.me not in self._holders(partition):
             return False
         if generation == mine:
@@ -153,11 +169,12 @@ class Generations:
         return True
 
     def read_again(self, key: bytes, stale: bytes, hinted: bool) -> tuple[bytes | None, int]:
-        """Read a record again, or with ``hinted`` its hint, under the generation of a peer.
+        """Read a record again after a peer has refused it because of its generation.
 
-        ``stale`` is the payload of the peer's refusal. Returns the stored entry without its local
-        actor, and the generation under which it was read. The entry is None if there is none, and
-        empty if it must not be sent.
+        ``stale`` is the payload of the peer's refusal. With ``hinted``, the key's hint is read
+        instead of its record. Returns the stored record without its local actor, and the generation
+        under which it was read. The record is None if it no longer exists, and empty if it must not
+        be sent.
         """
         if len(stale) != _stale.size:
             return b"", FIRST
@@ -177,26 +194,26 @@ class Generations:
         return self._partitions.ring.all_holders(partition)
 
     def on_topology(self) -> None:
-        """Ask the other holders for the generations of what this node has come to hold."""
+        """Ask the other nodes for the generations of the partitions newly assigned to this node."""
         partitions = self._partitions
         if partitions.verifying:
             self._core.timers.at(self._core.env.now + CONFIRM_PATIENCE, self._end_verification)
         if partitions.initialising:
-            # What was reported earlier may be older than a round that began since.
+            # Discard earlier reports, because a reap round may have started since they were made.
             self._reported.clear()
             self._first_reported_at = -1
             if not self._ask_all():
-                self._adopt()  # Nobody is left who could know of any.
+                self._adopt()  # No other node is left that could know a higher generation.
 
     def _find_tellers(self) -> list[int]:
-        """Return the other members that hold something of what is initialising here."""
+        """Return the other members that are assigned to any partition that is initializing here."""
         holders = {
             each for number in self._partitions.initialising for each in self._holders(number)
         }
         return sorted(holders - {self._core.me})
 
     def _ask_all(self) -> bool:
-        """Ask all who may know the generations of new copies; return whether there are any."""
+        """Query every member that may know a new replica's generation. Return whether any exist."""
         asking = self.states()
         others = self._find_tellers()
         for member in others:
@@ -204,7 +221,9 @@ class Generations:
         return bool(others)
 
     def ask_holders(self, partition: int) -> None:
-        """Ask the other holders for their generation: a record has come with a higher one."""
+        """Ask the other assigned nodes for their generation, after a record carried
+        a higher one.
+        """
         now = self._core.env.now
         if now - self._asked.get(partition, -ASK_PAUSE) < ASK_PAUSE:
             return
@@ -214,29 +233,30 @@ class Generations:
                 self._core.env.send(member, GenerationQuery(partition))
 
     def on_query(self, query: GenerationQuery) -> GenerationState | None:
-        """Return the answer to a holder's query, or None if there is no such partition."""
+        """Return the response to a peer's query, or None if the partition does not exist."""
         partition = query.partition
         if not 0 <= partition < self._partitions.ring.partitions:
             return None
         return self.state_of(partition)
 
     def state_of(self, partition: int) -> GenerationState:
-        """Return this node's generation of a partition, as it is sent to other holders."""
+        """Return the message that reports this node's generation of a partition."""
         adopted = self._partitions.current[partition] >= 0
         return GenerationState(partition, self.known(partition), self.dropped(partition), adopted)
 
     def on_state(self, state: GenerationState) -> None:
-        """Learn from another holder's answer."""
+        """Handle a peer's response to a generation query."""
         if state.adopted and 0 <= state.partition < self._partitions.ring.partitions:
             self.learn(state.partition, state.generation, state.dropped)
 
-    # New connections.
+    # The exchange of all generations on a new connection.
 
     def states(self, answers: bool = False) -> GenerationStates:
-        """Return this node's generations of all partitions, sent on each new connection.
+        """Return the message with all of this node's generations, which is sent on each new
+        connection.
 
-        While this node waits for the others' generations it asks for an answer: the member's own
-        connection to this node may take seconds.
+        While this node is waiting for its peers' generations, the message asks for a reply, because
+        the peer may take seconds to open its own connection to this node.
         """
         partitions = self._partitions
         entered = [(each.number, each.generation, each.dropped) for each in partitions.entered()]
@@ -248,7 +268,9 @@ class Generations:
         return GenerationStates(entered, unadopted, asks, epoch)
 
     def on_states(self, member: int, states: GenerationStates) -> None:
-        """Learn a member's generations; open the copies that it confirms."""
+        """Handle a member's report of all its generations, and open the replicas
+        that it confirms.
+        """
         missing = states.unadopted
         verifying = self._partitions.verifying
         for number, generation, dropped in states.entered:
@@ -256,7 +278,9 @@ class Generations:
                 self.learn(number, generation, dropped)
                 partition = verifying.get(number)
                 if partition is not None and partition.generation < dropped <= generation:
-                    partition.objection = (generation, dropped)  # ``learn`` could not write.
+                    # The replica is stale, but ``learn`` could not act because the store is not
+                    # writable.
+                    partition.objection = (generation, dropped)
         for number, partition in list(verifying.items()):
             if (
                 partition.objection is None
@@ -272,14 +296,16 @@ class Generations:
             self._adopt(member)
 
     def is_verifying(self, partition: int) -> bool:
-        """Return whether the copy only waits to be confirmed, which takes a second at most."""
+        """Return whether the replica is only waiting for confirmation, which takes at most a
+        second.
+        """
         verified = self._partitions.verifying.get(partition)
         return verified is not None and verified.objection is None
 
     def _end_verification(self) -> None:
-        """Serve the copies that nobody has confirmed in time, but not those proven stale.
+        """Start serving the replicas that were neither confirmed in time nor proven stale.
 
-        Those are taken out of use as soon as the store takes writes.
+        A replica that was proven stale is set aside as soon as the store accepts writes.
         """
         for number, partition in list(self._partitions.verifying.items()):
             if partition.objection is None:
@@ -296,14 +322,18 @@ class Generations:
             self._core.timers.at(self._core.env.now + ADOPTION_PATIENCE, self._ask_again)
 
     def _adopt(self, teller: int = 0) -> None:
-        """Adopt the highest generation that the other holders have reported, for new copies.
+        """Let new replicas adopt the highest generation that the other assigned nodes have
+        reported.
 
-        After the report of a ``teller`` only the partitions that it holds are looked at.
-        It waits for all holders, but not longer than ``ADOPTION_PATIENCE``. If a silent one turns
-        out to know a later drop, this copy is stale and is filled again. Where the cluster has made
-        this node a holder, one answer is enough, if it comes from another holder that knows so:
-        it can take part in no round any more that does not include this node. If all of another
-        region are silent, this node waits: only they may know that there was a round.
+        If ``reporter`` is given, only the partitions that are assigned to that member are examined.
+
+        A replica waits for all assigned nodes, but no longer than ``ADOPTION_TIMEOUT_US``. If a
+        node that did not report turns out to know a later drop, the replica is stale and is
+        refilled. If the cluster itself has assigned the partition to this node, one report is
+        enough, provided that it comes from an assigned node that knows of the assignment. That node
+        can no longer take part in a round that excludes this one. If no node of another region has
+        reported, the replica keeps waiting, because only that region may know that a round took
+        place.
         """
         if not self._core.store.writable:
             return
@@ -324,7 +354,8 @@ class Generations:
             knowing = epoch and any(
                 not is_set(self._reported[each].unadopted, number) for each in heard
             )
-            sole = partition.owners == (self._core.me,)  # There is no other copy to wait for.
+            # This node is the only owner, so there is no other replica to wait for.
+            sole = partition.owners == (self._core.me,)
             enough = knowing or (waited and (heard or sole))
             if enough and partitions.ring.far and not knowing:
                 enough = self._is_told(number, heard)
@@ -345,23 +376,24 @@ class Generations:
             self._reported.clear()
 
     def _is_told(self, partition: int, heard: list[int]) -> bool:
-        """Return whether anybody knows the generation, or some owner of each other region does not.
+        """Return whether the reports so far are enough in a cluster with several regions.
 
-        A holder that knows one has taken part in the last round.
+        They are enough if a reporting node knows the generation, because it has then taken part in
+        the last round, or if an owner in every other region has reported.
         """
         return any(not is_set(self._reported[each].unadopted, partition) for each in heard) or all(
             any(each in heard for each in entries[partition].owners)
             for entries in self._partitions.ring.far
         )
 
-    # Versions reaped under the present generation.
+    # Versions that were reaped under the current generation.
 
     def note_reaped(self, key: bytes, version: bytes) -> None:
-        """Remember a reaped version: it must not be stored again under this generation."""
+        """Remember a reaped version, so that it is not stored again under this generation."""
         self._reaped.setdefault(self._partition_of(key), {})[key] = version
 
     def was_reaped(self, key: bytes, record: bytes) -> bool:
-        """Return whether this very version was reaped under the present generation."""
+        """Return whether exactly this version was reaped under the current generation."""
         reaped = self._reaped.get(self._partition_of(key))
         return reaped is not None and reaped.get(key) == record_digest(record)
 
@@ -370,13 +402,15 @@ class Generations:
         """Whether any version is remembered as reaped."""
         return bool(self._reaped)
 
-    # Stale copies.
+    # Stale replicas.
     def _retire(self, partition: int, generation: int, dropped: int) -> None:
-        """Take this node's copy out of use: it has missed the round of ``dropped``."""
+        """Set this node's replica aside, because it has missed the reap round ``dropped``."""
         self._partitions.become(self._partitions.get(partition), State.STALE)
         self._stale_below[partition] = generation
         self._core.on_stale_copy(partition, generation, dropped)
 
     def was_stale(self, key: bytes, generation: int) -> bool:
-        """Return whether a write of this run under ``generation`` went into a copy now stale."""
+        """Return whether a write under ``generation`` went into a replica that has since proved
+        stale.
+        """
         return generation < self._stale_below.get(self._partition_of(key), FIRST)

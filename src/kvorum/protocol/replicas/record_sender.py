@@ -1,9 +1,10 @@
-"""Sends one record to one peer until the peer has it, refuses it, or loses its connection.
+"""Sends one record to one peer, until the peer stores it, refuses it or disconnects.
 
-Read repair, exchange and handoff send records in this way. (A put sends one record to several peers
-and counts their acks: ``requests/put.py``.) The record is sent under the reap generation under
-which it was read. If the peer reports a higher one (``reap_generations.py``), this node enters that,
-reads its copy again and sends it; a record that has gone by then need not be sent.
+Read repair, anti-entropy and hinted handoff send records this way. (A put instead sends one record
+to several peers and counts their acks; see ``requests/put.py``.) The record carries the reap
+generation under which it was read. If the peer reports a higher generation
+(``reap_generations.py``), this node enters that generation, reads the record again and resends it.
+A record that has been reaped in the meantime is not sent.
 """
 
 from typing import Final
@@ -13,15 +14,16 @@ from mypy_extensions import mypyc_attr
 from kvorum.protocol.core import Core
 from kvorum.wire.batch_client import LATER, OK, STALE_GENERATION, ReplyHandler
 
-LOST: Final = -1  # in place of the peer's status: the connection has ended
+# A status that no peer sends: the connection was lost before the response arrived.
+LOST: Final = -1
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Delivery(ReplyHandler):
-    """Sends one record as an ordinary put, and calls ``on_end`` once.
+    """Sends one record as an ordinary replica put, and calls ``on_end`` exactly once.
 
-    Here that does nothing, which is enough for read repair: exchange finds copies that still
-    differ.
+    The default ``on_end`` does nothing. That is enough for read repair, because anti-entropy finds
+    any replicas that still differ.
     """
 
     __slots__ = ("_core", "_ended", "_epoch", "_hinted", "copy", "key", "peer")
@@ -35,9 +37,11 @@ class Delivery(ReplyHandler):
         hinted: bool = False,
         wants_disk: bool = False,
     ) -> None:
-        """``epoch`` is the partition's; ``hinted`` says that the record is that of a hint.
+        """Prepare to send a key's record to a peer.
 
-        With ``wants_disk`` the record must be on the peer's disk; a peer without one never says so.
+        ``epoch`` is the partition's epoch, and ``hinted`` says that the record comes from a hint.
+        With ``wants_disk``, the transfer completes only when the record is on the peer's disk,
+        which an in-memory peer never reports.
         """
         self.wants_disk = wants_disk
         self._core = core
@@ -46,29 +50,29 @@ class Delivery(ReplyHandler):
         self._ended = False
         self.peer = peer
         self.key = key
-        self.copy = b""  # the entry sent last, without the local actor
+        self.copy = b""  # The record that was sent last, without the local actor.
 
     def send(self, copy: bytes, generation: int) -> bool:
-        """Send ``copy``, read under ``generation``; return whether the link has taken it."""
+        """Send a record that was read under ``generation``. Return whether the link accepted it."""
         env = self._core.env
         self.copy = copy
         links = env.large_links if len(copy) > env.large_bytes else env.links
         return links[self.peer].put(self.key, copy, self._epoch, generation, self)
 
     def on_end(self, status: int) -> None:
-        """Called with the status of a refusal, or with one of these.
+        """Called once with the result, which is the status of a refusal or one of the following.
 
-        ``OK``: the peer has the record, or it was reaped here meanwhile. ``LOST``: the peer may
-        have it or not.
+        ``OK`` means that the peer has the record, or that it was reaped here in the meantime.
+        ``LOST`` means that the peer may or may not have it.
         """
 
     def end(self, status: int) -> None:
-        """End with this status, unless the delivery has ended already."""
+        """Finish with this status, unless the transfer has already finished."""
         if not self._ended:
             self._ended = True
             self.on_end(status)
 
-    # Events of the link.
+    # Callbacks from the link.
 
     def on_ok(self, peer: int) -> None:
         if not self.wants_disk:
@@ -78,7 +82,7 @@ class Delivery(ReplyHandler):
         self.end(OK)
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """End as refused: a record does not answer a put."""
+        """Treat this as a refusal, because a record is not a valid response to a put."""
         self.end(LATER)
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:

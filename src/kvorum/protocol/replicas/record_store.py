@@ -1,22 +1,24 @@
-"""This node's records, with the indexes that each write updates.
+"""This node's records, together with the indexes that every write updates.
 
-Every write of a record goes through ``Records.write``, every removal through ``forget``. Each gets
-the entry that was stored before, so that it can update what would otherwise take a walk through all
-records:
+Every write of a record goes through ``RecordStore.write``, and every removal through ``forget``.
+Both receive the previously stored record, so that they can incrementally update three things that
+would otherwise need a scan of all records:
 
-- the hash trees for exchange (``model/merkle.py``);
-- the records of each table (``table_stats.py``);
-- the notes for reaping: keys of records with a tombstone, and of records that have seen more actors
-  than the key has owners.
+- the Merkle trees for anti-entropy (``model/merkle.py``);
+- the statistics of each table (``table_stats.py``);
+- the reap candidates: the keys of records that contain a tombstone, or that name more actors than
+  the key has owners.
 
-Notes are limited for each partition. If there are more such records, or if values expire later,
-only the partition is noted as **due**, with a time. ``features/tombstones/reap_scan.py`` then reads it once
-and notes what it finds. So no delete is forgotten, and partitions without deletes cost nothing.
+The number of reap candidates in a partition is limited. If there are more, or if values will expire
+later, the whole partition is marked as **due** for a scan at a certain time.
+``features/tombstones/reap_scan.py`` then reads the partition once and adds the candidates that it
+finds. So no tombstone is overlooked, and partitions without deletes cost nothing.
 
-While another region is away nothing can be reaped. Then each owner drops the **data** of what has
-expired over an hour ago, and about as much stays as of a delete. The record wins and loses against
-others as before (``without_data`` in ``model/records/merge.py``), so owners need not agree on it. If the
-other region has given the record more time, its version is newer and comes with the data.
+Nothing can be reaped while another region is unavailable. To bound disk use during that time, each
+owner drops the **data** of values that expired more than an hour ago, which leaves about as much as
+a tombstone. The record still wins and loses against other versions as before (``without_data`` in
+``model/records/merge.py``), so the owners need not agree on this step. If the other region has
+extended the value's expiry, its version is newer and includes the data.
 """
 
 from itertools import chain, islice
@@ -35,11 +37,12 @@ from kvorum.model.records.stored_record import ENTRIES_SHIFT, HEAD_BYTES
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.table_stats import Inventory
 
-NOTES_KEPT: Final = 4096  # keys in a checkpoint
-NOTED_MAX: Final = 256  # keys noted for one partition; a scan finds the others
-NOW: Final = 0  # time in ``due`` of a partition that should be scanned at once
-HOUR: Final = 3_600_000_000  # The clocks of two regions should differ by less.
-GOES: Final = EXPIRES | HAS_TOMBSTONE  # record flags: it can be reaped some day
+NOTES_KEPT: Final = 4096  # Maximum number of reap candidates that are saved in a checkpoint.
+NOTED_MAX: Final = 256  # Maximum number of reap candidates in one partition. A scan finds the rest.
+NOW: Final = 0  # The time in ``due`` for a partition that should be scanned immediately.
+# How long the data of an expired value is kept. The clocks of two regions must differ by less.
+HOUR: Final = 3_600_000_000
+GOES: Final = EXPIRES | HAS_TOMBSTONE  # The flags of a record that can be reaped now or later.
 
 
 class Records:
@@ -60,45 +63,54 @@ class Records:
         self._partitions = ring.partitions
         self._actors_usual: i64 = ring.n
         self._buffer = store.buffer
-        self._put = store.put  # The simulator watches it ...
-        self._is_watched = store.put != store.buffer.put  # ... and else a direct call costs less.
-        # Notes: partition -> keys. They may be out of date, so the record is examined again.
-        self.unreaped: dict[int, dict[bytes, None]] = {}  # records with a tombstone
-        self.many_actors: dict[int, dict[bytes, None]] = {}  # records with more actors than owners
-        # Partition -> wall clock from which on a record without a note can be reaped.
+        self._put = store.put  # The simulator replaces ``Store.put`` to observe writes.
+        # If ``Store.put`` was not replaced, ``write`` calls the buffer directly, which is faster.
+        self._is_watched = store.put != store.buffer.put
+        # The keys of the reap candidates, by partition. A candidate may be outdated, so its record
+        # is examined again before it is reaped.
+        self.unreaped: dict[int, dict[bytes, None]] = {}  # Records that contain a tombstone.
+        # Records that name more actors than the key has owners.
+        self.many_actors: dict[int, dict[bytes, None]] = {}
+        # For each partition, the wall time from which a scan may find further records to reap.
         self.due: dict[int, int] = {}
-        # Partition -> wall clock from which on a scan may find data to drop.
+        # For each partition, the wall time from which a scan may find expired data to drop.
         self.data_due: dict[int, int] = {}
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the stored entry, None if there is none, or ``b""`` if it is damaged."""
+        """Return the stored record, None if there is none, or ``b""`` if it is damaged."""
         return self._buffer.get(key)
 
     def get_hinted(self, key: bytes) -> bytes | None:
-        """Return the entry in the hint for a key: None if there is none, empty if it is damaged."""
+        """Return the record in a key's hint, None if there is no hint, or ``b""``
+        if it is damaged.
+        """
         stored = self._store.get(SPACE_HINTS + key[1:])
         return hinted_copy(stored) if stored else stored
 
     def write(self, key: bytes, held: bytes | None, copy: bytes) -> None:
-        """Store ``copy`` in place of ``held``, which must be what ``get`` returns now."""
-        head = read_i64_le(copy, HEAD_BYTES + (copy[2] | copy[3] << 8))  # of the record
+        """Replace the stored record ``held`` by ``copy``. ``held`` must be the
+        result of ``get``.
+        """
+        # The first eight bytes of the record, which contain its flags and counts.
+        head = read_i64_le(copy, HEAD_BYTES + (copy[2] | copy[3] << 8))
         if head >> 8 & GOES or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual:
             self.note(key, copy)
         self.trees.change(key, held, copy)
         if (
             held is None
             or len(held) != len(copy)
-            # With tombstones, equal lengths do not tell whether there is a value.
+            # If either record has a tombstone, equal lengths do not imply that both hold a value.
             or (head | read_i64_le(held, HEAD_BYTES + (held[2] | held[3] << 8))) >> 8
             & HAS_TOMBSTONE
-        ):  # Most puts change no figure.
+        ):  # Skipped for most puts, because they do not change the table's statistics.
             self.inventory.change(key, held, copy)
         if self._is_watched:
             self._put(key, copy)
         else:
             self._buffer.put(key, copy)
         if held is not None and len(held) == 0:
-            # This copy has lost something, and does not count for reads until it has caught up.
+            # The replaced record was damaged, so this replica has lost data. It does not count
+            # toward read quorums until it has caught up.
             self._core.catch_up.on_record_lost(self._core.ring.partition_of_engine_key(key))
             kind = self._core.kind_of(key)
             if kind is not None:
@@ -113,7 +125,7 @@ class Records:
         self.done(self.many_actors, key)
 
     def drop(self, partition: int) -> None:
-        """Remove all records of a partition, by one log entry."""
+        """Remove all records of a partition, with a single write-ahead log entry."""
         shift = self._core.ring.shift
         low, high = partition_range(partition, shift)
         self._store.drop_range(low, high)
@@ -125,13 +137,15 @@ class Records:
             notes.pop(partition, None)
 
     def done(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
-        """Remove the note of a key. The partition stays in ``notes`` until it is next examined."""
+        """Remove a reap candidate. Its partition stays in the dictionary until it
+        is next examined.
+        """
         noted = notes.get(self._core.ring.partition_of_engine_key(key))
         if noted:
             noted.pop(key, None)
 
     def note(self, key: bytes, copy: bytes) -> None:
-        """Note a record if anything of it can be reaped, now or later."""
+        """Make a record a reap candidate, or schedule a scan, if any part of it can be reaped."""
         offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
         flags = copy[offset + 1]
         if flags & HAS_TOMBSTONE:
@@ -142,7 +156,10 @@ class Records:
             self._note(self.many_actors, key)
 
     def note_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
-        """Note a record found by a scan, also if its value has expired. There must be room."""
+        """Make a scanned record a reap candidate if it has a tombstone or has expired.
+
+        The caller must have checked that the partition has room for another candidate.
+        """
         offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
         if copy[offset + 1] & EXPIRES and self.is_gone(key, copy[offset:], expired_by):
             self._note(self.unreaped, key)
@@ -153,27 +170,33 @@ class Records:
             self.note(key, copy)
 
     def is_gone(self, key: bytes, record: bytes, expired_by: int) -> bool:
-        """Return whether a round may remove the record, once all owners agree on it."""
+        """Return whether a reap round may remove the record, provided that all
+        owners agree on it.
+        """
         if is_gone(record, expired_by, self._max_clock_skew):
             return True
         kind = self._core.kind_of(key)
         return kind is not None and kind.is_deleted(record)
 
     def note_expiry(self, key: bytes, record: bytes) -> None:
-        """Note from when on the record can be reaped, if that time ever comes."""
+        """Schedule a scan for the time at which the record can be reaped, if there
+        is such a time.
+        """
         self.note_due(key, gone_at(record, self._max_clock_skew), HOUR)
 
     def note_due(self, key: bytes, at: int, longer: int = 0) -> None:
-        """Have the key's partition scanned once values of this time have expired everywhere.
+        """Schedule a scan of the key's partition for when the time ``at`` has passed on all nodes.
 
-        While another region is away, the scan waits ``longer``.
+        While another region is unavailable, the scan is delayed by ``longer`` microseconds.
         """
         partition = self._core.ring.partition_of_engine_key(key)
         _put_earlier(self.due, partition, at)
         _put_earlier(self.data_due, partition, at + longer)
 
     def without_data(self, key: bytes, copy: bytes) -> bytes:
-        """Return an entry without its data if that expired over an hour ago, else as it is."""
+        """Return a record without its data if it expired over an hour ago, and
+        otherwise unchanged.
+        """
         at = HEAD_BYTES + (copy[2] | copy[3] << 8)
         if (
             not copy[at + 1] & EXPIRES
@@ -184,7 +207,9 @@ class Records:
         return copy[:at] + without_data(copy[at:])
 
     def drop_data(self, key: bytes, held: bytes) -> bytes:
-        """Drop the data of an entry if it can go; return what is stored now."""
+        """Drop a stored record's data if it expired long enough ago. Return the
+        record now stored.
+        """
         copy = self.without_data(key, held)
         if copy == held or not self._store.writable:
             return held
@@ -192,16 +217,18 @@ class Records:
         return copy
 
     def note_difference(self, key: bytes) -> None:
-        """Have the next round examine a record that another owner holds in another version."""
+        """Make the next reap round examine a record of which another owner has a
+        different version.
+        """
         self._note(self.many_actors, key)
 
     def room(self, partition: int) -> int:
-        """Return how many more keys can be noted for the partition."""
+        """Return how many more reap candidates the partition can hold."""
         notes = (self.unreaped, self.many_actors)
         return NOTED_MAX - max(len(each.get(partition, ())) for each in notes)
 
     def checkpoint_notes(self) -> tuple[list[bytes], list[tuple[int, int]]]:
-        """Return the noted keys and the due partitions for the checkpoint."""
+        """Return the reap candidates and the scan times that a checkpoint saves."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         keys = dict.fromkeys(chain.from_iterable(notes))
         due = {**self.due}
@@ -210,7 +237,9 @@ class Records:
         return list(islice(keys, NOTES_KEPT)), sorted(due.items())
 
     def take_notes(self, keys: list[bytes], due: list[tuple[int, int]]) -> None:
-        """Restore the notes of a checkpoint, as far as the records still call for them."""
+        """Restore the reap candidates from a checkpoint, skipping records that no
+        longer qualify.
+        """
         for partition, at in due:
             if 0 <= partition < self._partitions:
                 self.due[partition] = self.data_due[partition] = at
@@ -223,7 +252,7 @@ class Records:
 
     @property
     def noted(self) -> int:
-        """The number of records that are noted for reap rounds."""
+        """The number of reap candidates."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         return sum(len(noted) for noted in notes)
 
@@ -239,6 +268,6 @@ class Records:
 
 
 def _put_earlier(times: dict[int, int], partition: int, at: int) -> None:
-    """Enter a time for a partition, unless there is an earlier one."""
+    """Set a partition's time to ``at``, unless it already has an earlier one."""
     if at < times.get(partition, NEVER):
         times[partition] = at

@@ -1,8 +1,9 @@
-"""Walks over a range of stored keys in slices, so that background work keeps to its budget.
+"""Scans a range of stored keys in small chunks, so that background work stays within its budget.
 
-A walk can stop after any slice and go on later. Other keys may be written meanwhile: whoever writes
-a key does himself what the walk would do with it. If the engine fails, the walk stays where it is.
-Tasks then just try again later; requests fail in the same way, and report it.
+A scan can pause after any chunk and continue later. Keys may be written in the meantime, so the
+code that writes a key must itself do whatever the scan would have done with it. If the engine
+fails, the scan keeps its position and the task tries again later. The task need not report the
+failure, because client requests fail in the same way and report it.
 """
 
 from typing import Final
@@ -10,13 +11,13 @@ from typing import Final
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.storage.store import Store
 
-ROWS_MAX: Final = 64  # in a usual slice
-READ_BYTES: Final = 64 << 10  # a slice ends with the record that brings it past this size
+ROWS_MAX: Final = 64  # The usual maximum number of records in one chunk.
+READ_BYTES: Final = 64 << 10  # A chunk ends with the record that takes it past this size.
 SLICE_COST: Final = 10
 
 
 class Walk:
-    """One walk, from ``at`` to ``end``; with ``reverse`` from ``end`` down to ``at``."""
+    """One scan over the keys from ``at`` to ``end``, in descending order with ``reverse``."""
 
     __slots__ = ("_reverse", "_store", "at", "cost", "end")
 
@@ -25,19 +26,18 @@ class Walk:
     ) -> None:
         self._store = store
         self._reverse = reverse
-        self.at = at  # all keys before this one have been read
-        self.end = end  # excluded; with ``reverse``, all keys from here on have been read
-        self.cost = (
-            SLICE_COST  # of the last slice, in units of ``protocol/background_scheduler.py``
-        )
+        self.at = at  # All keys before this one have been read.
+        # The exclusive upper bound. With ``reverse``, all keys from this one on have been read.
+        self.end = end
+        self.cost = SLICE_COST  # The cost of the last chunk, in background work units.
 
     def begin(self, at: bytes, end: bytes) -> None:
-        """Walk over another range."""
+        """Start scanning a new range."""
         self.at = at
         self.end = end
 
     def stop(self) -> None:
-        """Leave out the rest of the range."""
+        """Skip the rest of the range."""
         self.at = self.end
 
     @property
@@ -46,10 +46,10 @@ class Walk:
         return self.at >= self.end
 
     def read(self, most: int, until: bytes = b"") -> list[tuple[bytes, bytes]]:
-        """Return the next keys with their entries; none at the end of the range.
+        """Return the next chunk of keys with their stored records. It is empty at the end.
 
-        The slice has up to ``most`` rows and about `READ_BYTES`. It does not go beyond ``until``,
-        if given. Raises ``EngineFailed``.
+        The chunk has at most ``most`` rows and about ``READ_BYTES`` bytes, and stops at ``until``
+        if that is given. Raises ``EngineFailed``.
         """
         until = until or self.end
         rows = self._store.scan(self.at, until, most, self._reverse, READ_BYTES)

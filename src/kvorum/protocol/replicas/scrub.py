@@ -1,15 +1,15 @@
-"""Recomputes the leaves of the hash trees, and checks every record on the way.
+"""Recomputes the leaves of the Merkle trees, and verifies every record on the way.
 
-Writes keep the leaves up to date (``model/merkle.py``), and a clean stop saves them in the
-checkpoint. After an unclean stop they are unknown, so a background task reads all records and
-recomputes them while writes go on. Afterwards the task goes on as a slow **scrub**: within
-``scrub_interval_s`` it reads every record once, verifies its checksum, and corrects and reports a
-leaf that is wrong.
+Writes keep the leaves up to date (``model/merkle.py``), and a clean shutdown saves them in the
+checkpoint. After a crash they are unknown, so a background task reads all records and recomputes
+them while writes continue. The task then keeps running as a slow **scrub**: once per
+``scrub_interval_s`` it reads every record, verifies its checksum, and corrects and reports any
+wrong leaf.
 
-A damaged record makes its leaf stale. Recomputed without that record, the leaf differs from the
-other owners' leaves, so exchange fetches the record from them.
+A damaged record marks its leaf as stale. Once the leaf has been recomputed without that record, it
+differs from the other owners' leaves, so anti-entropy fetches the record from them.
 
-The same scan finds the records of each table, where that is not known (``table_stats.py``).
+The same scan rebuilds the table statistics if they are unknown (``table_stats.py``).
 """
 
 from typing import Final
@@ -22,23 +22,24 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
 from kvorum.protocol.replicas.table_stats import Encoded
 from kvorum.storage.engine import EngineFailed
 
-STEP_LEAVES: Final = 4_096  # recomputed in one step at most; in a small store most are empty
-SCRUB_LEAVES: Final = 64  # scrubbed without a pause
-LEAVES_SHIFT: Final = 8  # 256 empty leaves cost one unit
+# Maximum number of leaves that are recomputed in one step. In a small store most are empty.
+STEP_LEAVES: Final = 4_096
+SCRUB_LEAVES: Final = 64  # Number of leaves that the periodic scrub checks between two pauses.
+LEAVES_SHIFT: Final = 8  # Scanning 256 empty leaves costs one unit of background work.
 
 
 class Scrub(Task):
-    """Recomputes and checks the leaves of one store."""
+    """The background task that recomputes and verifies the Merkle leaves of one store."""
 
     __slots__ = ("_core", "_pause", "_quarantines", "_scrub_at", "_walk", "trees")
 
     def __init__(self, core: Core, leaves: bytes, inventory: list[Encoded] | None) -> None:
-        """``leaves`` and ``inventory`` are those of the checkpoint, if there is one."""
+        """Load the leaves and table statistics from the checkpoint, or start to rebuild them."""
         self._core = core
         store, records = core.store, core.records
         self._pause = max(core.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000)
-        self._quarantines = 0  # damaged records found when it last looked
-        self._scrub_at = 0  # the leaf to scrub next
+        self._quarantines = 0  # Number of quarantined records at the last check.
+        self._scrub_at = 0  # The next leaf for the periodic scrub.
         self._walk = Walk(store)
         self.trees: Trees = records.trees
         if len(leaves) == LEAVES * LEAF_BYTES:
@@ -55,7 +56,7 @@ class Scrub(Task):
         core.timers.at(core.env.now + self._pause, self.on_timer)
 
     def encoded(self) -> bytes:
-        """Return the leaves for the checkpoint; empty if any is stale."""
+        """Return the leaves for the checkpoint, or empty bytes if any leaf is stale."""
         return bytes(self.trees.encoded(0, LEAVES)) if not self.trees.stale_count else b""
 
     def look_for_damage(self) -> None:
@@ -76,7 +77,7 @@ class Scrub(Task):
             self._core.background.wake(self)
 
     def on_timer(self) -> None:
-        """Scrub the next block of leaves, or go on after a failure."""
+        """Scrub the next block of leaves, or resume after an engine failure."""
         core = self._core
         if self._walk.done and not self.trees.stale_count:
             if core.records.inventory.is_rough:
@@ -96,7 +97,8 @@ class Scrub(Task):
         if walk.done or (trees.stale_count and not trees.stale[self._leaf]):
             stale = trees.first_stale(0) if trees.stale_count else NO_LEAF
             if stale != NO_LEAF:
-                # Stop at the next leaf that is known: one damaged record must not cause a full one.
+                # Stop at the next valid leaf, so that one damaged record does not cause a full
+                # scan.
                 known = trees.stale.find(0, stale)
                 self._begin(stale, known if known >= 0 else LEAVES)
             elif inventory.is_partial:
@@ -108,10 +110,10 @@ class Scrub(Task):
         try:
             rows = walk.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
         except EngineFailed:
-            walk.stop()  # until the next timer
+            walk.stop()  # The next timer resumes the scan.
             return 0
         if core.store.buffer.quarantine_count != self._quarantines:
-            # This read has found a damaged record that the leaf still includes: start again.
+            # This read found a damaged record that the leaf still includes, so restart the leaf.
             self.look_for_damage()
             walk.stop()
             return walk.cost

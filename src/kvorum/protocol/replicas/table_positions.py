@@ -1,11 +1,12 @@
-"""Notes where on the ring a store has records of one table, so that a read finds them among others.
+"""Tracks where on the ring a store has records of one table, so that scans can skip other tables.
 
-A **place** is the upper 32 bits of a record's position: no other record is likely to share it. Up
-to some thousand places are kept one by one. Of a larger table only the leaves of the ring are noted
-that have any of its records, in 8 KiB.
+A **prefix** is the upper 32 bits of a record's ring position, which another record is unlikely to
+share. For a small table, up to a few thousand prefixes are stored individually. For a larger table,
+an 8 KiB bitmap records only which leaves of the ring contain any of its records.
 
-Every new record adds its place. Nobody takes one away when a record goes, since others may be
-there. So there may be more places than records, and whoever reads one and finds nothing clears it.
+Every new record adds its prefix. Removing a record does not remove the prefix, because other
+records may share it. There may therefore be more prefixes than records, and a scan that finds
+nothing at a prefix clears it.
 """
 
 import sys
@@ -17,52 +18,60 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 
 PLACE_BYTES: Final = 4
 PLACES: Final = 1 << 8 * PLACE_BYTES
-LEAF_SHIFT: Final = 16  # from a place to its leaf
+LEAF_SHIFT: Final = 16  # Right shift that turns a prefix into the number of its leaf.
 LEAVES: Final = PLACES >> LEAF_SHIFT
-NOTED_MAX: Final = 8192  # places, some perhaps twice, until they are put in order
-KEPT_MAX: Final = NOTED_MAX // 2  # of them in order; beyond that leaves take less memory
-FRESH_MAX: Final = 64  # that are put into the order one by one
+# Maximum number of prefixes, including duplicates, before they are sorted and deduplicated.
+NOTED_MAX: Final = 8192
+# Maximum number of distinct prefixes. Beyond that, the bitmap of leaves is smaller.
+KEPT_MAX: Final = NOTED_MAX // 2
+# Up to this many new prefixes are inserted one by one instead of sorting the whole array.
+FRESH_MAX: Final = 64
 
 
 def place_of(key: bytes) -> int:
-    """Return the place of an engine key."""
+    """Return the prefix of an engine key."""
     return key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
 
 
 def place_from(key: bytes) -> int:
-    """Return the place of the first engine key of a range, which may be cut short."""
+    """Return the prefix of a range's lower bound, which may be shorter than a full engine key."""
     return PLACES if key >= SPACE_HINTS else place_of(key + b"\0\0\0\0")
 
 
 def key_at(place: int) -> bytes:
-    """Return the first engine key at a place; for ``PLACES`` the end of all records."""
+    """Return the lowest engine key with a prefix. For ``PREFIXES``, return the end
+    of all records.
+    """
     return SPACE_HINTS if place >= PLACES else SPACE_RECORDS + place.to_bytes(PLACE_BYTES, "big")
 
 
 class Places:
-    """The places, or the leaves, at which one store may have records of one table."""
+    """The prefixes, or the leaves, at which one store may have records of one table."""
 
     __slots__ = ("_in_order", "_last", "_leaves", "_noted")
 
     def __init__(self, noted: bytes = b"", leaves: bytes = b"") -> None:
-        """Take what ``encoded`` has returned, or nothing."""
+        """Start empty, or with the result of ``encoded``."""
         self._noted = _swapped(array("I", noted))
-        self._in_order = len(self._noted)  # So many are in order, each once; new ones follow.
-        self._leaves = bytearray(leaves)  # a bit for each; empty as long as places are kept
-        self._last = -1  # the place that was added last
+        # Length of the sorted, duplicate-free part of the array. New prefixes are appended after
+        # it.
+        self._in_order = len(self._noted)
+        # One bit for each leaf. Empty while prefixes are stored individually.
+        self._leaves = bytearray(leaves)
+        self._last = -1  # The prefix that was added last.
 
     def encoded(self) -> tuple[bytes, bytes]:
-        """Return the places, u32 each, and the leaves, a bit each. One of the two is empty."""
+        """Return the prefixes (32 bits each) and the bitmap of leaves. One of the two is empty."""
         self._settle()
         return _swapped(self._noted[:]).tobytes(), bytes(self._leaves)
 
     @property
     def is_empty(self) -> bool:
-        """Whether no place is noted."""
+        """Whether the table has no records in this store."""
         return not self._noted and not any(self._leaves)
 
     def has(self, key: bytes) -> bool:
-        """Return whether the place of a record is noted."""
+        """Return whether a record's prefix is tracked."""
         place = place_of(key)
         if self._leaves:
             return self._leaves[place >> 19] >> (place >> 16 & 7) & 1 == 1
@@ -71,10 +80,10 @@ class Places:
         return at < len(self._noted) and self._noted[at] == place
 
     def add(self, key: bytes) -> None:
-        """Note the place of a new record."""
+        """Track the prefix of a new record."""
         place = key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
         if place == self._last:
-            return  # The records of one partition key often come one after the other.
+            return  # The records of one partition key are often written consecutively.
         self._last = place
         if self._leaves:
             self._leaves[place >> 19] |= 1 << (place >> 16 & 7)
@@ -90,7 +99,7 @@ class Places:
                 self._in_order = 0
 
     def _settle(self) -> None:
-        """Put new places into the order."""
+        """Sort the newly added prefixes into the array, and remove duplicates."""
         noted, count = self._noted, self._in_order
         if len(noted) - count > FRESH_MAX:
             noted = self._noted = array("I", dict.fromkeys(sorted(noted)))
@@ -104,10 +113,10 @@ class Places:
         self._in_order = len(noted)
 
     def runs(self, first: int, gap: int, most: int) -> list[tuple[int, int]]:
-        """Return the next places to read from ``first`` on, each run as its first one and the end.
+        """Return the next ranges of prefixes to read, starting at ``first``, as (start, end) pairs.
 
-        They have ``most`` of the places that are noted, or all that are left. Between two runs
-        there are more than ``gap`` other places.
+        Together the ranges cover ``most`` tracked prefixes, or all that remain. Two ranges are
+        merged unless they are more than ``gap`` apart.
         """
         found: list[tuple[int, int]] = []
         start, end = -1, first
@@ -138,7 +147,7 @@ class Places:
         return found
 
     def _next_leaf(self, leaf: int) -> int:
-        """Return the first leaf from this one on that is noted; ``LEAVES`` if there is none."""
+        """Return the first tracked leaf at or after ``leaf``, or ``LEAVES`` if there is none."""
         while leaf < LEAVES:
             bits = self._leaves[leaf >> 3] >> (leaf & 7)
             if bits:
@@ -147,9 +156,9 @@ class Places:
         return LEAVES
 
     def clear(self, first: int, end: int) -> None:
-        """Forget what is noted from one place to another, where no record was found.
+        """Stop tracking a range of prefixes in which a scan found no record.
 
-        A leaf of which that is only a part stays.
+        A leaf that the range covers only partly stays tracked.
         """
         self._last = -1
         if self._leaves:
@@ -162,7 +171,7 @@ class Places:
 
 
 def _swapped(noted: "array[int]") -> "array[int]":
-    """Return places from or for the checkpoint, which has the lowest byte first."""
+    """Convert prefixes between native byte order and the checkpoint's little-endian order."""
     if sys.byteorder != "little":
         noted.byteswap()
     return noted

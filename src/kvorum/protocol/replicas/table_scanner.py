@@ -1,4 +1,4 @@
-"""Walks over the records of one table, and passes over those of others where it can."""
+"""Scans the records of one table, skipping the parts of the ring where it has none."""
 
 from bisect import bisect_left
 from typing import Final
@@ -9,13 +9,11 @@ from kvorum.protocol.replicas.scanner import READ_BYTES, SLICE_COST, Walk
 from kvorum.protocol.replicas.table_stats import Inventory
 from kvorum.storage.store import Store
 
-PLACE_READ: Final = (
-    3  # to look for the records at one place, in units of ``protocol/background_scheduler.py``
-)
+PLACE_READ: Final = 3  # The cost of seeking to one prefix, in background work units.
 
 
 class TableWalk(Walk):
-    """A walk from ``at`` to ``end`` over the records of a table."""
+    """A scan from ``at`` to ``end`` that returns only the records of one table."""
 
     __slots__ = ("_inventory", "_table_id")
 
@@ -27,10 +25,10 @@ class TableWalk(Walk):
         self._table_id = table_id
 
     def read(self, most: int, until: bytes = b"") -> list[tuple[bytes, bytes]]:
-        """Return the next records of the table, perhaps none though there are more.
+        """Return the table's next records. The result may be empty although more records follow.
 
-        At most ``most`` records are read, those of other tables included, at no more than so many
-        places. Raises ``EngineFailed``.
+        This reads at most ``most`` records, including those of other tables, and seeks at most that
+        many times. Raises ``EngineFailed``.
         """
         until = until or self.end
         rows: list[tuple[bytes, bytes]] = []
@@ -56,7 +54,7 @@ class TableWalk(Walk):
         return rows
 
     def _clear(self, runs: list[tuple[bytes, bytes]], found: list[bytes]) -> None:
-        """Have the places forgotten at which no record of the table was found."""
+        """Stop tracking the ranges in which no record of the table was found."""
         for low, high in runs:
             high = min(high, self.at)
             if low >= high:

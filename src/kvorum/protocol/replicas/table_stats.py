@@ -1,12 +1,12 @@
-"""What one store has of each table: how many records, of how many bytes, and where on the ring.
+"""Statistics for each table in one store: its records, their size, and their ring positions.
 
-Every write brings this up to date. So it is there when somebody asks how large a table is, and a
-table can be read at the cost of what it has, whatever else the store holds.
+Every write updates the statistics. A table's size is therefore known without a scan, and the cost
+of listing a table depends on its own size rather than on the size of the store.
 
-It is in the checkpoint of a clean stop. Where it is not known, as after an unclean stop, the task
-that recomputes the hash trees counts anew: all records below ``counted_to`` are counted, and only
-writes there change the figures. Until the same scan has passed ``found_to``, all places behind it
-may have records of any table.
+A clean shutdown saves the statistics in the checkpoint. If they are unknown, for example after a
+crash, the task that recomputes the Merkle trees rebuilds them. During the rebuild, only the records
+below ``counted_to`` have been counted, and only writes below that key change the counts. Likewise,
+any position at or after ``found_to`` may hold records of any table.
 """
 
 from typing import Final
@@ -22,14 +22,15 @@ from kvorum.model.records.stored_record import HEAD_BYTES
 from kvorum.protocol.replicas.table_positions import PLACES, Places, key_at, place_from
 
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
-SEEK_ROWS: Final = 8  # records that are read in the time that it takes to look for a place
+SEEK_ROWS: Final = 8  # Number of records that can be read in the time of one seek.
 
-# Of a table: its id, records and bytes, and where they are (``Places.encoded``).
+# The saved statistics of one table: its id, record count, size in bytes, and the two parts of
+# ``TablePositions.encoded``.
 Encoded = tuple[bytes, int, int, bytes, bytes]
 
 
 class _Stock:
-    """The records that the store has of one table."""
+    """The statistics of one table."""
 
     __slots__ = ("bytes", "places", "records")
 
@@ -40,24 +41,25 @@ class _Stock:
 
 
 class Inventory:
-    """The records that one store has of all tables.
+    """The statistics of all tables in one store.
 
-    Records of deleted keys do not count, but their bytes do until they are reaped.
+    Deleted keys are not counted as records, but their bytes are counted until they are reaped.
     """
 
     __slots__ = ("_entries", "_stocks", "counted_to", "found_to", "is_rough")
 
     def __init__(self) -> None:
-        self._stocks: dict[bytes, _Stock] = {}  # by table id
-        self._entries = 0  # of all tables, deleted ones included
+        self._stocks: dict[bytes, _Stock] = {}  # The statistics by table id.
+        self._entries = 0  # Number of stored records in all tables, including tombstones.
         self.counted_to = SPACE_HINTS
         self.found_to = SPACE_HINTS
-        self.is_rough = False  # some records were removed or replaced that nobody could count
+        # Whether the counts are only estimates, because records were dropped or damaged uncounted.
+        self.is_rough = False
 
     # Counting.
 
     def begin(self) -> None:
-        """Forget all figures: the records are counted anew."""
+        """Reset all counts, so that the next scan counts the records again."""
         for stock in self._stocks.values():
             stock.records = stock.bytes = 0
         self._entries = 0
@@ -65,7 +67,9 @@ class Inventory:
         self.is_rough = False
 
     def begin_unknown(self) -> None:
-        """Note that nothing is known of what the store has."""
+        """Reset the counts and the positions, because nothing is known about the
+        store's contents.
+        """
         self.begin()
         self.found_to = FIRST_KEY
 
@@ -75,7 +79,10 @@ class Inventory:
         return self.counted_to < SPACE_HINTS
 
     def change(self, key: bytes, held: bytes | None, copy: bytes | None) -> None:
-        """Note that the entry ``held`` is replaced by ``copy``; None: no entry."""
+        """Account for replacing the record ``held`` by ``copy``.
+
+        None means that there is no record.
+        """
         stock = self._stock(key)
         if key < self.counted_to:
             if copy is not None:
@@ -87,14 +94,16 @@ class Inventory:
                 stock.bytes -= len(held)
                 self._entries -= 1
             if held is not None and not held:
-                self.is_rough = True  # Nobody knows whether, and as what, it was counted.
+                # The old record was damaged, so it is unknown how it had been counted.
+                self.is_rough = True
         if not held and copy is not None:
-            stock.places.add(key)  # Where it was damaged, a scan may have passed over it.
+            stock.places.add(key)  # This includes a damaged record, which a scan may have skipped.
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:
-        """Take the records of a scan: ``rows`` are all of them from ``start`` to ``end``.
+        """Account for the result of a scan. ``rows`` are all records from ``start`` to ``end``.
 
-        Return how many had no place though it should have been known, which should never happen.
+        Returns the number of records whose position should have been tracked but was not. Any such
+        record indicates a bug.
         """
         counts = start <= self.counted_to < end
         finds = start <= self.found_to < end
@@ -124,16 +133,18 @@ class Inventory:
         return stock
 
     def forget(self, table_id: bytes) -> None:
-        """Forget a table of which no record is left."""
+        """Remove the statistics of a table that has no records left."""
         self._stocks.pop(table_id, None)
 
     def note_damaged(self, key: bytes) -> None:
-        """Note the place of a record that scans pass over, and that it may have been counted."""
+        """Track the position of a damaged record, which scans skip but which may
+        have been counted.
+        """
         self._stock(key).places.add(key)
         self.is_rough = self.is_rough or key < self.counted_to
 
     def drop(self, part: int, whole: int) -> None:
-        """Note that about this part of all records has been removed, of each table alike."""
+        """Scale all counts down, after about ``part / whole`` of all records were removed."""
         for stock in self._stocks.values():
             stock.records -= stock.records * part // whole
             stock.bytes -= stock.bytes * part // whole
@@ -141,39 +152,41 @@ class Inventory:
         self.is_rough = part < whole
 
     def of(self, table_id: bytes) -> tuple[int, int]:
-        """Return records and bytes of a table, as far as they are counted."""
+        """Return a table's record count and size in bytes, as far as they have been counted."""
         stock = self._stocks.get(table_id)
         return (0, 0) if stock is None else (max(0, stock.records), max(0, stock.bytes))
 
     def agrees_with(self, other: "Inventory") -> bool:
-        """Return whether both have the same figures, or one does not know them."""
+        """Return whether both have the same counts. This is true if either has no exact counts."""
         if any(each.is_rough or each.is_partial for each in (self, other)):
             return True
         tables = dict.fromkeys((*self._stocks, *other._stocks))
         return all(self.of(table_id) == other.of(table_id) for table_id in tables)
 
     def figures(self) -> list[tuple[bytes, int, int]] | None:
-        """Return id, records and bytes of all tables that have any; None if they are unknown."""
+        """Return the id, record count and size of each non-empty table, or None
+        during a rebuild.
+        """
         if self.is_partial:
             return None
         return [(each, *self.of(each)) for each, stock in self._stocks.items() if stock.bytes > 0]
 
     @property
     def records(self) -> int:
-        """The number of records of all tables, as far as they are counted."""
+        """The number of records in all tables, as far as they have been counted."""
         return sum([stock.records for stock in self._stocks.values()])
 
-    # Reading.
+    # Support for table scans.
 
     def finds(self, key: bytes) -> bool:
-        """Return whether a walk over the table of a record would find it."""
+        """Return whether a scan of the record's table would find the record."""
         return key >= self.found_to or self._stock(key).places.has(key)
 
     def runs(self, table_id: bytes, at: bytes, end: bytes, most: int) -> list[tuple[bytes, bytes]]:
         """Return the next ranges of engine keys in which a table may have records.
 
-        They lie between ``at`` and ``end``, and have about ``most`` places of the table, or all
-        that are left. Records of other tables may be in them, too.
+        The ranges lie between ``at`` and ``end``, and cover about ``most`` of the table's prefixes,
+        or all that remain. They may also contain records of other tables.
         """
         if at >= self.found_to:
             return [(at, end)]
@@ -181,7 +194,8 @@ class Inventory:
         until = min(end, self.found_to)
         found: list[tuple[bytes, bytes]] = []
         if stock is not None:
-            # Fewer than none, if a damaged record goes that was not counted.
+            # The count can be negative after the removal of a damaged record that was never
+            # counted.
             gap = SEEK_ROWS * PLACES // (max(self._entries, 0) + 1)
             for first, last in stock.places.runs(place_from(at), gap, most):
                 low, high = max(at, key_at(first)), min(until, key_at(last))
@@ -191,16 +205,16 @@ class Inventory:
         return found or ([(until, end)] if until < end else [])
 
     def found_nothing(self, table_id: bytes, low: bytes, high: bytes) -> None:
-        """Note that the table has no record between two engine keys."""
+        """Record that the table has no records between two engine keys."""
         stock = self._stocks.get(table_id)
         if stock is not None and high <= self.found_to:
             first = place_from(low)
             stock.places.clear(first + (key_at(first) < low), place_from(high))
 
-    # For the checkpoint.
+    # Checkpoints.
 
     def encoded(self) -> list[Encoded] | None:
-        """Return all of it; None if it is to be found anew."""
+        """Return the statistics for the checkpoint, or None if they must be rebuilt."""
         if self.is_rough or self.is_partial or self.found_to < SPACE_HINTS:
             return None
         return [
@@ -210,7 +224,7 @@ class Inventory:
         ]
 
     def load(self, encoded: list[Encoded]) -> None:
-        """Take what ``encoded`` has returned."""
+        """Restore the statistics from the result of ``encoded``."""
         for table_id, records, size, noted, leaves in encoded:
             stock = self._stocks[table_id] = _Stock()
             stock.records, stock.bytes = records, size
@@ -218,7 +232,9 @@ class Inventory:
 
 
 def _has_value(copy: bytes) -> bool:
-    """Return whether an entry is that of a key which is there for clients, or has expired."""
+    """Return whether a stored record holds a value, even an expired one, and not
+    only tombstones.
+    """
     if not copy:
         return False
     offset = HEAD_BYTES + (copy[2] | copy[3] << 8)

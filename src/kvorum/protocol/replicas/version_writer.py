@@ -1,24 +1,27 @@
-"""Creates the new version of a put: the one step in which a put becomes a write.
+"""Creates the new version for a put. This is the one step in which a put becomes a write.
 
-``Minter.mint`` reads this node's record of the key, removes the values that the client's context
-has seen, adds the new value under a new dot, and stores the result. A dot names one write event for
-ever: an actor and the actor's counter. If a dot were ever used twice, replicas would take two
-different writes for one, and lose one of them silently. Five rules prevent that:
+``VersionWriter.create_version`` reads this node's record of the key, removes the values that the
+client's context covers, adds the new value under a new dot, and stores the result. A dot identifies
+one write forever, and consists of an actor and that actor's counter. If a dot were ever used twice,
+replicas would mistake two different writes for one and silently lose one of them. Five rules
+prevent this:
 
-1. *One step.* Read, merge, draw the dot and store in one call, never split by a wait. The whole
-   resulting record is replicated.
-2. *Actors belong to a store.* An actor is a store id and a stamp. A store id is on disk before a
-   dot is created under it, and its stamps only count up.
-3. *Only the local actor is continued.* Each stored entry has a field for the actor that this store
-   uses for the key. It is never sent, and void once the store id has changed. Without it the store
-   draws a new stamp; it never continues an actor that it merely finds in a record.
-4. *A store that may have forgotten a write gets a new id.* That is so after an unclean stop; when a
-   context or record shows a later write of this store than it holds; and when no other member has
-   answered since the start, since this store could be a copy.
-5. *A repeated put creates no second version* where its id is remembered (``protocol/requests/deduplication.py``)
-   or its value is found. If it can come under another id, its new value replaces the equal ones.
+1. *One step.* Reading, merging, assigning the dot and storing happen in one call, with no wait in
+   between. The whole resulting record is replicated.
+2. *Actors belong to a store.* An actor consists of a store id and a stamp. A store id is on disk
+   before any dot is created under it, and its stamps only increase.
+3. *Only the local actor is continued.* Each stored record has a field for the actor that this store
+   uses for the key. The field is never sent to other nodes, and becomes invalid when the store id
+   changes. Without a valid local actor the store takes a new stamp. It never continues an actor
+   that it merely finds in a record.
+4. *A store that may have forgotten a write gets a new id.* This happens after a crash, when a
+   context or a record shows a later write by this store than the store holds, and when no other
+   member has responded since the start, because the store could then be a clone of another disk.
+5. *A retried put creates no second version* if its id is remembered
+   (``protocol/requests/deduplication.py``) or its value is found in the record. If the retry may
+   arrive under a different id, its value replaces the equal values in the record.
 
-"Rule 3" elsewhere in the code means the third of these.
+References to "rule 3" and so on elsewhere in the code mean these rules.
 """
 
 from typing import Final
@@ -92,17 +95,21 @@ from kvorum.wire.client_frames import PutRequest
 SIBLINGS_TABLE: Final = Resolution.SIBLINGS
 MAP: Final = Resolution.MAP
 COUNTER: Final = Resolution.COUNTER
-# A record counts its entries and runs in 16 bits, and three replicas' records may be merged into
-# one. Only forged contexts could come near this limit.
+# Limit for the version vector entries and runs of a record. The counts are stored in 16 bits, and
+# the records of three replicas may be merged into one. Only a forged context can come near this
+# limit.
 SEEN_MAX: Final = 16_384
 CONTEXT_BYTES_USUAL: Final = 4_096
 CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
-LARGE: Final = 1024  # bytes; longer records are not kept with the puts that are remembered
+# Records longer than this many bytes are not kept in memory for the deduplication of retries.
+LARGE: Final = 1024
 OTHER_KEY: Final = "another key has the same hash; this key cannot be stored"
 
 
 class NotWritten(Exception):
-    """A request is refused, and nothing was written. ``code`` is one of ``errors.py``."""
+    """A request was refused and nothing was written. ``code`` is an error code from
+    ``errors.py``.
+    """
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -112,60 +119,66 @@ class NotWritten(Exception):
 
 @mypyc_attr(acyclic=True, free_list_len=1)
 class Version:
-    """The new version of a key that a put has created, as long as the put is remembered."""
+    """The version that a put has created. It is kept for as long as retries are deduplicated."""
 
     __slots__ = ("_answer", "_made", "_write", "clock", "copy", "dot")
 
     def __init__(self, dot: bytes, clock: int, copy: bytes) -> None:
-        """``clock`` is that of the new value, and ``copy`` the entry with all that the key has."""
+        """``clock`` is the new value's timestamp, and ``copy`` is the key's whole stored record."""
         self.dot = dot
         self.clock = clock
-        self.copy = copy  # read anew if it was outdated when a peer received it, or was released
+        # The record to replicate. It is read again if a peer finds it outdated, or after
+        # ``release``.
+        self.copy = copy
         self._made = copy
-        # What is left of it after ``release``.
+        # The response and a summary of the write, which remain after ``release``.
         self._answer = (b"", 0)
         self._write = (False, b"", b"")
 
     @property
     def record(self) -> bytes:
-        """The record that the put has made; empty once it was released."""
+        """The record that the put created, or empty bytes after ``release``."""
         return record_of(self._made) if self._made else b""
 
     def answer(self, key: bytes, wall: int) -> tuple[bytes, int]:
-        """Return what the client is told: a context, and how many values stand beside the new one.
+        """Return the context for the client, and the number of siblings beside the new value.
 
-        The context says what the client had seen, and its own new value.
+        The context covers what the client had already seen, plus its own new value.
         """
         made = self._made
         if not made:
             return self._answer
         at = record_offset(made)
-        if made[at + 6] == 1 and not made[at + 7]:  # one value
+        if made[at + 6] == 1 and not made[at + 7]:  # The record has a single value.
             return context_of_record(key, made, self.clock, at), 0
         record = made[at:]
         seen = context_after_put(record, self.dot)
         return context_of_seen(key, seen, self.clock), count_siblings(record, self.dot, wall)
 
     def release(self, key: bytes, wall: int) -> None:
-        """Free the record of an answered put. It is read again if it has to be sent again."""
+        """Free the record of a completed put. It is read from the store if it must
+        be sent again.
+        """
         self._answer = self.answer(key, wall)
         self._write = self._written()
         self._made = self.copy = b""
 
     def keep_change(self, put: PutRequest, key: bytes) -> None:
-        """Remember the change that made the record. Its writer has seen no other."""
+        """Remember a CRDT update. Its context covers only its own dot, because it read nothing."""
         self._answer = context_of_dot(key, self.dot, self.clock), 0
         self._made = b""
         self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
     def is_of(self, put: PutRequest) -> bool:
-        """Return whether ``put`` is the same write as this one: same kind, type and value."""
+        """Return whether ``put`` is the same write as this one, with the same kind,
+        type and value.
+        """
         if put.is_record or put.is_touch:
-            return True  # It may be done any number of times.
+            return True  # These puts are idempotent, so repeating them is harmless.
         return self._written() == (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
     def _written(self) -> tuple[bool, bytes, bytes]:
-        """Return what was written: whether it is a tombstone, the content type, a digest."""
+        """Return a summary of the write: whether it is a delete, its content type, and a digest."""
         for encoded in split_values(self.record) if self._made else ():
             if encoded.startswith(self.dot):
                 value = Value(encoded)
@@ -174,7 +187,7 @@ class Version:
 
 
 class Minter:
-    """Creates versions for one store."""
+    """Creates the new versions of keys in one store."""
 
     __slots__ = (
         "_core", "_env", "_overdue", "_record_bytes_max", "_records", "_store", "clock",
@@ -188,21 +201,24 @@ class Minter:
         self._store = core.store
         self._records = core.records
         self.clock = clock
-        # The clock of tables that keep siblings, where it decides nothing. It is a second one so
-        # that a wall clock that was wrong for a while does not push ``clock`` ahead.
+        # The clock for tables that keep siblings, where timestamps do not resolve conflicts. It is
+        # separate so that a temporarily wrong wall clock does not push ``clock`` ahead.
         self.plain_clock = HybridClock(clock.last, clock.max_clock_skew)
-        # An id drawn at this start is unique; an older one may also be in use by a copy of the
-        # disk.
+        # Whether the store id is known to be unique. An id generated at this start is unique, but
+        # an older id may also be in use by a clone of the disk.
         self.confirmed = not core.store.clean_start
-        self._record_bytes_max = core.config.record_bytes_max  # more no peer could receive
-        self._overdue = ""  # why the store id must be renewed before the next version
+        # Peers cannot receive a larger record.
+        self._record_bytes_max = core.config.record_bytes_max
+        # If not empty, the reason why the store id must be renewed before the next version.
+        self._overdue = ""
 
     def mint(
         self, key: bytes, table: RequestSettings, context: bytes, ttl: int, put: PutRequest
     ) -> Version:
-        """Store the new value of a put. Raises ``NotWritten``.
+        """Create and store the new version for a put. Raises ``NotWritten``.
 
-        ``context`` is what the client sent, or empty. ``ttl`` is in microseconds, 0 for none.
+        ``context`` is the client's causal context, or empty. ``ttl`` is in microseconds, and 0
+        means no expiry.
         """
         if not self.confirmed:
             self._draw_unconfirmed()
@@ -216,7 +232,10 @@ class Minter:
     def _replace(
         self, held: bytes, key: bytes, context: bytes, ttl: int, put: PutRequest
     ) -> Version | None:
-        """Do the usual read-modify-write on the encoded bytes; return None if this is not one."""
+        """Try the fast path for a read-modify-write, which edits the encoded record directly.
+
+        Returns None if the put needs the general path.
+        """
         wall = self._env.wall
         clock = self.plain_clock.tick(wall)
         expiry = wall + ttl if ttl and not put.is_delete else 0
@@ -242,7 +261,7 @@ class Minter:
     def _joined(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
     ) -> bytes | None:
-        """Return the entry that a plain put makes of one without a local actor, which gets one."""
+        """Apply a plain put to a record that has no local actor yet, and give it one."""
         store = self._store
         if not store.upcoming_stamp:
             return None
@@ -267,7 +286,7 @@ class Minter:
         ttl: int,
         put: PutRequest,
     ) -> Version:
-        """Do the general case of ``mint``."""
+        """Create and store a version in the general case, when the fast path does not apply."""
         if held is not None and not held:
             self.check_readable()
         if held and put.put_id in held:
@@ -287,21 +306,21 @@ class Minter:
         ttl: int,
         put: PutRequest,
     ) -> Version:
-        """Create a version of ``held``, which is not this node's record but a hint's.
+        """Create a version on top of ``held``, which is the record in a hint.
 
-        A hint has a local actor of its own. The caller stores the version's copy in the same step.
-        Raises ``NotWritten``.
+        A hint has its own local actor. The caller must store the result in the same step. Raises
+        ``NotWritten``.
         """
         if not self.confirmed:
             self._draw_unconfirmed()
         return self._make(held, key, table, context, ttl, put)
 
     def adopt(self, key: bytes, partition_key: bytes, record: bytes) -> Version:
-        """Merge a whole record of a backup into this node's. Raises ``NotWritten``.
+        """Merge a whole record from a backup into this node's record. Raises ``NotWritten``.
 
-        No version is created: the values keep the dots that they had. The entry gets no local
-        actor, even if the record names one of this store. The backup is older than that actor's
-        last writes, so to continue it from here would use their dots a second time.
+        No version is created, and the values keep their dots. The record does not get a local
+        actor, even if it names an actor of this store. The backup may be older than that actor's
+        last writes, so continuing the actor from the backup would reuse their dots.
         """
         held = self._store.get(key)
         if held is not None and not held:
@@ -320,15 +339,17 @@ class Minter:
         return Version(first.dot, first.clock, copy)
 
     def check_readable(self) -> None:
-        """Raise ``NotWritten`` if a record that looks damaged may be whole: the engine is away."""
+        """Raise ``NotWritten`` if the engine is unavailable, since a failed read is then not
+        damage.
+        """
         away = self._store.buffer.away
         if away:
             raise NotWritten(OVERLOADED, away)
 
     def _find_written(self, held: bytes, put: PutRequest) -> Version | None:
-        """Return the version if another node has written this put, and its value is here (rule 5).
+        """Return the put's version if another node has already written it to this record (rule 5).
 
-        A put with the same id but another value is a different write and is stored.
+        A put with the same id but a different value is a different write, and is stored.
         """
         if put.put_id == NO_PUT_ID or partition_key_of(held) != put.partition_key:
             return None
@@ -350,7 +371,7 @@ class Minter:
         ttl: int,
         put: PutRequest,
     ) -> Version:
-        """Draw a dot and compute the record with the new value; the caller stores it."""
+        """Assign a dot and compute the record with the new value. The caller stores the record."""
         record = b""
         own = NO_OWN
         if held:
@@ -376,7 +397,8 @@ class Minter:
             self._tick_lww(
                 highest_clock(record) if record else 0, context_clock(context) if context else 0
             )
-            # What was written later than the value that this one is a copy of wins over it, too.
+            # ``put.after`` marks a value that is copied from an earlier write. It gets the next
+            # timestamp after that write, so that any later write still wins over it.
             clock = put.after + 1 if put.after else self.clock.last
         else:
             clock = self.plain_clock.tick(wall)
@@ -401,9 +423,9 @@ class Minter:
         ttl: int,
         put: PutRequest,
     ) -> Version:
-        """Return the version that a change of elements makes of a record.
+        """Return the version that results from adding or removing elements of a set or map.
 
-        ``read`` is the record that a read has found before, or empty.
+        ``read`` is the record that a preceding quorum read returned, or empty.
         """
         try:
             elements = decode_change(put.value, table.resolution)
@@ -439,7 +461,7 @@ class Minter:
     def _count(
         self, record: bytes, own: bytes, table: TableSettings, read: bytes, put: PutRequest
     ) -> Version:
-        """Return the version that an add to a counter, or its delete after a read, makes."""
+        """Return the version that results from incrementing a counter, or from deleting it."""
         if read and read != record:
             self.check_received(own, read)
             if not self.confirmed:
@@ -457,7 +479,7 @@ class Minter:
         return Version(dot, clock, pack_copy(dot, put.partition_key, made))
 
     def _check_elements(self, record: bytes, made: bytes, table: TableSettings) -> None:
-        """Raise ``NotWritten`` if a changed record breaks the table's limits."""
+        """Raise ``NotWritten`` if an updated set, map or counter exceeds the table's limits."""
         count = head_of(made)[4]
         most = min(table.max_record_bytes, self._record_bytes_max)
         if count > table.max_siblings and count > (head_of(record)[4] if record else 0):
@@ -471,7 +493,9 @@ class Minter:
         raise NotWritten(TOO_LARGE, text)
 
     def _check_bounded(self, record: bytes, context: bytes) -> None:
-        """Raise ``NotWritten`` if a context would bring the record to ``SEEN_MAX``."""
+        """Raise ``NotWritten`` if a context would take the record's version vector
+        over its limit.
+        """
         known = 0
         if record:
             if same_seen(context, record):
@@ -483,10 +507,13 @@ class Minter:
             raise NotWritten(TOO_LARGE, text)
 
     def _tick_lww(self, floor: int, read: int) -> None:
-        """Advance the clock beyond the record's and the context's. Raises ``NotWritten``.
+        """Advance the clock past the timestamps of the record and the context.
 
-        It must stay within the lease on disk. A record or context that is too far ahead is refused,
-        unless this node's own clock has been that far: refusing would then only block the key.
+        Raises ``NotWritten``.
+
+        The clock must stay within the lease on disk. A timestamp that is too far in the future is
+        refused, unless this node's own clock has already been that far. Refusing would then only
+        block the key.
         """
         clock = self.clock
         wall = self._env.wall
@@ -501,14 +528,15 @@ class Minter:
         if floor > clock.last and clock.is_ahead(floor, limit):
             text = "the context's time lies too far ahead of this node's clock"
             raise NotWritten(BAD_CONTEXT, text)
-        # A wall clock beyond the lease may be hours ahead, so it must not advance the clock yet.
+        # A wall clock beyond the lease may be wrong by hours, so it must not advance the clock yet.
         if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
             raise NotWritten(OVERLOADED, "this node's clock lease is not on disk yet; try again")
 
     def _live_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
-        """Return the next dot: of the local actor if it is valid, else of a new one (rule 3).
+        """Return the next dot of the local actor, or the first dot of a new actor (rule 3).
 
-        The actor has ``count`` dots left, from this one on. Raises ``NotWritten``.
+        The actor is guaranteed to have ``count`` unused dots, starting with this one. Raises
+        ``NotWritten``.
         """
         store = self._store
         try:
@@ -522,11 +550,13 @@ class Minter:
             stamp = store.next_stamp()
         except OSError as error:
             raise _no_new_id(error) from error
-        # Drawing a stamp may renew the store id, so the id is read afterwards.
+        # Taking a stamp may renew the store id, so the id must be read afterwards.
         return make_dot(make_actor(store.store_id, stamp), 1)
 
     def _is_ahead(self, actor: bytes, counter: int, record: bytes, context: bytes) -> bool:
-        """Return whether record or context know a later write of the local actor (rule 4)."""
+        """Return whether the record or the context shows a later write by the local
+        actor (rule 4).
+        """
         if record and entry_counter(record, actor) > counter:
             return True
         if not context or (record and same_seen(context, record)):
@@ -535,7 +565,7 @@ class Minter:
         return runs is not None and runs[-1][1] > counter
 
     def _with_siblings(self, record: bytes, context: bytes, encoded: bytes) -> bytes:
-        """Return the record with the new value in place of those that the context has seen."""
+        """Return the record in which the new value replaces the values that the context covers."""
         if not record:
             if not context and encoded[ACTOR_BYTES:16] == b"\0\0\0\x01":
                 return first_record(encoded)
@@ -545,10 +575,10 @@ class Minter:
         return update(record, seen, encoded)
 
     def _check_size(self, record: bytes, made: bytes, table: TableSettings) -> None:
-        """Raise ``NotWritten`` if the new record breaks a limit.
+        """Raise ``NotWritten`` if the new record exceeds a limit.
 
         The table's limits apply only to a put that adds a sibling, so that a put that merges
-        siblings always passes. No record may grow beyond what peers can receive.
+        siblings always succeeds. No record may grow beyond the size that peers can receive.
         """
         if len(made) > len(record) and len(made) > self._record_bytes_max:
             raise NotWritten(
@@ -575,18 +605,19 @@ class Minter:
         self._env.counters.siblings_made += 1
 
     def check_received(self, own: bytes, record: bytes) -> None:
-        """Renew the store id if a received record knows a later write than ``own`` (rule 4)."""
+        """Renew the store id if a received record shows a later local write than
+        ``own`` (rule 4).
+        """
         if own[:8] == self._store.store_id and not record[1] & 1:
             actor = own[:ACTOR_BYTES]
             if entry_counter(record, actor) > counter_of(own):
                 self.renew_store_id_soon("a replica sent a later write of this store's own")
 
     def renew_store_id(self, reason: str, lost: bool = True) -> None:
-        """Draw a new store id, which is on disk when this returns, and report it.
+        """Generate a new store id, sync it to disk, and log the event.
 
-        ``lost`` says that the store may lack something that it once wrote.
-
-        Raises ``OSError`` if the disk does not take it; no version is created until it does.
+        ``lost`` says that the store may lack data that it once wrote. Raises ``OSError`` if the id
+        cannot be stored. No version is created until that succeeds.
         """
         self.confirmed = False
         self._overdue = reason
@@ -594,7 +625,7 @@ class Minter:
             self._core.catch_up.clear_complete_flags()
         self._store.renew(reason)
         self._overdue = ""
-        self.confirmed = True  # A new id is unique.
+        self.confirmed = True  # A newly generated id is unique.
         self._env.counters.incarnations_ended += 1
         self._env.report("incarnation_ended", reason=reason, store_id=self._store.store_id.hex())
 
@@ -606,11 +637,13 @@ class Minter:
             self._env.report("incarnation_not_ended", reason=reason, error=str(error))
 
     def confirm(self) -> None:
-        """Note that another member has answered and knows of no copy of this store."""
+        """Record that another member has responded, and knows of no clone of this store."""
         self.confirmed = not self._overdue
 
     def _draw_unconfirmed(self) -> None:
-        """Renew a store id that is overdue or unconfirmed. Raises ``NotWritten``."""
+        """Renew the store id because it is unconfirmed or must be replaced. Raises
+        ``NotWritten``.
+        """
         try:
             if self._overdue:
                 self.renew_store_id(self._overdue)
@@ -621,5 +654,5 @@ class Minter:
 
 
 def _no_new_id(error: OSError) -> NotWritten:
-    """Return the refusal of a put that no durable store id is there for."""
+    """Return the error for a put that is refused because a new store id cannot be saved."""
     return NotWritten(OVERLOADED, f"this node's data directory cannot be written: {error}")
