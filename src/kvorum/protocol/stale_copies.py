@@ -152,12 +152,16 @@ class StaleCopies(Task):
 
     def _on_query(self, client: ClientPort, query: AsideQuery) -> None:
         if not 1 <= query.limit <= ASIDE_PAGE_MAX:
-            raise BadRequest(f"limit {query.limit}: must lie between 1 and {ASIDE_PAGE_MAX}")
+            raise BadRequest(
+                f"the limit must be between 1 and {ASIDE_PAGE_MAX}, but it is {query.limit}"
+            )
         end = bytes((SPACE_ASIDE[0] + 1,))
         try:
             rows = self._store.scan(SPACE_ASIDE + query.start, end, query.limit)
         except EngineFailed as error:
-            raise Overloaded(f"the engine cannot read the stale copies: {error}") from None
+            raise Overloaded(
+                f"the storage engine cannot read the set-aside records: {error}"
+            ) from None
         copies: list[CopyAside] = []
         size = 0
         for key, held in rows:
@@ -170,7 +174,9 @@ class StaleCopies(Task):
     def _on_discard(self, client: ClientPort, question: AsideDiscard) -> None:
         store, count = self._store, len(question.copies)
         if count > ASIDE_PAGE_MAX:
-            raise BadRequest(f"{count} copies; {ASIDE_PAGE_MAX} may be discarded at once")
+            raise BadRequest(
+                f"at most {ASIDE_PAGE_MAX} set-aside records can be discarded at once, not {count}"
+            )
         self._core.tables.check_writable()
         gone = 0
         for key, digest in question.copies:

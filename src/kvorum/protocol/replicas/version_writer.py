@@ -103,7 +103,7 @@ CONTEXT_BYTES_USUAL: Final = 4_096
 CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
 # Records longer than this many bytes are not kept in memory for the deduplication of retries.
 LARGE: Final = 1024
-OTHER_KEY: Final = "another key has the same hash; this key cannot be stored"
+OTHER_KEY: Final = "this key cannot be stored, because a different key has the same hash"
 
 
 class NotWritten(Exception):
@@ -483,13 +483,13 @@ class Minter:
         count = head_of(made)[4]
         most = min(table.max_record_bytes, self._record_bytes_max)
         if count > table.max_siblings and count > (head_of(record)[4] if record else 0):
-            text = f"the key would have {count} elements, its table allows "
+            text = f"the key would have {count} elements, but its table allows only "
             text += f"{table.max_siblings} (max_siblings)"
         elif len(made) > most and len(made) > len(record):
-            text = f"the key's elements would have {len(made)} bytes, {most} are allowed"
+            text = f"the key's elements would take {len(made)} bytes, but only {most} are allowed"
         else:
             return
-        text += ": remove some, or write to a second key; nothing was written"
+        text += ". Nothing was written. Remove some elements, or spread them over several keys"
         raise NotWritten(TOO_LARGE, text)
 
     def _check_bounded(self, record: bytes, context: bytes) -> None:
@@ -503,7 +503,9 @@ class Minter:
             _, _, entries, runs, _ = head_of(record)
             known = entries + runs
         if known + len(context) // ENTRY_BYTES > SEEN_MAX:
-            text = "the context has more gaps than a record can hold: read the key again"
+            text = (
+                "the context is too large to be stored; read the key again and use the new context"
+            )
             raise NotWritten(TOO_LARGE, text)
 
     def _tick_lww(self, floor: int, read: int) -> None:
@@ -521,16 +523,21 @@ class Minter:
         if floor > clock.last and clock.is_ahead(floor, limit):
             raise NotWritten(
                 OVERLOADED,
-                "the key was written at a time too far ahead of this node's clock: one of the "
-                "nodes' clocks is, or was, wrong",
+                "the key's last write has a timestamp too far ahead of this node's clock; check "
+                "that the clocks of all nodes are synchronized",
             )
         floor = max(floor, read)
         if floor > clock.last and clock.is_ahead(floor, limit):
-            text = "the context's time lies too far ahead of this node's clock"
+            text = (
+                "the context's timestamp is too far ahead of this node's clock; check that "
+                "the clocks of all nodes are synchronized"
+            )
             raise NotWritten(BAD_CONTEXT, text)
         # A wall clock beyond the lease may be wrong by hours, so it must not advance the clock yet.
         if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
-            raise NotWritten(OVERLOADED, "this node's clock lease is not on disk yet; try again")
+            raise NotWritten(
+                OVERLOADED, "this node is still saving its clock lease to disk; retry the request"
+            )
 
     def _live_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
         """Return the next dot of the local actor, or the first dot of a new actor (rule 3).
@@ -544,7 +551,10 @@ class Minter:
                 counter = counter_of(own)
                 actor = own[:ACTOR_BYTES]
                 if self._is_ahead(actor, counter, record, context):
-                    self.renew_store_id("a context or record knows a later write of this store's")
+                    self.renew_store_id(
+                        "a context or record refers to a write by this node that is missing "
+                        "from its disk"
+                    )
                 elif counter <= COUNTER_MAX - count:
                     return make_dot(actor, counter + 1)
             stamp = store.next_stamp()
@@ -583,8 +593,9 @@ class Minter:
         if len(made) > len(record) and len(made) > self._record_bytes_max:
             raise NotWritten(
                 TOO_LARGE,
-                f"the record would have {len(made)} bytes, this node's settings allow "
-                f"{self._record_bytes_max}: read it, merge the values, and put with the context",
+                f"the record would take {len(made)} bytes, but this node allows only "
+                f"{self._record_bytes_max}; read the key, merge its values, and put the result "
+                "with the context",
             )
         before = head_of(record)[4] if record else 0
         after = head_of(made)[4]
@@ -593,14 +604,16 @@ class Minter:
         if after > table.max_siblings:
             raise NotWritten(
                 TOO_MANY_SIBLINGS,
-                f"the key has {before} siblings already, its table allows {table.max_siblings}: "
-                "read it, merge the values, and put the result with the context",
+                f"the key already has {before} siblings, and its table allows only "
+                f"{table.max_siblings}; read the key, merge its values, and put the result with "
+                "the context",
             )
         if len(made) > table.max_record_bytes:
             raise NotWritten(
                 TOO_LARGE,
-                f"the record would have {len(made)} bytes, its table allows "
-                f"{table.max_record_bytes}: read it, merge the values, and put with the context",
+                f"the record would take {len(made)} bytes, but its table allows only "
+                f"{table.max_record_bytes}; read the key, merge its values, and put the result "
+                "with the context",
             )
         self._env.counters.siblings_made += 1
 
@@ -611,7 +624,9 @@ class Minter:
         if own[:8] == self._store.store_id and not record[1] & 1:
             actor = own[:ACTOR_BYTES]
             if entry_counter(record, actor) > counter_of(own):
-                self.renew_store_id_soon("a replica sent a later write of this store's own")
+                self.renew_store_id_soon(
+                    "another replica has a write by this node that is missing from this node's disk"
+                )
 
     def renew_store_id(self, reason: str, lost: bool = True) -> None:
         """Generate a new store id, sync it to disk, and log the event.
@@ -648,7 +663,10 @@ class Minter:
             if self._overdue:
                 self.renew_store_id(self._overdue)
             else:
-                self.renew_store_id("no other member has answered since the start", lost=False)
+                self.renew_store_id(
+                    "no other node has responded since the start, so this disk could be a clone",
+                    lost=False,
+                )
         except OSError as error:
             raise _no_new_id(error) from error
 
