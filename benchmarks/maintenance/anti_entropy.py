@@ -22,7 +22,7 @@ from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.sessions import Exchange
-from kvorum.protocol.replicas.record_sender import Delivery
+from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.simulator.plans.plan import Plan as WorldPlan
 from kvorum.simulator.plans.plan import TablePlan
 from kvorum.simulator.runtime.process import Process, SimulatedEnvironment
@@ -89,7 +89,7 @@ class Meter:
     def __enter__(self) -> "Meter":
         for name in ("on_due", "on_message", "work_for"):
             self._replace(Exchange, name, self._timed)
-        self._replace(Delivery, "send", self._counting_records)
+        self._replace(RecordSender, "send", self._counting_records)
         self._replace(SimulatedEnvironment, "send", self._counting)
         return self
 
@@ -124,7 +124,7 @@ class Meter:
     def _counting_records(self, original: Call) -> Call:
         """Count each record as if it were sent in its own batch, with its own response."""
 
-        def send(delivery: Delivery, copy: bytes, generation: int) -> Any:
+        def send(delivery: RecordSender, copy: bytes, generation: int) -> Any:
             self.messages += 2
             heads = 2 * (FRAME_BYTES + HEAD_BYTES)
             self.bytes += heads + ENTRY_BYTES + len(delivery.key) + len(copy) + 1

@@ -151,7 +151,7 @@ class _ThreeNodes:
             # Mark every replica as caught up.
             for number in range(ring.partitions):
                 for other in self.nodes:
-                    node.partitions.met(node.partitions.get(number), other.me)
+                    node.partitions.on_synced(node.partitions.get(number), other.me)
             node.tables.learn([ATOMIC_TABLE])
         self.coordinator = self.nodes[0]
         for node in reversed(self.nodes) if table == DEFAULT_TABLE_ID else self.nodes[:1]:

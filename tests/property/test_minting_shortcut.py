@@ -9,18 +9,18 @@ from hypothesis import strategies as st
 
 from kvorum.model.records.record import Value, split_values, values_offset
 from kvorum.model.records.stored_record import own_dot, record_of
-from kvorum.protocol.replicas.version_writer import Minter
+from kvorum.protocol.replicas.version_writer import VersionWriter
 from tests.support.fakes.replicas import KEY, MINTED, PARTITION_KEY, SIBLINGS, OneReplica
 from tests.support.records import records
 
 
-class LongWay(Minter):
+class LongWay(VersionWriter):
     """Mints without the shortcut."""
 
-    def mint(self, key, *what):
+    def create_version(self, key, *what):
         if not self.confirmed:
-            self._draw_unconfirmed()
-        return self._mint_slowly(self._store.get(key), key, *what)
+            self._renew_unconfirmed_id()
+        return self._create_slow_path(self._store.get(key), key, *what)
 
 
 def told(replica: OneReplica, outcome: int) -> object:

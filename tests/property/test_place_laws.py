@@ -17,8 +17,8 @@ from kvorum.model.key_hashing import (
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.protocol.replicas import table_positions, table_stats
-from kvorum.protocol.replicas.table_scanner import TableWalk
-from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.protocol.replicas.table_scanner import TableScanner
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.identity import Identity
 from kvorum.storage.store import Store
@@ -61,7 +61,7 @@ class Held:
         self.buffer = VolatileBuffer(MemoryEngine())
         identity = Identity(1, "", 1, "a", "00" * 8, "00" * 8, 1, "00" * 8)
         self.store = Store(self.buffer, None, identity, bytes, None, 0)
-        self.inventory = Inventory()
+        self.inventory = TableStatsIndex()
         self.truth: dict[bytes, bytes] = {}
 
     def write(self, key: bytes) -> None:
@@ -79,9 +79,9 @@ class Held:
     def restart(self) -> None:
         """Stop cleanly if all is known; else nothing of it is left."""
         encoded = self.inventory.encoded()
-        self.inventory = Inventory()
+        self.inventory = TableStatsIndex()
         if encoded is None:
-            self.inventory.begin_unknown()
+            self.inventory.reset_all()
         else:
             self.inventory.load(encoded)
 
@@ -93,7 +93,7 @@ class Held:
             assert self.inventory.scanned(rows, start, end) == 0
 
     def read(self, table_id: bytes, start: bytes, most: int) -> dict[bytes, bytes]:
-        walk = TableWalk(self.store, self.inventory, table_id, start, SPACE_HINTS)
+        walk = TableScanner(self.store, self.inventory, table_id, start, SPACE_HINTS)
         found: dict[bytes, bytes] = {}
         while not walk.done:
             found |= dict(walk.read(most))

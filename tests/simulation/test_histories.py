@@ -14,8 +14,8 @@ from kvorum.features.tombstones.reap_rounds import KEYS_MAX, Reaping, Round
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import merge_remote
-from kvorum.protocol.replicas.reap_generations import Generations
-from kvorum.protocol.replicas.version_writer import Minter
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.write_buffer import Buffer
 from kvorum.wire.messages.reaping import GenerationQuery, ReapRaise, ReapStatement
@@ -144,24 +144,24 @@ def states_what_it_holds_later(patch: Patch) -> None:
 
 def continues_an_actor_after_a_drop(patch: Patch) -> None:
     """An actor of this store that is found in a record is taken for the key's own."""
-    honest = Minter._live_dot
+    honest = VersionWriter._next_dot
 
-    def live_dot(self: Minter, own: bytes, record: bytes, context: bytes) -> bytes:
+    def live_dot(self: VersionWriter, own: bytes, record: bytes, context: bytes) -> bytes:
         seen = dot_after_a_seen_one(self._store.store_id, record)
         return seen or honest(self, own, record, context)
 
-    patch.setattr(Minter, "_live_dot", live_dot)
+    patch.setattr(VersionWriter, "_next_dot", live_dot)
 
 
 def lets_old_deletes_in(patch: Patch) -> None:
     """Whoever missed a drop goes on with what it has, and nobody remembers what was reaped."""
-    honest = Generations.learn
+    honest = ReapGenerations.learn
 
-    def learn(self: Generations, partition: int, generation: int, dropped: int) -> bool:
+    def learn(self: ReapGenerations, partition: int, generation: int, dropped: int) -> bool:
         return honest(self, partition, generation, 0)
 
-    patch.setattr(Generations, "learn", learn)
-    patch.setattr(Generations, "was_reaped", lambda self, key, record: False)
+    patch.setattr(ReapGenerations, "learn", learn)
+    patch.setattr(ReapGenerations, "was_reaped", lambda self, key, record: False)
 
 
 def acknowledges_what_it_has_not_written(patch: Patch) -> None:

@@ -21,7 +21,7 @@ from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.placement.rebalance import Placed
 from kvorum.protocol.reconfiguration import Reconfiguration
 from kvorum.protocol.replicas.catch_up import LATEST_EPOCH, CatchUp
-from kvorum.protocol.replicas.partition_state import Part, Partition, Partitions
+from kvorum.protocol.replicas.partition_state import Partition, Partitions, ReplicaRole
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
 from kvorum.simulator.runtime.process import Process
@@ -211,15 +211,15 @@ def a_former_owner_owns_it_again(stage: Stage) -> None:
 
 
 def lets_only_newcomers_exchange(patch: Patch) -> None:
-    honest = Partitions._begin_to_meet
+    honest = Partitions._require_move_syncs
 
     def begin_to_meet(self: Partitions, partition: Partition) -> None:
         honest(self, partition)
-        if partition.part == Part.OWNER:
-            partition.unmet = ()
-            self.unmet.pop(partition.number, None)
+        if partition.role == ReplicaRole.OWNER:
+            partition.unsynced_owners = ()
+            self.with_unsynced_owners.pop(partition.number, None)
 
-    patch.setattr(Partitions, "_begin_to_meet", begin_to_meet)
+    patch.setattr(Partitions, "_require_move_syncs", begin_to_meet)
 
 
 def counts_exchanges_of_older_epochs(patch: Patch) -> None:
@@ -282,7 +282,7 @@ def keeps_what_it_has_handed_over(patch: Patch) -> None:
     patch.setattr(
         Reconfiguration,
         "drop_unassigned_partitions",
-        lambda self: self._core.partitions.take_left().clear(),
+        lambda self: self._core.partitions.pop_unassigned().clear(),
     )
 
 

@@ -23,7 +23,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import EVERYTHING, MONITOR, Level
-from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.request_handlers import RequiredRight
 
 # Sent with every response. The page may load only resources from this port, and no inline code.
 SEAL: Final = (
@@ -75,11 +75,11 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
     return frozenset(name.lower().rstrip(".") for name in (machine, *names) if name)
 
 
-def need_of(method: str, path: str, query: dict[str, str]) -> Need:
+def need_of(method: str, path: str, query: dict[str, str]) -> RequiredRight:
     """Return the right that a request requires. All paths but those for data need "monitor"."""
     if path not in DATA_PATHS:
-        return Need(Level.READ, MONITOR)
+        return RequiredRight(Level.READ, MONITOR)
     if method != "GET":
         # The table is named in the body, which has not been read yet.
-        return Need(Level.WRITE, EVERYTHING)
-    return Need(Level.READ, query.get("table", DEFAULT_TABLE))
+        return RequiredRight(Level.WRITE, EVERYTHING)
+    return RequiredRight(Level.READ, query.get("table", DEFAULT_TABLE))

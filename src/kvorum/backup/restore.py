@@ -1,6 +1,6 @@
 """Brings a backup back: into an empty cluster, or one table beside those that are there.
 
-Each record is written as it was, with all its dots (``Minter.adopt`` says why none of them can be
+Each record is written as it was, with all its dots (``VersionWriter.restore_record`` says why none of them can be
 used again). That is only right where nothing newer is known of the key: a value that was deleted
 since, and whose tombstone is forgotten, would be back. So records go only into tables that this
 restore has made, under a name of their own until all are there. The table ``default`` cannot be

@@ -31,7 +31,7 @@ from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.record import Value
 from kvorum.model.users import MONITOR, Level
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
-from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.wire.client_frames import (
     AGAIN,
     CHANGE,
@@ -172,7 +172,7 @@ class Call(Exchange):
         access = self.api.access
         assert access is not None
         name = table if table == MONITOR else f"{RIGHTS_PREFIX}{table}"
-        if text := access.refusal(self._caller, Need(level, name)):
+        if text := access.refusal(self._caller, RequiredRight(level, name)):
             raise Failure("AccessDeniedException", text)
         if level == Level.ADMIN:
             access.note(self._caller, self._operation.__name__, name)

@@ -19,7 +19,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import Feature
-from kvorum.protocol.request_handlers import Question, anybody
+from kvorum.protocol.request_handlers import RequestHandler, anybody
 from kvorum.server.node_driver import Turns
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -45,11 +45,11 @@ class NativePort(Feature):
         turns.node.features.append(part)
         turns.node.request_handlers.update(part.request_handlers())
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         core = self._core_questions
         return {
             # Each operation checks the rights on the tables that its body names.
-            DynamoQuery: Question(self._on_operation, anybody),
+            DynamoQuery: RequestHandler(self._on_operation, anybody),
             TableQuery: core[TableQuery]._replace(take=self._on_table_query),
             TableCreate: core[TableCreate]._replace(take=self._on_table_create),
             TableSet: core[TableSet]._replace(take=self._on_table_set),
@@ -97,13 +97,13 @@ class NativePort(Feature):
             raise UnknownTable(
                 f"there is no table {name!r}; the DynamoDB table of that name is {PREFIX}{name}"
             )
-        self._core_questions[TableQuery].take(client, query)
+        self._core_questions[TableQuery].handle(client, query)
 
     def _on_table_create(self, client: ClientPort, wish: TableCreate) -> None:
         """Create a table, unless its name would hide a DynamoDB table from the commands."""
         if not is_storage_name(wish.name) and self._means_dynamodb_table(wish.name):
             raise BadRequest(f"{wish.name} is the name of a DynamoDB table; choose another name")
-        self._core_questions[TableCreate].take(client, wish)
+        self._core_questions[TableCreate].handle(client, wish)
 
     def _on_table_set(self, client: ClientPort, wish: TableSet) -> None:
         """Change a table. Of a storage table, only the rate limits can be changed."""
@@ -120,11 +120,11 @@ class NativePort(Feature):
                     f"{', '.join(changed) or 'name'} cannot be changed; only limits can. To let "
                     "items expire, call UpdateTimeToLive"
                 )
-        self._core_questions[TableSet].take(client, wish)
+        self._core_questions[TableSet].handle(client, wish)
 
     def _on_table_drop(self, client: ClientPort, wish: TableDrop) -> None:
         """Drop a table, unless it is a storage table that a DynamoDB table still uses."""
-        drop = self._core_questions[TableDrop].take
+        drop = self._core_questions[TableDrop].handle
         # The API drops a storage table only after it has removed it from the description.
         if self._storage_table(wish.name) is None or self._calls.is_api(client):
             drop(client, wish)

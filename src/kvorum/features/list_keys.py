@@ -30,10 +30,10 @@ from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, first_request_number
 from kvorum.protocol.feature import Feature, MessageHandler
-from kvorum.protocol.replicas.partition_state import ANYBODY
+from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.replicas.table_scanner import TableWalk
-from kvorum.protocol.request_handlers import Question, readers
+from kvorum.protocol.replicas.table_scanner import TableScanner
+from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
@@ -59,7 +59,7 @@ class _Scan:
 
     __slots__ = ("examined", "keys", "member", "query", "size", "walk")
 
-    def __init__(self, member: int, query: LocalKeys, walk: TableWalk) -> None:
+    def __init__(self, member: int, query: LocalKeys, walk: TableScanner) -> None:
         self.member = member  # who asks
         self.query = query
         self.walk = walk
@@ -105,8 +105,8 @@ class Listing(Task, Feature):
         self._scans: deque[_Scan] = deque()
         self.open = 0  # pages of clients
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {KeysQuery: Question(self.on_query, readers, is_counted=True)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {KeysQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {LocalKeys: self.on_local_keys, LocalKeysAnswer: self.on_local_answer}
@@ -245,7 +245,10 @@ class Listing(Task, Feature):
     def _refusal(self, partition: int, caught_up_only: bool) -> str:
         """Return why this node does not list a partition, or an empty string if it does."""
         partitions = self._core.partitions
-        if partitions.owned[partition] < 0 or ANYBODY in partitions.get(partition).awaited:
+        if (
+            partitions.owned[partition] < 0
+            or ANY_COMPLETE_REPLICA in partitions.get(partition).awaited
+        ):
             return NOT_SERVED
         return CATCHING_UP if caught_up_only and partitions.behind[partition] else ""
 
@@ -258,8 +261,8 @@ class Listing(Task, Feature):
     # Scanning.
 
     def _scan(self, member: int, query: LocalKeys, start: bytes, end: bytes) -> None:
-        inventory = self._core.records.inventory
-        walk = TableWalk(self._core.store, inventory, query.table_id, start, end)
+        inventory = self._core.records.table_stats
+        walk = TableScanner(self._core.store, inventory, query.table_id, start, end)
         self._scans.append(_Scan(member, query, walk))
         self._core.background.wake(self)
 

@@ -30,7 +30,7 @@ from kvorum.model.records.record import RecordInvalid, check_layout
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, refused
 from kvorum.protocol.feature import Feature
-from kvorum.protocol.request_handlers import Question, readers
+from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import EMPTY, GetCoordinator
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
@@ -338,8 +338,8 @@ class ReadYourWrites(Feature):
     def __init__(self, core: Core) -> None:
         self._core = core
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {AfterQuery: Question(self.on_query, readers, is_counted=True)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {AfterQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
     def on_stop(self) -> None:
         for request in list(self._core.requests.open):

@@ -19,7 +19,7 @@ from kvorum.model.users import Level
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import Feature
-from kvorum.protocol.request_handlers import Need, Question, need_of_table
+from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.wire.batch_client import Link, ReplyHandler
@@ -231,8 +231,8 @@ class Tracer(Feature):
         self._core = core
         self.open: dict[Trace, None] = {}
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {TraceQuery: Question(self.on_query, _needs, is_counted=True)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {TraceQuery: RequestHandler(self.on_query, _needs, is_counted=True)}
 
     @property
     def has_pending_requests(self) -> bool:
@@ -290,10 +290,10 @@ class Tracer(Feature):
         self._core.schedule_sweep()
 
 
-def _needs(core: Core, query: TraceQuery) -> list[Need]:
+def _needs(core: Core, query: TraceQuery) -> list[RequiredRight]:
     """Return the right that the traced request needs."""
     level = Level.WRITE if query.put else Level.READ
-    return [need_of_table(core, level, query.table_id)]
+    return [right_for_table(core, level, query.table_id)]
 
 
 def _check(query: TraceQuery) -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
-from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.request_handlers import RequiredRight
 
 if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
@@ -16,7 +16,7 @@ NO_LOGIN = "this cluster wants a login: a user's name and key, as in curl --user
 
 
 def admit(
-    access: Access, connection: "HttpConnection", headers: Headers, need: Need
+    access: Access, connection: "HttpConnection", headers: Headers, need: RequiredRight
 ) -> Caller | None:
     """Return who sends a request with this need; None if nobody has to log in.
 
@@ -44,7 +44,7 @@ def admit(
     return caller
 
 
-def check(access: Access, caller: Caller, need: Need) -> None:
+def check(access: Access, caller: Caller, need: RequiredRight) -> None:
     """Count a request; raise ``HttpProblem`` unless the caller may do what it needs, and now."""
     if text := access.refusal(caller, need):
         raise HttpProblem("not_allowed", text)

@@ -18,7 +18,7 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.errors import BAD_REQUEST
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.request_handlers import Question
+from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
     PutRequest,
@@ -48,7 +48,7 @@ class Feature:
 
     # Message handlers.
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         """Return this feature's handlers for the control requests of clients."""
         return {}
 

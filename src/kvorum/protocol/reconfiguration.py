@@ -17,14 +17,14 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import is_decided
+from kvorum.protocol.replicas.partition_state import is_agreed
 
 
 def why_restart_is_needed(ring: Ring, topology: Topology) -> str:
     """Return why a running node cannot apply this topology, or an empty string if it can."""
     if topology.ring_size != ring.partitions or topology.hash_key != ring.hash_key:
         return "the new topology has a different partition count or hash key"
-    if is_decided(topology):
+    if is_agreed(topology):
         return ""
     before = {member.id: member.zone for member in ring.topology.members}
     if before != {member.id: member.zone for member in topology.members}:
@@ -106,7 +106,7 @@ class Reconfiguration:
     def drop_unassigned_partitions(self) -> None:
         """Delete the local replicas of partitions that are no longer assigned to this node."""
         core = self._core
-        for partition in core.partitions.take_left():
+        for partition in core.partitions.pop_unassigned():
             core.stale_copies.end(partition)
             core.hints.drop(partition)
             core.records.drop(partition)

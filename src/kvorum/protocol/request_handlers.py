@@ -17,49 +17,49 @@ if TYPE_CHECKING:
     from kvorum.protocol.core import Core
 
 
-class Need(NamedTuple):
+class RequiredRight(NamedTuple):
     """A right that a request needs: an access level on a table, ``MONITOR`` or ``EVERYTHING``."""
 
     level: Level
     tables: str
 
 
-NOTHING: Final = Need(Level.NONE, "")
-Needs: TypeAlias = Callable[["Core", Any], list[Need]]
+NO_RIGHT: Final = RequiredRight(Level.NONE, "")
+RightsFunction: TypeAlias = Callable[["Core", Any], list[RequiredRight]]
 
 
-def anybody(core: "Core", question: Any) -> list[Need]:
+def anybody(core: "Core", request: Any) -> list[RequiredRight]:
     """Require no rights: every authenticated user may send the request."""
     return []
 
 
-def operators(core: "Core", question: Any) -> list[Need]:
+def operators(core: "Core", request: Any) -> list[RequiredRight]:
     """Require the right to monitor the cluster."""
-    return [Need(Level.READ, MONITOR)]
+    return [RequiredRight(Level.READ, MONITOR)]
 
 
-def owners(core: "Core", question: Any) -> list[Need]:
+def owners(core: "Core", request: Any) -> list[RequiredRight]:
     """Require the right to administer the whole cluster."""
-    return [Need(Level.ADMIN, EVERYTHING)]
+    return [RequiredRight(Level.ADMIN, EVERYTHING)]
 
 
-def readers(core: "Core", question: Any) -> list[Need]:
+def readers(core: "Core", request: Any) -> list[RequiredRight]:
     """Require the right to read the table that the request's ``table_id`` names."""
-    return [need_of_table(core, Level.READ, question.table_id)]
+    return [right_for_table(core, Level.READ, request.table_id)]
 
 
-def writers(core: "Core", question: Any) -> list[Need]:
+def writers(core: "Core", request: Any) -> list[RequiredRight]:
     """Require the right to write the table that the request's ``table_id`` names."""
-    return [need_of_table(core, Level.WRITE, question.table_id)]
+    return [right_for_table(core, Level.WRITE, request.table_id)]
 
 
-def need_of_table(core: "Core", level: Level, table_id: bytes) -> Need:
+def right_for_table(core: "Core", level: Level, table_id: bytes) -> RequiredRight:
     """Return the right needed for a table id. An unknown table needs none; it is refused later."""
     settings = core.registry.live(table_id)
-    return NOTHING if settings is None else Need(level, settings.name)
+    return NO_RIGHT if settings is None else RequiredRight(level, settings.name)
 
 
-def need_to_create(core: "Core", name: str) -> Need:
+def right_to_create(core: "Core", name: str) -> RequiredRight:
     """Return the right needed to create a table with this name.
 
     If the table exists, the request changes nothing, and read access is enough, because
@@ -67,15 +67,17 @@ def need_to_create(core: "Core", name: str) -> Need:
     also create that table.
     """
     if core.registry.by_name(name) is not None:
-        return Need(Level.READ, name)
-    return Need(Level.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else Level.ADMIN, name)
+        return RequiredRight(Level.READ, name)
+    return RequiredRight(
+        Level.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else Level.ADMIN, name
+    )
 
 
-class Question(NamedTuple):
+class RequestHandler(NamedTuple):
     """The function that handles one type of control request, and the checks that precede it."""
 
-    take: Callable[[ClientPort, Any], None]  # Handles the request. It may raise ``Refused``.
-    needs: Needs = owners
+    handle: Callable[[ClientPort, Any], None]  # Handles the request. It may raise ``Refused``.
+    needs: RightsFunction = owners
     # Whether the request counts against the rate limits of users and tables.
     is_counted: bool = False
     # Whether the request changes the cluster, in which case its sender is logged.

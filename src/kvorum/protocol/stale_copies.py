@@ -23,7 +23,7 @@ from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.stale_copies import (
@@ -39,13 +39,13 @@ from kvorum.wire.messages.stale_copies import (
 # Maximum size of one page of a listing. A page always has at least one record.
 PAGE_BYTES_MAX: Final = 256 << 10
 # Pause before the next attempt after a failure of the disk or the engine.
-TROUBLE_PAUSE: Final = 100_000
+RETRY_PAUSE_US: Final = 100_000
 
 
 class StaleCopies(Task):
     """The records that one store has set aside, and the task that moves more records there."""
 
-    __slots__ = ("_allowance", "_core", "_moving", "_pauses", "_store", "count")
+    __slots__ = ("_allowance", "_core", "_is_paused", "_moving", "_store", "count")
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -54,7 +54,7 @@ class StaleCopies(Task):
         self._moving: dict[int, Iterator[int]] = {}
         self._allowance = 0  # The work units available to the current step.
         # True from a failure of the disk or engine until the retry timer fires.
-        self._pauses = False
+        self._is_paused = False
         # Number of records and hints that are set aside, including those from before this start.
         self.count = int.from_bytes(core.store.get(KEY_ASIDE) or b"", "big")
 
@@ -73,15 +73,15 @@ class StaleCopies(Task):
         """Tell the other components not to rely on anything that this replica has held."""
         self._core.catch_up.clear_complete_flag(partition)
         self._core.requests.on_stale_copy(partition)
-        for part in self._core.features:
-            part.on_data_lost([partition])
+        for feature in self._core.features:
+            feature.on_data_lost([partition])
 
     def end(self, partition: int) -> None:
         """Stop moving a partition's records, because it is no longer assigned to this node."""
         self._moving.pop(partition, None)
 
     def work_for(self, allowance: int) -> int:
-        if not self._moving or self._pauses:
+        if not self._moving or self._is_paused:
             return 0
         self._allowance = allowance
         return next(next(iter(self._moving.values())))
@@ -91,8 +91,8 @@ class StaleCopies(Task):
         core = self._core
         for space in (SPACE_RECORDS, SPACE_HINTS):
             bounds = partition_range(partition, core.ring.shift, space)
-            walk = Walk(self._store, *bounds)
-            while (rows := self._read(walk)) != []:
+            scanner = Scanner(self._store, *bounds)
+            while (rows := self._read(scanner)) != []:
                 yield self._pause() if rows is None else self._move_rows(space, rows)
             self._store.drop_range(*bounds)  # Only damaged records are left in the range.
         del self._moving[partition]
@@ -101,20 +101,20 @@ class StaleCopies(Task):
         core.generations.enter(partition, generation, dropped)
         yield 1
 
-    def _read(self, walk: Walk) -> list[tuple[bytes, bytes]] | None:
+    def _read(self, scanner: Scanner) -> list[tuple[bytes, bytes]] | None:
         """Return the next rows, or None while the disk or the engine fails."""
         if self._store.writable:
             with suppress(EngineFailed):
-                return walk.read(min(self._allowance // RECORD_RECEIVED + 1, ROWS_MAX))
+                return scanner.read(min(self._allowance // RECORD_RECEIVED + 1, ROWS_MAX))
         return None
 
     def _pause(self) -> int:
-        self._pauses = True
-        self._core.timers.at(self._core.env.now + TROUBLE_PAUSE, self._go_on)
+        self._is_paused = True
+        self._core.timers.at(self._core.env.now + RETRY_PAUSE_US, self._resume)
         return 0
 
-    def _go_on(self) -> None:
-        self._pauses = False
+    def _resume(self) -> None:
+        self._is_paused = False
         self._core.background.wake(self)
 
     def _move_rows(self, space: bytes, rows: list[tuple[bytes, bytes]]) -> int:
@@ -134,21 +134,21 @@ class StaleCopies(Task):
         """Store these records or hints in the set-aside area. The caller removes the originals."""
         for key, held in rows:
             before = self._store.get(SPACE_ASIDE + key)
-            self._store.put(SPACE_ASIDE + key, _both(key, before, held) if before else held)
+            self._store.put(SPACE_ASIDE + key, _merge_stale(key, before, held) if before else held)
             self.count += before is None
-        self._keep_count()
+        self._store_count()
 
-    def _keep_count(self) -> None:
+    def _store_count(self) -> None:
         self._store.put(KEY_ASIDE, self.count.to_bytes(8, "big"))
 
     # Client requests.
 
-    def on_question(self, client: ClientPort, question: AsideQuestion) -> None:
+    def on_request(self, client: ClientPort, request: AsideQuestion) -> None:
         """Handle a client's request to list or discard set-aside records."""
-        if isinstance(question, AsideQuery):
-            self._on_query(client, question)
+        if isinstance(request, AsideQuery):
+            self._on_query(client, request)
         else:
-            self._on_discard(client, question)
+            self._on_discard(client, request)
 
     def _on_query(self, client: ClientPort, query: AsideQuery) -> None:
         if not 1 <= query.limit <= ASIDE_PAGE_MAX:
@@ -171,26 +171,26 @@ class StaleCopies(Task):
                 break
         client.send(encode(AsideAnswer(query.request, copies)))
 
-    def _on_discard(self, client: ClientPort, question: AsideDiscard) -> None:
-        store, count = self._store, len(question.copies)
+    def _on_discard(self, client: ClientPort, request: AsideDiscard) -> None:
+        store, count = self._store, len(request.copies)
         if count > ASIDE_PAGE_MAX:
             raise BadRequest(
                 f"at most {ASIDE_PAGE_MAX} set-aside records can be discarded at once, not {count}"
             )
         self._core.tables.check_writable()
-        gone = 0
-        for key, digest in question.copies:
+        discarded = 0
+        for key, digest in request.copies:
             held = store.get(SPACE_ASIDE + key)
             if held and record_digest(_as_message(key, held).record) == digest:
                 store.delete(SPACE_ASIDE + key)
-                gone += 1
-        if gone:
-            self.count -= gone
-            self._keep_count()
-        client.send(encode(AsideDiscarded(question.request, gone)))
+                discarded += 1
+        if discarded:
+            self.count -= discarded
+            self._store_count()
+        client.send(encode(AsideDiscarded(request.request, discarded)))
 
 
-def _both(key: bytes, before: bytes, held: bytes) -> bytes:
+def _merge_stale(key: bytes, before: bytes, held: bytes) -> bytes:
     """Merge two set-aside records, or two set-aside hints, of the same key."""
     try:
         if key[:1] == SPACE_RECORDS:

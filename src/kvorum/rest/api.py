@@ -22,7 +22,7 @@ from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Level
-from kvorum.protocol.request_handlers import NOTHING
+from kvorum.protocol.request_handlers import NO_RIGHT
 from kvorum.rest.headers import SINGLE
 from kvorum.rest.put_ids import PutIds
 from kvorum.rest.responses import Names, answer_problem
@@ -87,7 +87,7 @@ class RestApi(HttpServer):
         head.api, head.connection = self, connection
         head.method, head.headers = method, headers
         access = self.access
-        if access is not None and (need := need_of(head)) != NOTHING:
+        if access is not None and (need := need_of(head)) != NO_RIGHT:
             if head.route == TABLE and method == b"PUT":
                 need = access.need_to_create(need.tables)
             # A proxy may send requests of several users on one connection, so each is looked at.

@@ -19,7 +19,7 @@ from kvorum.http.headers import require_json
 from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import Level
-from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.headers import PutId, refuse_two_ways
 from kvorum.rest.put_ids import SentPut
@@ -92,7 +92,7 @@ class Batch(NodeRequest):
                 caller = self._head.caller
                 if self.api.access is not None and caller is not None:
                     level = Level.READ if operation.op == "get" else Level.WRITE
-                    need = Need(level, self._head.table.decode("latin-1"))
+                    need = RequiredRight(level, self._head.table.decode("latin-1"))
                     check(self.api.access, caller, need)
                 if operation.op == "get":
                     self._begin_get(result, operation)

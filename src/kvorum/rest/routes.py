@@ -27,7 +27,7 @@ from kvorum.http.query_string import parse_query
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.tables import OPTION_TYPES
 from kvorum.model.users import MONITOR, Level
-from kvorum.protocol.request_handlers import NOTHING, Need
+from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
 from kvorum.rest.batch import Batch
 from kvorum.rest.change_stream import Changed, TableChanges
@@ -397,13 +397,13 @@ ROUTES: Final = {
 }  # fmt: skip
 
 
-def need_of(head: Head) -> Need:
+def need_of(head: Head) -> RequiredRight:
     """Return the right that a request needs."""
     route = ROUTES[head.route]
     level = route.reads if head.method in (b"GET", b"HEAD") else route.writes
     if level == Level.NONE or head.method == b"OPTIONS":
-        return NOTHING
-    return Need(level, head.table.decode("latin-1") or MONITOR)
+        return NO_RIGHT
+    return RequiredRight(level, head.table.decode("latin-1") or MONITOR)
 
 
 def allowed(route: Route) -> str:

@@ -5,7 +5,7 @@ from typing import Any
 from kvorum.model.users import Register, UserRegistry
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.members.handshake import Handshakes
-from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.tables.users import Accounts
 from tests.simulation.mistakes.core import Patch, convicted_of
 from tests.support.plans import draw_users
@@ -29,9 +29,9 @@ def one_record_for_each_user(patch: Patch) -> None:
 def rights_are_kept_by_connection(patch: Patch) -> None:
     """What was allowed once is not looked at again."""
     honest = Access.refusal
-    kept: dict[tuple[int, Need], Caller] = {}  # Each connection has a caller of its own.
+    kept: dict[tuple[int, RequiredRight], Caller] = {}  # Each connection has a caller of its own.
 
-    def refusal(self: Access, caller: Caller, need: Need) -> str:
+    def refusal(self: Access, caller: Caller, need: RequiredRight) -> str:
         if (id(caller), need) in kept:
             return ""
         text = honest(self, caller, need)
@@ -71,7 +71,7 @@ def a_node_without_users_lets_everybody_in(patch: Patch) -> None:
     def holds(self: Access, caller: Caller) -> bool:
         return not self._node.tables.users.users() or honest_holds(self, caller)
 
-    def refusal(self: Access, caller: Caller, need: Need) -> str:
+    def refusal(self: Access, caller: Caller, need: RequiredRight) -> str:
         if not self._node.tables.users.users():
             return ""
         return honest(self, caller, need)

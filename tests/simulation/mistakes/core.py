@@ -38,9 +38,9 @@ from kvorum.protocol.members.failure_detector import FailureDetector
 from kvorum.protocol.replicas import merge_remote, version_writer
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.merge_remote import Merger
-from kvorum.protocol.replicas.reap_generations import Generations
-from kvorum.protocol.replicas.record_store import Records
-from kvorum.protocol.replicas.table_positions import Places
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.table_positions import TablePositions
 from kvorum.protocol.requests import get, put_replication
 from kvorum.protocol.requests.admission import Requests
 from kvorum.protocol.requests.get import GetCoordinator
@@ -195,17 +195,17 @@ def forgets_tombstones(patch: Patch) -> None:
 
 @convicted_of("reaped alive")
 def reaps_what_is_alive(patch: Patch) -> None:
-    patch.setattr(Records, "is_gone", lambda self, key, record, expired_by: True)
+    patch.setattr(RecordStore, "is_reapable", lambda self, key, record, expired_by: True)
 
 
 @convicted_of("tombstones left", seed=38)
 def never_reaps_what_expires(patch: Patch) -> None:
-    honest = Records.is_gone
+    honest = RecordStore.is_reapable
 
-    def is_gone(self: Records, key: bytes, record: bytes, expired_by: int) -> bool:
+    def is_gone(self: RecordStore, key: bytes, record: bytes, expired_by: int) -> bool:
         return not record[1] & EXPIRES and honest(self, key, record, expired_by)
 
-    patch.setattr(Records, "is_gone", is_gone)
+    patch.setattr(RecordStore, "is_reapable", is_gone)
 
 
 @convicted_of("expired early", seed=2)
@@ -262,10 +262,10 @@ def waits_for_a_sync_that_never_comes(patch: Patch) -> None:
 def reaps_winners_like_any_delete(patch: Patch) -> None:
     """Their times are not looked at."""
 
-    def is_gone(self: Records, key: bytes, record: bytes, expired_by: int) -> bool:
+    def is_gone(self: RecordStore, key: bytes, record: bytes, expired_by: int) -> bool:
         return all(Value(each).tombstone for each in split_values(record))
 
-    patch.setattr(Records, "is_gone", is_gone)
+    patch.setattr(RecordStore, "is_reapable", is_gone)
 
 
 @convicted_of("undead", seed=29)
@@ -278,12 +278,12 @@ def reaps_on_its_own_word(patch: Patch) -> None:
 
 @convicted_of("set aside", seed=5)
 def sets_aside_whoever_is_told(patch: Patch) -> None:
-    honest = Generations.learn
+    honest = ReapGenerations.learn
 
-    def learn(self: Generations, partition: int, generation: int, dropped: int) -> bool:
+    def learn(self: ReapGenerations, partition: int, generation: int, dropped: int) -> bool:
         return honest(self, partition, generation, generation)
 
-    patch.setattr(Generations, "learn", learn)
+    patch.setattr(ReapGenerations, "learn", learn)
 
 
 @convicted_of("undead")
@@ -407,13 +407,13 @@ def believes_its_leaves_after_a_crash(patch: Patch) -> None:
 @convicted_of("unhealed")
 def forgets_where_a_record_is(patch: Patch) -> None:
     """So a scan of its table passes over it."""
-    honest = Places.add
+    honest = TablePositions.add
 
-    def add(self: Places, key: bytes) -> None:
+    def add(self: TablePositions, key: bytes) -> None:
         if key[POSITION_OFFSET] % 8:
             honest(self, key)
 
-    patch.setattr(Places, "add", add)
+    patch.setattr(TablePositions, "add", add)
 
 
 def never_owes_anything(patch: Patch) -> None:

@@ -10,7 +10,7 @@ from kvorum.model.records import merge
 from kvorum.model.records.record import NO_PUT_ID, Value, pack_value, split_values
 from kvorum.model.records.version_vector import Seen
 from kvorum.protocol.replicas import version_writer
-from kvorum.protocol.replicas.version_writer import Minter
+from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests import put, validation
 from tests.simulation.mistakes.core import Patch
 
@@ -97,7 +97,9 @@ def writes_fields_without_reading_them(patch: Patch) -> None:
     patch.setattr(
         version_writer, "changed", lambda record, read, *given: honest(record, b"", *given)
     )
-    patch.setattr(Minter, "_tick_lww", lambda self, floor, read: self.clock.tick(self._env.wall))
+    patch.setattr(
+        VersionWriter, "_tick_lww", lambda self, floor, read: self.clock.tick(self._env.wall)
+    )
 
 
 def begins_what_nobody_waits_for(patch: Patch) -> None:

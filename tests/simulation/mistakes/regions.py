@@ -17,8 +17,8 @@ from kvorum.protocol.anti_entropy.sessions import Exchange
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.core import Core
 from kvorum.protocol.members import handshake
-from kvorum.protocol.replicas.partition_state import ANYBODY, Partition, Partitions
-from kvorum.protocol.replicas.reap_generations import Generations
+from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA, Partition, Partitions
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.requests import put
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 from kvorum.protocol.requests.get import GetCoordinator
@@ -41,14 +41,14 @@ def counts_owners_of_all_regions(patch: Patch) -> None:
 
 def takes_a_complete_copy_for_all(patch: Patch) -> None:
     """A next owner that has met one complete copy asks nobody else."""
-    honest = Partitions.met
+    honest = Partitions.on_synced
 
     def met(self: Partitions, partition: Partition, member: int, is_whole: bool = False) -> None:
-        for each in (*partition.awaited, *partition.unmet) if is_whole else ():
+        for each in (*partition.awaited, *partition.unsynced_owners) if is_whole else ():
             honest(self, partition, each)
         honest(self, partition, member, is_whole)
 
-    patch.setattr(Partitions, "met", met)
+    patch.setattr(Partitions, "on_synced", met)
 
 
 def sends_writes_to_all_far_owners(patch: Patch) -> None:
@@ -63,19 +63,19 @@ def sends_writes_to_all_far_owners(patch: Patch) -> None:
 
 def awaits_the_owners_of_all_regions(patch: Patch) -> None:
     """After an unclean stop, and before it takes over a partition."""
-    honest = Partitions._copies
+    honest = Partitions._record_holders
 
     def copies(self: Partitions, number: int) -> tuple[int, ...]:
         return tuple(dict.fromkeys(honest(self, number) + self.ring.all_owners(number)))
 
     def begin_to_meet(self: Partitions, partition: Partition) -> None:
         begin(self, partition)
-        if partition.unmet:
-            partition.unmet = self._but_me(self.ring.all_owners(partition.number))
+        if partition.unsynced_owners:
+            partition.unsynced_owners = self._without_self(self.ring.all_owners(partition.number))
 
-    begin = Partitions._begin_to_meet
-    patch.setattr(Partitions, "_copies", copies)
-    patch.setattr(Partitions, "_begin_to_meet", begin_to_meet)
+    begin = Partitions._require_move_syncs
+    patch.setattr(Partitions, "_record_holders", copies)
+    patch.setattr(Partitions, "_require_move_syncs", begin_to_meet)
 
 
 def believes_new_disks(patch: Patch) -> None:
@@ -94,7 +94,7 @@ def believes_fallbacks(patch: Patch) -> None:
 
 def begins_at_the_first_generation(patch: Patch) -> None:
     """Silence of another region is taken for an answer."""
-    patch.setattr(Generations, "_is_told", lambda self, partition, heard: True)
+    patch.setattr(ReapGenerations, "_has_enough_reports", lambda self, partition, heard: True)
 
 
 def reaps_in_one_region(patch: Patch) -> None:
@@ -183,13 +183,13 @@ def follows_the_higher_epoch(patch: Patch) -> None:
 
 def waits_for_a_region_that_is_gone(patch: Patch) -> None:
     """New copies wait for a complete one, though nobody is left who could have it."""
-    honest = Partitions._met
+    honest = Partitions._stop_waiting_for
 
     def met(self: Partitions, partition: Partition, member: int) -> None:
-        if member != ANYBODY or self.ring.far:
+        if member != ANY_COMPLETE_REPLICA or self.ring.far:
             honest(self, partition, member)
 
-    patch.setattr(Partitions, "_met", met)
+    patch.setattr(Partitions, "_stop_waiting_for", met)
 
 
 def streams_to_the_owners_at_its_election(patch: Patch) -> None:

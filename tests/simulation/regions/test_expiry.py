@@ -20,7 +20,7 @@ from kvorum.model.records.record import (
 )
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import record_store
-from kvorum.protocol.replicas.record_store import Records
+from kvorum.protocol.replicas.record_store import RecordStore
 from tests.simulation.mistakes.core import Break, Patch
 from tests.simulation.regions.test_histories import CUT, SIX
 from tests.support.scripts import Stage, ends_as
@@ -31,14 +31,14 @@ LONG = "x" * SIZE
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: Patch) -> None:
-    monkeypatch.setattr(record_store, "HOUR", 0)
+    monkeypatch.setattr(record_store, "EXPIRED_DATA_GRACE_US", 0)
 
 
 def dates_what_it_drops_anew(patch: Patch) -> None:
     """As an ordinary delete would."""
-    honest = Records.without_data
+    honest = RecordStore.without_data
 
-    def without_data(self: Records, key: bytes, copy: bytes) -> bytes:
+    def without_data(self: RecordStore, key: bytes, copy: bytes) -> bytes:
         made = honest(self, key, copy)
         record = record_of(made)
         if made == copy or not record[1] & merge.LWW:
@@ -48,7 +48,7 @@ def dates_what_it_drops_anew(patch: Patch) -> None:
         later = pack_value(value.dot, wall, value.expiry, value.put_id, True, b"", b"")
         return made[: -len(record)] + lww_record(later)
 
-    patch.setattr(Records, "without_data", without_data)
+    patch.setattr(RecordStore, "without_data", without_data)
 
 
 def drops_all_that_expires(patch: Patch) -> None:
@@ -57,7 +57,7 @@ def drops_all_that_expires(patch: Patch) -> None:
     )
     patch.setattr(
         record_store,
-        "is_gone",
+        "is_reapable",
         lambda record, expired_by, skew: record[1] & EXPIRES and expired_by > 0,
     )
 

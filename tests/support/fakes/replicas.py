@@ -25,9 +25,9 @@ from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.partition_state import Partitions
-from kvorum.protocol.replicas.reap_generations import Generations
-from kvorum.protocol.replicas.record_store import Records
-from kvorum.protocol.replicas.version_writer import Minter, NotWritten, Version
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.version_writer import CreatedVersion, NotWritten, VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import TOMBSTONE, PutRequest, put_frame
@@ -79,7 +79,7 @@ class OneStore:
 
 
 def mint(
-    minter: Minter,
+    minter: VersionWriter,
     key: bytes,
     partition_key: bytes,
     table: TableSettings,
@@ -89,7 +89,7 @@ def mint(
     put_id: bytes,
     content_type: bytes,
     value: bytes,
-) -> Version:
+) -> CreatedVersion:
     """Create a version as a put does that says all this."""
     client, counter = put_id[:8], int.from_bytes(put_id[8:], "little")
     frame = put_frame(
@@ -110,21 +110,26 @@ def mint(
         0,
         0,
     )
-    return minter.mint(key, RequestSettings(table), context, ttl, PutRequest(frame[LENGTH_BYTES:]))
+    return minter.create_version(
+        key, RequestSettings(table), context, ttl, PutRequest(frame[LENGTH_BYTES:])
+    )
 
 
 class OneReplica:
     """One node's copy of the one key, from disk to disk."""
 
     def __init__(
-        self, tape: list[int], minting: type[Minter] = Minter, table: TableSettings = SIBLINGS
+        self,
+        tape: list[int],
+        minting: type[VersionWriter] = VersionWriter,
+        table: TableSettings = SIBLINGS,
     ) -> None:
         self.tape = tape
         self.minting = minting
         self.table = table
         self.environment = RecordingEnvironment(1, (1,), NodeConfig(), iter(()))
         self.store = OneStore(tape)
-        self.version = Version(b"", 0, b"")  # the last one created
+        self.version = CreatedVersion(b"", 0, b"")  # the last one created
         self.refusal = ""  # of the last put that was refused
         self._start()
 
@@ -135,10 +140,10 @@ class OneReplica:
         core.clock.extend_lease(1 << 62)
         core.clocks = PeerClocks(self.environment, 60_000_000, core.ring)
         core.background = BackgroundScheduler(core)
-        core.records = Records(core)
+        core.records = RecordStore(core)
         core.partitions = Partitions(core)
         core.catch_up = CatchUp(core, b"")
-        core.generations = Generations(core)
+        core.generations = ReapGenerations(core)
         core.version_writer = self.minter = self.minting(core)
         core.merger = self.merger = Merger(core)
         core.hints = Hints(core)
@@ -212,7 +217,7 @@ class OneReplica:
 
     def restore(self, record: bytes) -> None:
         """Take a record out of a backup."""
-        self.minter.adopt(KEY, PARTITION_KEY, record)
+        self.minter.restore_record(KEY, PARTITION_KEY, record)
 
     def drop(self) -> None:
         """Forget the copy; the caller has given it to another before."""

@@ -7,10 +7,10 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.record import Value, first_record, record_digest, split_values
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
-from kvorum.protocol.replicas.partition_state import FIRST, NOT_READY
-from kvorum.protocol.replicas.reap_generations import CONFIRM_PATIENCE, make_generation
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, NOT_READY
+from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US, make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.stale_copies import TROUBLE_PAUSE, StaleCopies
+from kvorum.protocol.stale_copies import RETRY_PAUSE_US, StaleCopies
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.reaping import GenerationStates
@@ -171,7 +171,7 @@ def test_while_the_engine_fails_it_is_asked_now_and_then_however_many_copies_wai
         for partition in range(one.ring.partitions):
             one.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
             one.advance(1_000)
-        one.advance(10 * TROUBLE_PAUSE)
+        one.advance(10 * RETRY_PAUSE_US)
     assert 2 <= scans <= 12
     one.advance(SECOND)
     assert one.node.stale_copies.count == 10
@@ -213,6 +213,6 @@ def test_a_store_of_before_there_were_generations_has_the_first() -> None:
     one.sync()
     one._adopts = False
     one.restart()
-    assert one.node.partitions.initialising == {}
-    one.advance(CONFIRM_PATIENCE)
-    assert generation_of(one.node, one.key()) == FIRST
+    assert one.node.partitions.initializing == {}
+    one.advance(CONFIRM_TIMEOUT_US)
+    assert generation_of(one.node, one.key()) == FIRST_GENERATION

@@ -10,8 +10,8 @@ from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Word
 from kvorum.protocol.node import SWEEP_INTERVAL_US
-from kvorum.protocol.replicas.partition_state import ANYBODY
-from kvorum.protocol.replicas.reap_generations import ADOPTION_PATIENCE
+from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
+from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US
 from kvorum.wire.batch_client import NOTHING_BEHIND, OP_GET
 from kvorum.wire.client_frames import FORWARDED, TOMBSTONE
 from kvorum.wire.messages.membership_changes import RecoverQuery, WordTold
@@ -37,13 +37,13 @@ def a_node(is_whole: bool = True) -> OneNode:
 def test_new_copies_wait_for_somebody_in_the_other_region_that_knows_the_generation() -> None:
     """In a cut they would begin at the first one, and be set aside afterwards."""
     one = OneNode(topology=TWO, adopts=False)
-    nothing = one.node.partitions.bit_map(range(one.ring.partitions))
+    nothing = one.node.partitions.bitmap(range(one.ring.partitions))
     for member in HERE:
         one.node.on_control(member, GenerationStates([], nothing))
-    one.advance(3 * ADOPTION_PATIENCE)
+    one.advance(3 * ADOPTION_TIMEOUT_US)
     assert one.node.partitions.not_ready
     one.node.on_control(4, GenerationStates([]))
-    one.advance(ADOPTION_PATIENCE)
+    one.advance(ADOPTION_TIMEOUT_US)
     assert not one.node.partitions.not_ready
 
 
@@ -53,22 +53,22 @@ def test_a_copy_begins_though_nobody_knows_the_generation_of_another_one() -> No
     copies = one.node.partitions
     waiting = [
         number
-        for number in copies.initialising
+        for number in copies.initializing
         if entries_of(topology, "us")[number].owners != (2,)
     ]
     assert waiting[0] == 0, "the first one waits"
-    assert len(waiting) < len(copies.initialising)
-    nothing = copies.bit_map(range(one.ring.partitions))
+    assert len(waiting) < len(copies.initializing)
+    nothing = copies.bitmap(range(one.ring.partitions))
     for member in (*HERE, 2):
         one.node.on_control(member, GenerationStates([], nothing))
-    one.advance(3 * ADOPTION_PATIENCE)
-    assert [*copies.initialising] == waiting
+    one.advance(3 * ADOPTION_TIMEOUT_US)
+    assert [*copies.initializing] == waiting
 
 
 def test_a_new_copy_is_behind_until_it_has_met_one_that_is_complete() -> None:
     one = a_node(is_whole=False)
     number = one.partition_of()
-    assert one.node.partitions.get(number).awaited == (ANYBODY,)
+    assert one.node.partitions.get(number).awaited == (ANY_COMPLETE_REPLICA,)
     one.node.catch_up.on_synced(4, [number])  # That one is new, too.
     assert one.node.partitions.behind[number]
     one.node.catch_up.on_synced(4, [number], whole=[number])
@@ -80,7 +80,7 @@ def test_new_disks_that_hear_later_of_the_other_region_wait_for_a_complete_copy_
     one = OneNode(adopts=False)
     joined = some_members(4, regions=("", "", "", "us"))[3]
     one.learn(succeed(one.topology, 1, [*one.topology.members, joined]))
-    assert all(ANYBODY in each.awaited for each in one.node.partitions.held())
+    assert all(ANY_COMPLETE_REPLICA in each.awaited for each in one.node.partitions.held())
 
 
 def test_nobody_else_is_waited_for_where_no_other_region_is_left() -> None:

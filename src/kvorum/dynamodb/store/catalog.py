@@ -513,7 +513,7 @@ class Catalog:
     def is_empty(self, name: str) -> bool:
         """Return whether one of kvorum's tables has no records, as far as this node can tell."""
         settings = self._node.registry.by_name(name)
-        inventory = self._node.records.inventory
+        inventory = self._node.records.table_stats
         return not inventory.is_partial and (settings is None or inventory.of(settings.id)[0] == 0)
 
     def size_of(self, name: str) -> tuple[int, int]:

@@ -19,7 +19,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
-from kvorum.protocol.request_handlers import Question, readers
+from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.batch_client import LATER, OP_LOG, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
@@ -41,8 +41,8 @@ class AtomicTables(Feature):
         if not (self.seats.primary_region.is_here or self.seats.primary_region.is_moving_here):
             self.seats.on_primary_region_changed()  # A crash may have come before the logs were dropped.
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {ChangesQuery: Question(self._follow, readers)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {ChangesQuery: RequestHandler(self._follow, readers)}
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         take = self.seats.on_message

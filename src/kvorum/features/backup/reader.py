@@ -20,8 +20,8 @@ from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import Feature, MessageHandler
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
-from kvorum.protocol.request_handlers import Question
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message, StatusAnswer, TablesUpdate
@@ -49,8 +49,11 @@ class BackupReader(Task, Feature):
         self._allowance = 0  # units for the present step
         self._last = LastBackup(core)
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {HashesQuery: Question(self.on_query), CopyQuery: Question(self.on_query)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {
+            HashesQuery: RequestHandler(self.on_query),
+            CopyQuery: RequestHandler(self.on_query),
+        }
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {TablesUpdate: self._last.on_told}
@@ -104,7 +107,7 @@ class BackupReader(Task, Feature):
 
     def _read(self, client: ClientPort, query: CopyQuery) -> Iterator[int]:
         """Read a page and send it; yield the cost of each slice."""
-        walk = Walk(self._core.store)
+        walk = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         for first, end in spans_of(query.leaves, 0):

@@ -32,8 +32,8 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, count_duration, record_latency, refused
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.outcomes import count_refused_query
-from kvorum.protocol.replicas.partition_state import FIRST
-from kvorum.protocol.request_handlers import Question, readers
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
+from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import EMPTY, GetCoordinator
 from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
@@ -80,7 +80,7 @@ class RangePage:
         # The engine keys from ``start`` (inclusive) to ``end`` (exclusive) remain to be read.
         self.start = prefix + query.start
         self.end = end_of_key(prefix) if query.end is None else prefix + query.end
-        self.generation = FIRST  # The highest reap generation seen so far.
+        self.generation = FIRST_GENERATION  # The highest reap generation seen so far.
         self.rows: list[RangeRow] = []
         self.received_at = 0
         self.size = 0
@@ -397,8 +397,8 @@ class RangeReads(Feature):
         self._is_scheduled = False
         self.open = 0  # The number of pages that have not been sent yet.
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {RangeQuery: Question(self.on_query, readers, is_counted=True)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {RangeQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
     @property
     def has_pending_requests(self) -> bool:

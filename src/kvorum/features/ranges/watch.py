@@ -22,7 +22,7 @@ from kvorum.model.merkle import leaf_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import Feature
-from kvorum.protocol.request_handlers import Question, readers
+from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
@@ -58,8 +58,8 @@ class KeyWatches(Feature):
         self._open: list[KeyWatch] = []
         self._stopping = False
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
-        return {WaitQuery: Question(self.on_query, readers)}
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {WaitQuery: RequestHandler(self.on_query, readers)}
 
     def on_query(self, client: ClientPort, query: WaitQuery) -> None:
         """Respond immediately if the change token differs, and otherwise register a watch."""

@@ -34,7 +34,7 @@ from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
-from kvorum.protocol.replicas.partition_state import Part, is_decided
+from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
@@ -127,7 +127,7 @@ class Planning:
         """Whether all partitions are where they should be, and nobody has asked for anything."""
         core = self._core
         topology = core.ring.topology
-        if not is_decided(topology) and not self._replace_after:
+        if not is_agreed(topology) and not self._replace_after:
             return not self.busy
         me = core.ring.member(core.me)
         return (
@@ -246,7 +246,7 @@ class Planning:
         """
         if self.planner != self._core.me or self.outdated():
             return False
-        if is_decided(self._core.ring.topology):
+        if is_agreed(self._core.ring.topology):
             return True
         return self._replace_after > 0 and all(voter in self.words for voter in self.voters)
 
@@ -410,7 +410,7 @@ class Planning:
             return
         check_removal(topology, regions, core.me, self._find_answering())
         # The first topology needs all voters, and those a word from each other region.
-        if core.fencing.by is None and is_decided(topology):
+        if core.fencing.by is None and is_agreed(topology):
             self._call_voters(recovery)
         else:
             client.in_flight += 1
@@ -519,7 +519,7 @@ class Planning:
         return [
             number
             for number in core.ring.unsettled()
-            if core.partitions.get(number).part == Part.TAKER
+            if core.partitions.get(number).role == ReplicaRole.PENDING
             and core.me in core.ring.next_owners(number)
             and not (filled and core.partitions.behind[number])
         ]
@@ -538,7 +538,7 @@ class Planning:
         return [
             number
             for number in core.ring.unsettled()
-            if core.partitions.get(number).part == Part.KEEPER
+            if core.partitions.get(number).role == ReplicaRole.DRAINING
         ]
 
     # The end of a membership.

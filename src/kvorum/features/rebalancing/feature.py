@@ -17,7 +17,7 @@ from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import Feature, MessageHandler
-from kvorum.protocol.request_handlers import Question
+from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
@@ -40,9 +40,9 @@ class Moves(Feature):
         self.edited_file = EditedFile(core, core.initial_topology)
         self.planning = Planning(core, self.decree, self.edited_file)
 
-    def request_handlers(self) -> Mapping[type[Message], Question]:
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
-            kind: Question(self._on_question, is_change=True)
+            kind: RequestHandler(self._on_question, is_change=True)
             for kind in (JoinQuery, MemberChange, RecoverQuery)
         }
 

@@ -28,7 +28,7 @@ from kvorum.model.cluster.topology import (
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_VOTE
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import is_decided
+from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.wire.messages.gossip import TopologyChanged
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, Deciding, Prepare, Promise
@@ -198,7 +198,7 @@ class Decree:
             and member.disk in ("", self.disk)
             and not (self._is_forked and core.ring.topology.previous)
             and (core.env.now >= self._votes_from or self._has_heard_all)
-            and (is_decided(core.ring.topology) or self._has_heard_regions)
+            and (is_agreed(core.ring.topology) or self._has_heard_regions)
             and core.store.writable
         )
 

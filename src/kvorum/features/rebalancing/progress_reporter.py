@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 from kvorum.model.cluster.topology import Word
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import OPEN, Part, Partition
-from kvorum.protocol.replicas.record_sender import Delivery
+from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partition, ReplicaRole
+from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK
@@ -42,7 +42,7 @@ class _Farewell:
         self.awaited = dict.fromkeys(awaited)
 
 
-class _Confirmation(Delivery):
+class _Confirmation(RecordSender):
     """Asks one owner whether it has everything on its disk."""
 
     __slots__ = ("_farewell",)
@@ -125,12 +125,12 @@ class Reporter:
         """
         core = self._core
         partition = core.partitions.get(number)
-        if partition.state not in OPEN:
+        if partition.state not in WRITABLE_STATES:
             return None
-        lacking = list(dict.fromkeys(partition.unmet + partition.awaited))
+        lacking = list(dict.fromkeys(partition.unsynced_owners + partition.awaited))
         if core.me in core.ring.next_owners(number):
             return lacking if core.features_are_ready(number) else None
-        if not lacking and partition.part == Part.KEEPER and self.is_clean(partition):
+        if not lacking and partition.role == ReplicaRole.DRAINING and self.is_clean(partition):
             return lacking
         return None
 
@@ -149,7 +149,7 @@ class Reporter:
         """Return whether all owners have what this node has; ask them if that is still unknown."""
         core, number = self._core, partition.number
         has_hints = not core.hints.loaded or core.hints.keys_of(number)  # or may have some
-        if partition.unmet or number in self._putting or has_hints:
+        if partition.unsynced_owners or number in self._putting or has_hints:
             self._farewells.pop(number, None)
             return False
         epoch = core.ring.partition_epoch(number)

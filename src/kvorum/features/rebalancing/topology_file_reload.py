@@ -16,7 +16,7 @@ from kvorum.features.rebalancing.transitions import succeed
 from kvorum.model.cluster.topology import Member, Topology, TopologyInvalid, check_topology
 from kvorum.model.keyspace import KEY_FILE
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import is_decided
+from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.storage.store import Store
 
 Place = tuple[str, int, str]  # host, port and zone of a member
@@ -43,7 +43,7 @@ def moved_members(store: Store, given: Topology, newest: Topology, me: int) -> d
 
     Each as it should be in the topology.
     """
-    if not is_decided(newest):
+    if not is_agreed(newest):
         return {}  # What the file says is in force.
     kept = store.get(KEY_FILE)
     before = _decode(kept) if kept else {}
@@ -76,7 +76,7 @@ class EditedFile:
         self._stale = {each.id: _place(each) for each in topology.members if each.id in self.moved}
         self._reason = ""
         self._begun = topology  # what this node went by before the present topology
-        if is_decided(topology) and not self.moved:
+        if is_agreed(topology) and not self.moved:
             self._remember()
 
     def on_topology(self) -> None:
@@ -85,7 +85,7 @@ class EditedFile:
         The cluster may know another one from the time before its disk was replaced.
         """
         before, self._begun = self._begun, self._core.ring.topology
-        if is_decided(before) or not is_decided(self._begun):
+        if is_agreed(before) or not is_agreed(self._begun):
             return
         me = self._core.me
         own = self._core.ring.member(me)

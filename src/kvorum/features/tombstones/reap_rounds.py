@@ -269,9 +269,11 @@ class Reaping(Task):
                     waiting.append(key)
                 continue
             size += len(record)
-            if notes is core.records.unreaped and not core.records.is_gone(key, record, expired_by):
+            if notes is core.records.unreaped and not core.records.is_reapable(
+                key, record, expired_by
+            ):
                 # It can be reaped later; then it is noted again.
-                core.records.note_expiry(key, record)
+                core.records.schedule_expiry_scan(key, record)
                 continue
             (keys if self._may_go(key, record) else waiting).append(key)
         noted.update(dict.fromkeys(keys + waiting))
@@ -423,7 +425,7 @@ class Reaping(Task):
         record = held[record_offset(held) :]
         own = own_dot(held)
         minting = own[:ACTOR_BYTES] if own[:8] == core.store.store_id else b""
-        goes = core.records.is_gone(key, record, expired_by) and self._may_go(key, record)
+        goes = core.records.is_reapable(key, record, expired_by) and self._may_go(key, record)
         return KeyStatement(record_digest(record), goes, minting, stray)
 
     def on_statement(self, member: int, statement: ReapStatement) -> None:
@@ -464,7 +466,7 @@ class Reaping(Task):
             and core.partitions.current[commit.partition] == commit.generation
             and core.store.writable
         ):
-            core.generations.note_drop(commit.partition, commit.generation)
+            core.generations.record_drop(commit.partition, commit.generation)
             answer = ReapCommitted(commit.partition, commit.generation)
             self._answer(member, answer)
 
@@ -522,12 +524,12 @@ class Reaping(Task):
             else:
                 held_head = held[:offset]
             core.records.write(key, held, held_head + kept)
-            core.records.done(core.records.many_actors, key)
+            core.records.remove_candidate(core.records.many_actors, key)
             counters.retired_actors += len(reaped.retired)
         else:
             core.records.forget(key, held)
             counters.reaped_records += 1
-        core.generations.note_reaped(key, reaped.version)
+        core.generations.remember_reaped(key, reaped.version)
 
     def _answer(self, raiser: int, message: ReapStatement | ReapCommitted) -> None:
         """Answer the member that raised the round, perhaps this node, when the log is on disk."""

@@ -21,9 +21,9 @@ from kvorum.model.records.record import EXPIRES
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import Part
+from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.protocol.replicas.record_store import NOW
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed
 
 ROOM_MIN: Final = 64  # free notes that a scan needs to go on
@@ -38,7 +38,7 @@ class ReapScan(Task):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.walks: dict[int, Walk] = {}  # by partition
+        self.walks: dict[int, Scanner] = {}  # by partition
         self._costs: dict[int, int] = {}  # partition under scan -> its cost so far
         self._rests_until: dict[int, int] = {}  # partition -> end of its rest
 
@@ -62,7 +62,7 @@ class ReapScan(Task):
         core = self._core
         core.records.due.pop(partition, None)
         core.records.data_due.pop(partition, None)
-        self.walks[partition] = Walk(core.store, *core.ring.partition_range(partition))
+        self.walks[partition] = Scanner(core.store, *core.ring.partition_range(partition))
         self._costs[partition] = 0
 
     def awaits_region(self, partition: int) -> bool:
@@ -88,13 +88,15 @@ class ReapScan(Task):
     def _next(self) -> int:
         """Return a partition whose scan can go on, or -1."""
         for partition in self.walks:
-            if self._core.records.room(partition) >= ROOM_MIN or self.awaits_region(partition):
+            if self._core.records.candidate_capacity(partition) >= ROOM_MIN or self.awaits_region(
+                partition
+            ):
                 return partition
         return -1
 
     def go_on(self, partition: int) -> None:
         """Continue the scan of a partition whose notes have room again."""
-        if partition in self.walks and self._core.records.room(partition) >= ROOM_MIN:
+        if partition in self.walks and self._core.records.candidate_capacity(partition) >= ROOM_MIN:
             self._core.background.wake(self)
 
     def work_for(self, allowance: int) -> int:
@@ -111,7 +113,7 @@ class ReapScan(Task):
         drops = self.awaits_region(partition)
         most = min(ROWS_MAX, allowance + 1)
         try:
-            rows = walk.read(most if drops else min(most, records.room(partition)))
+            rows = walk.read(most if drops else min(most, records.candidate_capacity(partition)))
         except EngineFailed:
             self._end(partition)
             # Start over at the next look.
@@ -123,14 +125,14 @@ class ReapScan(Task):
             copy = records.drop_data(key, held) if drops else held
             if copy is not held:
                 cost += RECORD_RECEIVED
-            records.note_scanned(key, copy, expired_by)
+            records.track_scanned(key, copy, expired_by)
             if record_of(copy)[1] & EXPIRES:
                 kind = core.kind_of(key)
                 if kind is not None:
                     kind.on_expired(key, copy)
                     ends = gone_at(record_of(copy), 0)
                     if ends > expired_by:
-                        records.note_due(key, ends)  # Its delete waits for no region.
+                        records.schedule_scan(key, ends)  # Its delete waits for no region.
         core.env.counters.records_scanned += len(rows)
         self._costs[partition] += cost
         if walk.done:
@@ -140,6 +142,6 @@ class ReapScan(Task):
     def _end(self, partition: int) -> None:
         core = self._core
         del self.walks[partition]
-        held = sum([each.part == Part.OWNER for each in core.partitions.held()])
+        held = sum([each.role == ReplicaRole.OWNER for each in core.partitions.held()])
         rest = max(self._costs.pop(partition) * REST_FACTOR * held, REST_MIN)
         self._rests_until[partition] = core.env.now + rest

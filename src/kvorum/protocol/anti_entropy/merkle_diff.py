@@ -42,7 +42,7 @@ from kvorum.protocol.background_scheduler import (
     RUN_SENT,
 )
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.scanner import Walk
+from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
@@ -91,7 +91,7 @@ class Reading:
     def __init__(self, core: Core) -> None:
         self.core = core
         self.env = core.env
-        self._walk = Walk(core.store)
+        self._walk = Scanner(core.store)
         self.trees: Trees = core.records.trees
         self.block_shift = min(core.ring.shift, BLOCK_SHIFT)
 
@@ -104,11 +104,11 @@ class Reading:
         trees = self.trees
         if trees.stale_count and trees.first_stale(first, end) >= 0:
             return False
-        return self.core.partitions.copied[self.partition_of(first)] >= 0
+        return self.core.partitions.synced[self.partition_of(first)] >= 0
 
     def tells(self, spans: list[tuple[int, int]]) -> bool:
         """Return whether all partitions of some runs of leaves may be compared now."""
-        copied = self.core.partitions.copied
+        copied = self.core.partitions.synced
         return all(
             copied[partition] >= 0
             for first, end in spans
@@ -159,14 +159,16 @@ class Reading:
         partition = self.partition_of(leaf_of(key))
         if shipment.peer in self.core.ring.keepers(partition):
             return 1  # A keeper takes nothing more.
-        generation = self.core.partitions.copied[partition]
+        generation = self.core.partitions.synced[partition]
         if generation < 0:
             shipment.failed += 1
         if generation < 0 or not copy:
             return 1  # It was removed or damaged meanwhile.
         if self.core.ring.far:
             copy = self.core.records.drop_data(key, copy)  # The peer may have done so already.
-        self.core.records.note(key, copy)  # Perhaps the peer lacks it because it was reaped there.
+        self.core.records.track_for_reaping(
+            key, copy
+        )  # Perhaps the peer lacks it because it was reaped there.
         size = shipment.add(key, copy, generation)
         self.env.counters.exchange_sent += 1
         self.env.counters.exchange_bytes += size

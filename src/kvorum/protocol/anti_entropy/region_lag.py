@@ -19,7 +19,7 @@ from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.lag_monitor import LagMonitor, monitor_of
 from kvorum.protocol.anti_entropy.region_stream import RegionStream
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import Part
+from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
 
 CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is taken to deliver all writes.
@@ -144,7 +144,9 @@ class Lag:
 
     def _is_complete(self) -> bool:
         awaiting = self._core.partitions.awaiting.values()
-        return all(partition.complete for partition in awaiting if partition.part == Part.OWNER)
+        return all(
+            partition.complete for partition in awaiting if partition.role == ReplicaRole.OWNER
+        )
 
     def _learn(self, probe: LagProbe, target: TargetState) -> None:
         route, now = (probe.source, target.region), self._core.env.now
@@ -205,7 +207,7 @@ class Lag:
         return {
             partition.number: partition.owners
             for partition in self._core.partitions.held()
-            if partition.part in (Part.KEEPER, Part.TAKER)
+            if partition.role in (ReplicaRole.DRAINING, ReplicaRole.PENDING)
         }
 
     def _remote_owners(self, region: str) -> dict[int, tuple[int, ...]]:

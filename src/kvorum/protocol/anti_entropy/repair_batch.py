@@ -9,7 +9,7 @@ from typing import Final
 
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.record_sender import Delivery
+from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.wire.batch_client import OK, STALE_GENERATION, ReplyHandler
 from kvorum.wire.record_runs import pack_run
 
@@ -86,7 +86,7 @@ class Shipment:
             self._done()
 
 
-class _RecordDelivery(Delivery):
+class _RecordDelivery(RecordSender):
     """One record of a shipment."""
 
     __slots__ = ("_shipment",)

@@ -30,7 +30,7 @@ from kvorum.protocol.anti_entropy.responder import Answerer
 from kvorum.protocol.background_scheduler import Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import first_request_number
-from kvorum.protocol.replicas.partition_state import Part, is_set
+from kvorum.protocol.replicas.partition_state import ReplicaRole, is_set
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,
@@ -219,13 +219,13 @@ class Exchange(Task):
         Takers do so with each other and with keepers.
         """
         core = self._core
-        part = core.partitions.part_in(partition)
-        if part in (Part.NONE, Part.FALLBACK):
+        part = core.partitions.role_in(partition)
+        if part in (ReplicaRole.NONE, ReplicaRole.FALLBACK):
             return ()
         members = core.ring.takers(partition)
-        if part != Part.KEEPER:
+        if part != ReplicaRole.DRAINING:
             members += core.ring.keepers(partition)
-        if part == Part.OWNER:
+        if part == ReplicaRole.OWNER:
             members += self.counterparts(partition)
         return tuple([each for each in members if each != core.me])
 
@@ -325,7 +325,9 @@ class Exchange(Task):
             env.counters.exchange_rounds += 1
         # Normally the peer begins the next round, after half of this time.
         # It is not compared either as long as one of the two has an older topology.
-        again = is_requested or (waits and (digest is None or bool(self._core.partitions.unmet)))
+        again = is_requested or (
+            waits and (digest is None or bool(self._core.partitions.with_unsynced_owners))
+        )
         session.due(env.now + self._spread(CHECK if again else 2 * self._interval))
 
     def _spread(self, time: int) -> int:
@@ -342,8 +344,8 @@ class Exchange(Task):
             trees.first_stale(first, end) >= 0 for first, end in session.spans
         ):
             return None
-        copied = self._core.partitions.copied
-        if self._core.partitions.initialising and any(copied[p] < 0 for p in session.partitions):
+        copied = self._core.partitions.synced
+        if self._core.partitions.initializing and any(copied[p] < 0 for p in session.partitions):
             return None
         return trees.digest(session.spans)
 
@@ -412,10 +414,10 @@ class Exchange(Task):
     def _whole_copies(self, session: Session) -> WholeCopies:
         """Return how complete this node's copies are."""
         partitions = self._core.partitions
-        taken = [each for each in session.partitions if partitions.taken[each] >= 0]
+        taken = [each for each in session.partitions if partitions.writable[each] >= 0]
         return WholeCopies(
-            partitions.bit_map(each for each in taken if not partitions.behind[each]),
-            partitions.bit_map(each for each in taken if partitions.lacks_far_only(each)),
+            partitions.bitmap(each for each in taken if not partitions.behind[each]),
+            partitions.bitmap(each for each in taken if partitions.waits_only_for_remote(each)),
         )
 
     # Descents.
@@ -547,7 +549,7 @@ class Exchange(Task):
             each: None
             for each in partitions
             if is_set(told.whole, each)
-            or (completes and copies.lacks_far_only(each) and is_set(told.all_met, each))
+            or (completes and copies.waits_only_for_remote(each) and is_set(told.all_met, each))
         }
 
     def _drop(self, session: Session) -> None:

@@ -17,7 +17,7 @@ from kvorum.model.users import EVERYTHING, MONITOR, OWNER, Level, key_of, login_
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.node import Node
 from kvorum.protocol.outcomes import count_refusal
-from kvorum.protocol.request_handlers import NOTHING, Need, need_to_create, owners
+from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight, owners, right_to_create
 from kvorum.protocol.tables.rate_limiter import table_in
 from kvorum.protocol.tables.users import Accounts
 from kvorum.wire.client_frames import (
@@ -123,7 +123,7 @@ class Access:
         user = self._users.user(caller.user)
         return user is not None and user.first <= caller.serial <= user.last
 
-    def refusal(self, caller: Caller, need: Need) -> str:
+    def refusal(self, caller: Caller, need: RequiredRight) -> str:
         """Return why the caller may not do what has this need; empty if it may."""
         if not self._holds(caller):
             return WRONG_LOGIN
@@ -206,7 +206,7 @@ class Access:
         if request in self._free:
             return True
         level = LEVEL_OF.get(kind, Level.ADMIN)
-        text = self.refusal(caller, Need(level, name) if name else NOTHING)
+        text = self.refusal(caller, RequiredRight(level, name) if name else NO_RIGHT)
         if text:
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             client.send(refused_frame(number, NOT_ALLOWED, text))
@@ -241,11 +241,11 @@ class Access:
             return False
         return True
 
-    def needs(self, question: Any) -> list[Need]:
+    def needs(self, question: Any) -> list[RequiredRight]:
         """Return what a question of a client needs."""
         asked = self._node.request_handlers.get(type(question))
         return (owners if asked is None else asked.needs)(self._node, question)
 
-    def need_to_create(self, name: str) -> Need:
+    def need_to_create(self, name: str) -> RequiredRight:
         """Return what it needs to ask for a table of this name."""
-        return need_to_create(self._node, name)
+        return right_to_create(self._node, name)

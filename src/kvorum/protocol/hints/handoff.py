@@ -23,7 +23,7 @@ from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_SENT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.hints.hint_store import LOAD_SLICE, Backlog
-from kvorum.protocol.replicas.record_sender import LOST, Delivery
+from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_TAKEN, OK, OTHER_EPOCH, STALE_GENERATION
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
@@ -72,7 +72,7 @@ class Offerer(NamedTuple):
     offered_at: int
 
 
-class HintDelivery(Delivery):
+class HintDelivery(RecordSender):
     """Sends one hint to one owner."""
 
     __slots__ = ("_handoff", "size")

@@ -28,8 +28,8 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.scanner import Walk
-from kvorum.protocol.replicas.version_writer import NotWritten, Version
+from kvorum.protocol.replicas.scanner import Scanner
+from kvorum.protocol.replicas.version_writer import CreatedVersion, NotWritten
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import MALFORMED, NOT_TAKEN, OK, OVERLOADED, UNWRITABLE
 from kvorum.wire.client_frames import PutRequest
@@ -127,7 +127,7 @@ class Hints:
         # Partitions whose hints may wait for members that do not own them any more, and the keys
         # that are still to be looked at; None: all.
         self.outdated: dict[int, list[bytes] | None] = {}
-        self._walk = Walk(core.store, SPACE_HINTS, BEYOND_HINTS)  # of ``load``
+        self._walk = Scanner(core.store, SPACE_HINTS, BEYOND_HINTS)  # of ``load``
         self.loaded = False  # the index is complete
 
     # Reading.
@@ -154,7 +154,7 @@ class Hints:
         if self.loaded:
             return list(self._by_partition.get(partition, ()))
         core = self._core
-        walk = Walk(core.store, *partition_range(partition, core.ring.shift, SPACE_HINTS))
+        walk = Scanner(core.store, *partition_range(partition, core.ring.shift, SPACE_HINTS))
         keys: list[bytes] = []
         while rows := walk.read(LOAD_SLICE):
             keys += [SPACE_RECORDS + key[1:] for key, _ in rows]
@@ -230,7 +230,7 @@ class Hints:
         put: PutRequest,
         w: int,
         disks: int,
-    ) -> Version:
+    ) -> CreatedVersion:
         """Store the new value of a put that this node coordinates as a fallback.
 
         The hint gets a local actor of its own, and waits for all owners. Raises ``NotWritten``.
@@ -246,7 +246,7 @@ class Hints:
             self.note_refusal()
             text = "no owner of the key answers, and no more hints fit here"
             raise NotWritten(REFUSED, text)
-        version = core.version_writer.mint_beside(copy, key, table, context, ttl, put)
+        version = core.version_writer.create_hinted_version(copy, key, table, context, ttl, put)
         created = core.env.wall
         if held is not None:
             w, disks = max(w, held.w), max(disks, held.disks)

@@ -27,8 +27,8 @@ import msgspec
 
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import Part
-from kvorum.protocol.replicas.table_stats import Encoded
+from kvorum.protocol.replicas.partition_state import ReplicaRole
+from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.storage.store import Store
 
 # Minimum size of a partition's bit mask of owners. It is larger with more than 15 owners.
@@ -51,7 +51,7 @@ class Checkpoint(msgspec.Struct, array_like=True):
     # Table sizes, for older releases that do not read ``inventory``.
     sizes: list[tuple[bytes, int, int]] | None = None
     # The statistics of each table, or None if they are unknown.
-    inventory: list[Encoded] | None = None
+    inventory: list[EncodedTableStats] | None = None
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
@@ -99,7 +99,7 @@ class CatchUp:
                 offset = size * partition.number
                 mask = int.from_bytes(awaited[offset : offset + size], "little")
                 owners = partition.owners
-                if partition.awaited or partition.part < Part.TAKER:
+                if partition.awaited or partition.role < ReplicaRole.PENDING:
                     # Either the partition's owners have changed since the shutdown, so it already
                     # waits for them, or this node does not receive its writes.
                     continue
@@ -108,7 +108,7 @@ class CatchUp:
                 else:
                     remaining = [owner for offset, owner in enumerate(owners) if mask >> offset & 1]
                     partitions.await_members(partition, tuple(remaining))
-            partitions.keep_complete()
+            partitions.store_complete_flags()
         else:
             self.await_all()
 
@@ -121,12 +121,12 @@ class CatchUp:
 
     def clear_complete_flags(self) -> None:
         """Clear all complete flags, because this store may lack records that it once held."""
-        self._core.partitions.forget_complete(self._core.partitions.held())
+        self._core.partitions.clear_complete(self._core.partitions.held())
         self.await_all()
 
     def clear_complete_flag(self, number: int) -> None:
         """Clear the complete flag of a partition whose stale replica has been set aside."""
-        self._core.partitions.forget_complete([self._core.partitions.get(number)])
+        self._core.partitions.clear_complete([self._core.partitions.get(number)])
         self.on_record_lost(number)
 
     def on_record_lost(self, number: int) -> None:
@@ -141,7 +141,7 @@ class CatchUp:
         self.losses += 1
         partition = self._core.partitions.get(number)
         partition.lost_at = self.losses
-        self._core.partitions.meet(partition, members)
+        self._core.partitions.require_sync(partition, members)
 
     @property
     def count(self) -> int:
@@ -153,14 +153,14 @@ class CatchUp:
         partitions = self._core.partitions
         return any(
             partition.awaits(member)
-            for partitions_by_number in (partitions.awaiting, partitions.unmet)
+            for partitions_by_number in (partitions.awaiting, partitions.with_unsynced_owners)
             for partition in partitions_by_number.values()
         )
 
     @property
     def busy(self) -> bool:
         """Whether any partition still needs an anti-entropy run."""
-        return bool(self.count or self._core.partitions.unmet)
+        return bool(self.count or self._core.partitions.with_unsynced_owners)
 
     def on_synced(
         self,
@@ -197,11 +197,11 @@ class CatchUp:
                 and partitions.epochs[number] <= epoch
             ):
                 was_behind = partitions.behind[number]
-                partitions.met(partition, member, number in whole)
+                partitions.on_synced(partition, member, number in whole)
                 done += was_behind > partitions.behind[number]
         if done:
             core.env.counters.caught_up += done
-            core.partitions.keep_complete()
+            core.partitions.store_complete_flags()
         return done
 
     def encoded(self) -> bytes:

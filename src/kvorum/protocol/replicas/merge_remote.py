@@ -39,7 +39,7 @@ class Merger:
             # will find a reaped tombstone by itself. But if the round only removed retired actors,
             # the two replicas would keep differing, so the key is queued for another round.
             if held:
-                self._records.note_difference(key)
+                self._records.recheck_in_next_round(key)
             return
         if not held:
             self._records.write(key, held, copy)

@@ -35,81 +35,112 @@ from kvorum.protocol.core import Core
 # Stands for "any member with a complete replica" in the list of members that a replica waits for.
 # It is needed because writes that all replicas of a region have missed exist only in another
 # region.
-ANYBODY: Final = 0
-FIRST: Final = 0  # The reap generation with which every partition begins.
+ANY_COMPLETE_REPLICA: Final = 0
+FIRST_GENERATION: Final = 0  # The reap generation with which every partition begins.
 NOT_READY: Final = -1  # Takes the place of a generation if this node does not serve the partition.
 
 _generations: Final = Struct("<QQ")
 
 
-class Part(IntEnum):
+class ReplicaRole(IntEnum):
     """The role that the topology gives this node for a partition."""
 
     NONE = 0
-    KEEPER = 1  # A former owner that sends its data to the new owners, and accepts no writes.
+    DRAINING = 1  # A former owner that sends its data to the new owners, and accepts no writes.
     FALLBACK = 2  # Stores hints for unavailable owners.
     # A future or former owner during a move. It receives every write but does not coordinate.
-    TAKER = 3
+    PENDING = 3
     OWNER = 4
 
 
-class State(IntEnum):
+class ReplicaState(IntEnum):
     """The state of this node's replica of a partition."""
 
     ABSENT = 0  # Not assigned to this node. Records left from an earlier topology are not served.
-    INITIALISING = 1  # New, and without a reap generation yet. Accepts no reads or writes.
+    INITIALIZING = 1  # New, and without a reap generation yet. Accepts no reads or writes.
     # Waiting for another node to confirm that it is not stale. Accepts no reads or writes.
     VERIFYING = 2
     # Accepts writes, but does not count toward read quorums because it may lack acknowledged
     # writes.
-    FILLING = 3
+    CATCHING_UP = 3
     SERVING = 4  # Accepts writes and serves reads.
     # Missed a reap round. Its records are being set aside, and it will then catch up again.
     STALE = 5
 
 
-OPEN: Final = (State.FILLING, State.SERVING)  # The states in which a replica accepts writes.
+WRITABLE_STATES: Final = (
+    ReplicaState.CATCHING_UP,
+    ReplicaState.SERVING,
+)  # The states in which a replica accepts writes.
 
 
 class Partition:
     """This node's view of one partition. Only ``Partitions`` may modify it."""
 
     __slots__ = (
-        "awaited", "complete", "dropped", "generation", "lost_at", "number", "objection", "owners",
-        "part", "state", "unmet",
+        "awaited",
+        "complete",
+        "dropped",
+        "generation",
+        "lost_at",
+        "number",
+        "owners",
+        "role",
+        "stale_proof",
+        "state",
+        "unsynced_owners",
     )  # fmt: skip
 
     def __init__(self, number: int, owners: tuple[int, ...]) -> None:
         self.number = number
         self.owners = owners  # The owners' member ids, in the order of the preference list.
-        self.part = Part.NONE  # This node's role for the partition.
-        self.state = State.ABSENT  # The state of this node's replica.
-        self.generation = FIRST  # The reap generation that this node has entered.
+        self.role = ReplicaRole.NONE  # This node's role for the partition.
+        self.state = ReplicaState.ABSENT  # The state of this node's replica.
+        self.generation = FIRST_GENERATION  # The reap generation that this node has entered.
         # The last generation whose reap round is known to have removed anything.
-        self.dropped = FIRST
+        self.dropped = FIRST_GENERATION
         # Whether this store has held all records of the partition at some time.
         self.complete = False
         # The members that may have writes that this replica lacks.
         self.awaited: tuple[int, ...] = ()
         # During a move: the owners that this node has not synced with since the partition's
         # assignment last changed.
-        self.unmet: tuple[int, ...] = ()
+        self.unsynced_owners: tuple[int, ...] = ()
         self.lost_at = 0  # The value of ``CatchUp.losses`` when this partition last lost records.
         # Another node's generation and last drop, if they prove that this VERIFYING replica is
         # stale.
-        self.objection: tuple[int, int] | None = None
+        self.stale_proof: tuple[int, int] | None = None
 
     def awaits(self, member: int) -> bool:
         """Return whether this node must still sync the partition with ``member``."""
-        return member in self.awaited or member in self.unmet or ANYBODY in self.awaited
+        return (
+            member in self.awaited
+            or member in self.unsynced_owners
+            or ANY_COMPLETE_REPLICA in self.awaited
+        )
 
 
 class Partitions:
     """The state of all partitions on this node, under the current topology."""
 
     __slots__ = (
-        "_all", "_complete", "_left", "_store", "awaiting", "behind", "copied", "current", "epochs",
-        "initialising", "me", "owned", "ring", "stale", "taken", "unmet", "verifying",
+        "_all",
+        "_complete",
+        "_store",
+        "_unassigned",
+        "awaiting",
+        "behind",
+        "current",
+        "epochs",
+        "initializing",
+        "me",
+        "owned",
+        "ring",
+        "stale",
+        "synced",
+        "verifying",
+        "with_unsynced_owners",
+        "writable",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -120,20 +151,20 @@ class Partitions:
         self.me = core.me
         self._all: dict[int, Partition] = {}
         # Indexes of the partitions in certain states, by partition number.
-        self.initialising: dict[int, Partition] = {}
+        self.initializing: dict[int, Partition] = {}
         self.verifying: dict[int, Partition] = {}
         self.stale: dict[int, Partition] = {}
         self.awaiting: dict[int, Partition] = {}  # The partitions whose ``awaited`` is not empty.
         # The partitions whose ``unsynced_owners`` is not empty.
-        self.unmet: dict[int, Partition] = {}
+        self.with_unsynced_owners: dict[int, Partition] = {}
         # The next four lists hold, for each partition, the generation under which this node serves
         # it for one purpose, or ``NOT_READY``.
         # Set if the node serves the partition in any role.
         self.current = [NOT_READY] * ring.partitions
         # Set if the node stores writes as records rather than as hints.
-        self.taken = [NOT_READY] * ring.partitions
+        self.writable = [NOT_READY] * ring.partitions
         self.owned = [NOT_READY] * ring.partitions  # Set if the node is an owner.
-        self.copied = [NOT_READY] * ring.partitions  # Set if the node takes part in anti-entropy.
+        self.synced = [NOT_READY] * ring.partitions  # Set if the node takes part in anti-entropy.
         # For each partition, the epoch in which the cluster last changed its assignment, or 0 if it
         # never has. Requests from a coordinator with an older epoch are refused.
         self.epochs = [0] * ring.partitions
@@ -141,7 +172,7 @@ class Partitions:
         self.behind = [0] * ring.partitions
         # Partitions that are no longer assigned to this node and whose records must still be
         # deleted.
-        self._left: list[int] = []
+        self._unassigned: list[int] = []
         # The complete flags in their stored form. Keeping the bitmap ready matters when a whole
         # disk turns out to be stale, because it is then stored once for each of thousands of
         # partitions.
@@ -154,66 +185,68 @@ class Partitions:
         for key, encoded in store.scan(SPACE_GENERATIONS, end, ring.partitions + 1):
             partition = self.get(int.from_bytes(key[len(SPACE_GENERATIONS) :], "big"))
             partition.generation, partition.dropped = _generations.unpack(encoded)
-        listed = store.get(KEY_UNADOPTED)
+        unadopted = store.get(KEY_UNADOPTED)
         alone = len(ring.member_ids) == 1
         # A node that was the only member never stored this list. It knows all generations.
         was_alone = (
-            listed is None
+            unadopted is None
             and store.start_count > 1
             and bool(store.scan(SPACE_RECORDS, SPACE_HINTS, 1))
         )
         epoch = int.from_bytes(store.get(KEY_EPOCH) or b"\1", "little")
-        marks = store.get(KEY_COMPLETE) or b""
+        complete_flags = store.get(KEY_COMPLETE) or b""
         for number in range(ring.partitions):
-            self._note_epoch(number)
+            self._update_epoch(number)
             if ring.partition_epoch(number) > epoch:
                 # The assignment changed while the node was down, and the store does not record the
                 # previous owners.
                 self._reassign(self.get(number))
                 continue
-            part = self._part_in(number)
-            if part == Part.NONE:
+            role = self._compute_role(number)
+            if role == ReplicaRole.NONE:
                 continue
             partition = self.get(number)
-            partition.part = part
-            self._set_complete(partition, is_set(marks, number))
-            self._begin_to_meet(partition)
-            known = alone or was_alone if listed is None else not is_set(listed, number)
+            partition.role = role
+            self._set_complete(partition, is_set(complete_flags, number))
+            self._require_move_syncs(partition)
+            known = alone or was_alone if unadopted is None else not is_set(unadopted, number)
             if not known:
-                self.become(partition, State.INITIALISING)
+                self.set_state(partition, ReplicaState.INITIALIZING)
             elif alone or store.start_count == 1:
                 self.open(partition)
             else:
-                self.become(partition, State.VERIFYING)
+                self.set_state(partition, ReplicaState.VERIFYING)
         if ring.epoch != epoch:
-            self._keep_epoch()
-        elif self.initialising and listed is None:
-            self.keep_initialising()
+            self._store_epoch()
+        elif self.initializing and unadopted is None:
+            self.store_initializing()
 
     def get(self, number: int) -> Partition:
         """Return the partition with this number, whether or not it is assigned to this node."""
-        found = self._all.get(number)
-        if found is None:
-            found = self._all[number] = Partition(number, self.ring.owners(number))
-        return found
+        partition = self._all.get(number)
+        if partition is None:
+            partition = self._all[number] = Partition(number, self.ring.owners(number))
+        return partition
 
-    def part_in(self, number: int) -> Part:
+    def role_in(self, number: int) -> ReplicaRole:
         """Return this node's role for a partition."""
-        found = self._all.get(number)
-        return Part.NONE if found is None else found.part
+        partition = self._all.get(number)
+        return ReplicaRole.NONE if partition is None else partition.role
 
     def held(self) -> Iterable[Partition]:
         """Return the partitions that are assigned to this node."""
-        return [each for each in self._all.values() if each.state != State.ABSENT]
+        return [
+            partition for partition in self._all.values() if partition.state != ReplicaState.ABSENT
+        ]
 
     def entered(self) -> Iterable[Partition]:
         """Return the partitions whose generation has been raised, including unassigned ones."""
-        return [each for each in self._all.values() if each.generation]
+        return [partition for partition in self._all.values() if partition.generation]
 
     @property
     def not_ready(self) -> int:
         """The number of partitions that are assigned to this node but not served yet."""
-        return len(self.initialising) + len(self.verifying) + len(self.stale)
+        return len(self.initializing) + len(self.verifying) + len(self.stale)
 
     # Topology changes.
 
@@ -231,150 +264,157 @@ class Partitions:
             for partition in list(self.awaiting.values()):
                 # The last remote region is gone, so no replica can be more complete than the local
                 # ones.
-                self._met(partition, ANYBODY)
+                self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
         if self.ring.far and not had_far:
             # A node with a new disk may have started with the initial topology, which has only one
             # region.
             for partition in list(self.awaiting.values()):
                 self._await_new(partition, partition.awaited)
         for number in changed:
-            self._note_epoch(number)
+            self._update_epoch(number)
             self._reassign(self.get(number))
-        self._keep_epoch()
+        self._store_epoch()
         return changed
 
-    def _note_epoch(self, number: int) -> None:
+    def _update_epoch(self, number: int) -> None:
         entry_epoch = self.ring.partition_epoch(number)
-        self.epochs[number] = entry_epoch if is_decided(self.ring.topology) else 0
+        self.epochs[number] = entry_epoch if is_agreed(self.ring.topology) else 0
 
-    def _part_in(self, number: int) -> Part:
+    def _compute_role(self, number: int) -> ReplicaRole:
         """Compute this node's role for a partition from the topology."""
         entry, me = self.ring.entries[number], self.me
         if me in entry.owners:
-            return Part.OWNER
+            return ReplicaRole.OWNER
         if me in entry.next_owners or me in entry.last_owners:
-            return Part.TAKER
+            return ReplicaRole.PENDING
         if me in entry.keepers:
-            return Part.KEEPER
-        return Part.FALLBACK if me in self.ring.fallbacks(number) else Part.NONE
+            return ReplicaRole.DRAINING
+        return ReplicaRole.FALLBACK if me in self.ring.fallbacks(number) else ReplicaRole.NONE
 
     def _reassign(self, partition: Partition) -> None:
         """Update a partition after its assignment in the topology has changed."""
         ring, number = self.ring, partition.number
-        before, last_owners = partition.part, partition.owners
-        part = partition.part = self._part_in(number)
+        previous_role, last_owners = partition.role, partition.owners
+        role = partition.role = self._compute_role(number)
         partition.owners = ring.owners(number)
-        self._begin_to_meet(partition)
-        if part >= Part.TAKER:
-            if before >= Part.TAKER:
+        self._require_move_syncs(partition)
+        if role >= ReplicaRole.PENDING:
+            if previous_role >= ReplicaRole.PENDING:
                 passed = ring.entries[number].passed
                 awaited = [
-                    each
-                    for each in partition.awaited
-                    if each == ANYBODY or (each in self._copies(number) and each != passed)
+                    member
+                    for member in partition.awaited
+                    if member == ANY_COMPLETE_REPLICA
+                    or (member in self._record_holders(number) and member != passed)
                 ]
-                if not is_decided(ring.topology):
+                if not is_agreed(ring.topology):
                     # The topology was edited by hand, so the new owners have not received the data.
-                    awaited += [each for each in partition.owners if each not in last_owners]
+                    awaited += [member for member in partition.owners if member not in last_owners]
                 self.await_members(partition, tuple(awaited))
             else:
                 self._set_complete(partition, False)
                 self._await_new(
                     partition,
-                    partition.owners if ring.next_owners(number) else self._copies(number),
+                    partition.owners if ring.next_owners(number) else self._record_holders(number),
                 )
         else:
             self._set_complete(partition, False)
             self.await_members(partition, ())
-        if part == Part.NONE:
-            self.become(partition, State.ABSENT)
-            if is_decided(ring.topology):
+        if role == ReplicaRole.NONE:
+            self.set_state(partition, ReplicaState.ABSENT)
+            if is_agreed(ring.topology):
                 self._forget(partition)
-        elif partition.state in OPEN:
+        elif partition.state in WRITABLE_STATES:
             self.open(partition)  # Refresh the flat lists, which depend on this node's role.
-        elif partition.state == State.ABSENT:
+        elif partition.state == ReplicaState.ABSENT:
             low, high = ring.partition_range(number)
             has_copy = partition.generation or self._store.scan(low, high, 1)
-            self.become(partition, State.VERIFYING if has_copy else State.INITIALISING)
+            self.set_state(
+                partition, ReplicaState.VERIFYING if has_copy else ReplicaState.INITIALIZING
+            )
 
-    def _begin_to_meet(self, partition: Partition) -> None:
+    def _require_move_syncs(self, partition: Partition) -> None:
         """Record which owners this node must sync with because the partition is moving."""
         next_owners = self.ring.next_owners(partition.number)
-        moves = self.me in next_owners or partition.part == Part.KEEPER
-        far: tuple[int, ...] = ()
-        if partition.part == Part.OWNER:  # Only owners run anti-entropy with other regions.
-            far = tuple([each for each in partition.unmet if self.ring.is_far(each)])
-        self.meet(partition, far + partition.owners if moves else far)
+        moves = self.me in next_owners or partition.role == ReplicaRole.DRAINING
+        remote: tuple[int, ...] = ()
+        if partition.role == ReplicaRole.OWNER:  # Only owners run anti-entropy with other regions.
+            remote = tuple(
+                [member for member in partition.unsynced_owners if self.ring.is_far(member)]
+            )
+        self.require_sync(partition, remote + partition.owners if moves else remote)
 
-    def meet(self, partition: Partition, members: tuple[int, ...]) -> None:
+    def require_sync(self, partition: Partition, members: tuple[int, ...]) -> None:
         """Require anti-entropy with these members, without marking the replica as catching up."""
-        partition.unmet = self._but_me(members)
-        if partition.unmet:
-            self.unmet[partition.number] = partition
+        partition.unsynced_owners = self._without_self(members)
+        if partition.unsynced_owners:
+            self.with_unsynced_owners[partition.number] = partition
         else:
-            self.unmet.pop(partition.number, None)
+            self.with_unsynced_owners.pop(partition.number, None)
 
-    def _copies(self, number: int) -> tuple[int, ...]:
+    def _record_holders(self, number: int) -> tuple[int, ...]:
         """Return the members that may store records of a partition, not counting hints."""
         return self.ring.takers(number) + self.ring.keepers(number)
 
-    def _but_me(self, members: tuple[int, ...]) -> tuple[int, ...]:
+    def _without_self(self, members: tuple[int, ...]) -> tuple[int, ...]:
         others = dict.fromkeys(members)
         others.pop(self.me, None)
         return tuple(others)
 
     def _forget(self, partition: Partition) -> None:
         """Schedule the replica for deletion and forget its generation. The owners have its data."""
-        self._left.append(partition.number)
+        self._unassigned.append(partition.number)
         if partition.generation:
-            partition.generation = partition.dropped = FIRST
+            partition.generation = partition.dropped = FIRST_GENERATION
             self._store.delete(SPACE_GENERATIONS + partition.number.to_bytes(2, "big"))
 
-    def take_left(self) -> list[int]:
+    def pop_unassigned(self) -> list[int]:
         """Return and clear the list of partitions that are no longer assigned to this node."""
-        left, self._left = self._left, []
+        left, self._unassigned = self._unassigned, []
         return left
 
-    def _keep_epoch(self) -> None:
+    def _store_epoch(self) -> None:
         """Store the flags that depend on the topology, and then the topology's epoch."""
-        self.keep_initialising()
-        self.keep_complete()
+        self.store_initializing()
+        self.store_complete_flags()
         self._store.put(KEY_EPOCH, self.ring.epoch.to_bytes(8, "little"))
 
     # State transitions.
 
-    def become(self, partition: Partition, state: State) -> None:
+    def set_state(self, partition: Partition, state: ReplicaState) -> None:
         """Set the state of this node's replica, and update the lists that are derived from it."""
         number = partition.number
-        for index in (self.initialising, self.verifying, self.stale):
+        for index in (self.initializing, self.verifying, self.stale):
             index.pop(number, None)
         partition.state = state
-        partition.objection = None
-        part, generation = partition.part, partition.generation
-        if state not in OPEN:
-            part, generation = Part.NONE, NOT_READY
+        partition.stale_proof = None
+        role, generation = partition.role, partition.generation
+        if state not in WRITABLE_STATES:
+            role, generation = ReplicaRole.NONE, NOT_READY
         self.current[number] = generation
-        self.taken[number] = generation if part >= Part.TAKER else NOT_READY
-        self.owned[number] = generation if part == Part.OWNER else NOT_READY
-        copied = part >= Part.TAKER or part == Part.KEEPER
-        self.copied[number] = generation if copied else NOT_READY
-        if state == State.INITIALISING:
-            self.initialising[number] = partition
-        elif state == State.VERIFYING:
+        self.writable[number] = generation if role >= ReplicaRole.PENDING else NOT_READY
+        self.owned[number] = generation if role == ReplicaRole.OWNER else NOT_READY
+        copied = role >= ReplicaRole.PENDING or role == ReplicaRole.DRAINING
+        self.synced[number] = generation if copied else NOT_READY
+        if state == ReplicaState.INITIALIZING:
+            self.initializing[number] = partition
+        elif state == ReplicaState.VERIFYING:
             self.verifying[number] = partition
-        elif state == State.STALE:
+        elif state == ReplicaState.STALE:
             self.stale[number] = partition
 
     def open(self, partition: Partition) -> None:
         """Start serving the partition, in the state CATCHING_UP or SERVING."""
-        self.become(partition, State.FILLING if partition.awaited else State.SERVING)
+        self.set_state(
+            partition, ReplicaState.CATCHING_UP if partition.awaited else ReplicaState.SERVING
+        )
 
     # Reap generations.
 
     def adopt(self, partition: Partition, generation: int, dropped: int) -> None:
         """Set the generation that the other assigned nodes have reported."""
         partition.generation = generation
-        self.note_drop(partition, dropped)
+        self.record_drop(partition, dropped)
 
     def enter(self, partition: Partition, generation: int, dropped: int) -> None:
         """Serve the partition under a higher generation. The change is one
@@ -384,17 +424,17 @@ class Partitions:
         self.adopt(partition, generation, dropped)
         self.open(partition)
 
-    def note_drop(self, partition: Partition, dropped: int) -> None:
+    def record_drop(self, partition: Partition, dropped: int) -> None:
         """Store the partition's generation and its last drop, which never decreases."""
         partition.dropped = max(partition.dropped, dropped)
         state = _generations.pack(partition.generation, partition.dropped)
         self._store.put(SPACE_GENERATIONS + partition.number.to_bytes(2, "big"), state)
 
-    def keep_initialising(self) -> None:
+    def store_initializing(self) -> None:
         """Store the set of partitions that are INITIALIZING."""
-        self._store.put(KEY_UNADOPTED, self.bit_map(self.initialising))
+        self._store.put(KEY_UNADOPTED, self.bitmap(self.initializing))
 
-    def bit_map(self, partitions: Iterable[int]) -> bytes:
+    def bitmap(self, partitions: Iterable[int]) -> bytes:
         """Return a bitmap with one bit for each partition, in which the given
         partitions are set.
         """
@@ -410,52 +450,54 @@ class Partitions:
         it is complete.
         """
         number = partition.number
-        awaited = partition.awaited = self._but_me(members) if members else ()
+        awaited = partition.awaited = self._without_self(members) if members else ()
         self.behind[number] = 1 if awaited else 0
         if awaited:
             self.awaiting[number] = partition
         else:
             self.awaiting.pop(number, None)
-            if partition.part >= Part.TAKER:
+            if partition.role >= ReplicaRole.PENDING:
                 self._set_complete(partition, True)
-        if partition.state in OPEN:
-            partition.state = State.FILLING if awaited else State.SERVING
+        if partition.state in WRITABLE_STATES:
+            partition.state = ReplicaState.CATCHING_UP if awaited else ReplicaState.SERVING
 
     def await_all(self, partition: Partition) -> None:
         """Require anti-entropy with every member that may have records that this node lacks."""
         number = partition.number
-        if partition.part >= Part.TAKER:
-            self._await_new(partition, self._copies(number))
-        self._begin_to_meet(partition)
+        if partition.role >= ReplicaRole.PENDING:
+            self._await_new(partition, self._record_holders(number))
+        self._require_move_syncs(partition)
 
     def _await_new(self, partition: Partition, members: tuple[int, ...]) -> None:
         """Wait for these members, and also for any complete replica if this one
         never was complete.
         """
         if self.ring.far and not partition.complete:
-            members += (ANYBODY,)
+            members += (ANY_COMPLETE_REPLICA,)
         self.await_members(partition, members)
 
-    def met(self, partition: Partition, member: int, is_whole: bool = False) -> None:
+    def on_synced(self, partition: Partition, member: int, is_whole: bool = False) -> None:
         """Record an anti-entropy run with a member that began under the current assignment.
 
         ``is_whole`` says that the member's replica was complete and not catching up at that time.
         """
-        if member in partition.unmet:
-            partition.unmet = tuple(each for each in partition.unmet if each != member)
-            if not partition.unmet:
-                del self.unmet[partition.number]
-        self._met(partition, member)
+        if member in partition.unsynced_owners:
+            partition.unsynced_owners = tuple(
+                owner for owner in partition.unsynced_owners if owner != member
+            )
+            if not partition.unsynced_owners:
+                del self.with_unsynced_owners[partition.number]
+        self._stop_waiting_for(partition, member)
         if is_whole:
-            self._met(partition, ANYBODY)
+            self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
 
-    def lacks_far_only(self, number: int) -> bool:
+    def waits_only_for_remote(self, number: int) -> bool:
         """Return whether a replica has synced with its own region and only waits for a complete
         one.
         """
-        return self.get(number).awaited == (ANYBODY,)
+        return self.get(number).awaited == (ANY_COMPLETE_REPLICA,)
 
-    def lacks_far(self, key: bytes, are_behind: bool) -> bool:
+    def may_need_remote_read(self, key: bytes, are_behind: bool) -> bool:
         """Return whether the latest version of a key may exist only in another region.
 
         An owner knows whether its replica still waits for a complete one. A fallback node does not
@@ -463,20 +505,20 @@ class Partitions:
         (``are_behind``).
         """
         partition = self.get(self.ring.partition_of_engine_key(key))
-        if partition.part < Part.TAKER:
+        if partition.role < ReplicaRole.PENDING:
             return are_behind and bool(self.ring.far)
-        return ANYBODY in partition.awaited
+        return ANY_COMPLETE_REPLICA in partition.awaited
 
-    def _met(self, partition: Partition, member: int) -> None:
+    def _stop_waiting_for(self, partition: Partition, member: int) -> None:
         if member in partition.awaited:
-            left = tuple(each for each in partition.awaited if each != member)
-            self.await_members(partition, left)
+            remaining = tuple(awaited for awaited in partition.awaited if awaited != member)
+            self.await_members(partition, remaining)
 
-    def forget_complete(self, partitions: Iterable[Partition]) -> None:
+    def clear_complete(self, partitions: Iterable[Partition]) -> None:
         """Clear the complete flags, because this store may lack records that it once held."""
         for partition in partitions:
             self._set_complete(partition, False)
-        self.keep_complete()
+        self.store_complete_flags()
 
     def _set_complete(self, partition: Partition, complete: bool) -> None:
         partition.complete = complete
@@ -487,18 +529,18 @@ class Partitions:
             self._complete[number >> 3] &= ~(1 << (number & 7))
 
     @property
-    def complete_marks(self) -> bytes:
+    def complete_flags(self) -> bytes:
         """A bitmap of the partitions whose records this store has held completely at some time."""
         return bytes(self._complete)
 
-    def keep_complete(self) -> None:
+    def store_complete_flags(self) -> None:
         """Store the complete flags if they have changed and the store accepts writes."""
-        marks = self.complete_marks
+        marks = self.complete_flags
         if self._store.writable and marks != (self._store.get(KEY_COMPLETE) or bytes(len(marks))):
             self._store.put(KEY_COMPLETE, marks)
 
 
-def is_decided(topology: Topology) -> bool:
+def is_agreed(topology: Topology) -> bool:
     """Return whether the cluster agreed on this topology, as opposed to an operator writing it."""
     return bool(topology.previous)
 

@@ -29,20 +29,20 @@ from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import (
-    FIRST,
+    FIRST_GENERATION,
     NOT_READY,
     Partition,
-    State,
-    is_decided,
+    ReplicaState,
+    is_agreed,
     is_set,
 )
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
 # How long a new replica waits for all assigned nodes to report, counted from the first report.
-ADOPTION_PATIENCE: Final = 1_000_000
+ADOPTION_TIMEOUT_US: Final = 1_000_000
 # How long a replica from before the current start waits for another node to confirm it.
-CONFIRM_PATIENCE: Final = 1_000_000
-ASK_PAUSE: Final = 20_000  # Minimum interval between two queries about the same partition.
+CONFIRM_TIMEOUT_US: Final = 1_000_000
+QUERY_INTERVAL_US: Final = 20_000  # Minimum interval between two queries about the same partition.
 
 # The payload of a ``STALE_GENERATION`` refusal: the current generation and the last drop.
 _stale: Final = Struct("<QQ")
@@ -64,7 +64,7 @@ def make_generation(number: int, member: int) -> int:
     return number << 16 | member
 
 
-class _Report:
+class _GenerationReport:
     """The generations that one member has reported."""
 
     __slots__ = ("_entered", "epoch", "unadopted")
@@ -73,15 +73,15 @@ class _Report:
         self.epoch = states.epoch
         self.unadopted = states.unadopted
         self._entered = {
-            each[0]: (each[1], each[2]) for each in states.entered if each[2] <= each[1]
+            entry[0]: (entry[1], entry[2]) for entry in states.entered if entry[2] <= entry[1]
         }
 
     def generation_of(self, number: int) -> tuple[int, int]:
         """Return the member's generation and last drop for a partition."""
-        return self._entered.get(number, (FIRST, FIRST))
+        return self._entered.get(number, (FIRST_GENERATION, FIRST_GENERATION))
 
 
-class Generations:
+class ReapGenerations:
     """Keeps this node's reap generations in step with those of the other assigned nodes.
 
     The generations themselves are stored in the lists of ``Partitions``, which are read for every
@@ -89,8 +89,14 @@ class Generations:
     """
 
     __slots__ = (
-        "_asked", "_core", "_first_reported_at", "_partition_of", "_partitions", "_reaped",
-        "_reported", "_stale_below",
+        "_core",
+        "_first_reported_at",
+        "_partition_of",
+        "_partitions",
+        "_queried_at",
+        "_reaped",
+        "_reported",
+        "_stale_below",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -101,15 +107,15 @@ class Generations:
         # into the stale replica.
         self._stale_below: dict[int, int] = {}
         # For each partition, when the other assigned nodes were last queried.
-        self._asked: dict[int, int] = {}
-        self._reported: dict[int, _Report] = {}  # The latest report of each member.
+        self._queried_at: dict[int, int] = {}
+        self._reported: dict[int, _GenerationReport] = {}  # The latest report of each member.
         self._first_reported_at = -1
         # For each partition and key, the digest of the version that was reaped under the current
         # generation.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
         if core.partitions.verifying:
-            core.timers.at(core.env.now + CONFIRM_PATIENCE, self._end_verification)
-        if core.partitions.initialising and not self._find_tellers():
+            core.timers.at(core.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
+        if core.partitions.initializing and not self._members_to_query():
             # There is no other node to ask, so no report will arrive to trigger the adoption.
             core.timers.at(core.env.now, self._ask_again)
 
@@ -132,11 +138,11 @@ class Generations:
         self._reaped.pop(partition, None)
         self._partitions.enter(self._partitions.get(partition), generation, dropped)
 
-    def note_drop(self, partition: int, generation: int) -> None:
+    def record_drop(self, partition: int, generation: int) -> None:
         """Record that the round of ``generation``, which this node has entered, will remove
         records.
         """
-        self._partitions.note_drop(self._partitions.get(partition), generation)
+        self._partitions.record_drop(self._partitions.get(partition), generation)
 
     def learn(self, partition: int, generation: int, dropped: int) -> bool:
         """Enter the generation that another node has reported, if it is higher than ours.
@@ -146,10 +152,10 @@ class Generations:
         accept writes, because the generation will be reported again.
         """
         partitions = self._partitions
-        mine = self.known(partition)
+        local_generation = self.known(partition)
         if (
-            generation < mine
-            or partition in partitions.initialising
+            generation < local_generation
+            or partition in partitions.initializing
             or partition in partitions.stale
         ):
             return False
@@ -158,11 +164,11 @@ class Generations:
             return False
         if not self._core.store.writable or self._core.me not in self._holders(partition):
             return False
-        if generation == mine:
+        if generation == local_generation:
             if dropped > self.dropped(partition):
-                self.note_drop(partition, dropped)
+                self.record_drop(partition, dropped)
             return True
-        if mine < dropped:
+        if local_generation < dropped:
             self._retire(partition, generation, dropped)
             return False
         self.enter(partition, generation, dropped)
@@ -177,7 +183,7 @@ class Generations:
         be sent.
         """
         if len(stale) != _stale.size:
-            return b"", FIRST
+            return b"", FIRST_GENERATION
         core = self._core
         reported, dropped = _stale.unpack(stale)
         partition = self._partition_of(key)
@@ -185,10 +191,10 @@ class Generations:
         generation = self._partitions.current[partition]
         if generation < reported or generation == NOT_READY:
             return b"", reported
-        held = core.records.get_hinted(key) if hinted else core.records.get(key)
-        if not held or key[17:25] in core.registry.dropped_ids:
-            return held and b"", generation
-        return with_own(held, NO_OWN), generation
+        stored = core.records.get_hinted(key) if hinted else core.records.get(key)
+        if not stored or key[17:25] in core.registry.dropped_ids:
+            return stored and b"", generation
+        return with_own(stored, NO_OWN), generation
 
     def _holders(self, partition: int) -> tuple[int, ...]:
         return self._partitions.ring.all_holders(partition)
@@ -197,27 +203,27 @@ class Generations:
         """Ask the other nodes for the generations of the partitions newly assigned to this node."""
         partitions = self._partitions
         if partitions.verifying:
-            self._core.timers.at(self._core.env.now + CONFIRM_PATIENCE, self._end_verification)
-        if partitions.initialising:
+            self._core.timers.at(self._core.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
+        if partitions.initializing:
             # Discard earlier reports, because a reap round may have started since they were made.
             self._reported.clear()
             self._first_reported_at = -1
             if not self._ask_all():
                 self._adopt()  # No other node is left that could know a higher generation.
 
-    def _find_tellers(self) -> list[int]:
+    def _members_to_query(self) -> list[int]:
         """Return the other members that are assigned to any partition that is initializing here."""
         holders = {
-            each for number in self._partitions.initialising for each in self._holders(number)
+            member for number in self._partitions.initializing for member in self._holders(number)
         }
         return sorted(holders - {self._core.me})
 
     def _ask_all(self) -> bool:
         """Query every member that may know a new replica's generation. Return whether any exist."""
-        asking = self.states()
-        others = self._find_tellers()
+        query = self.states()
+        others = self._members_to_query()
         for member in others:
-            self._core.env.send(member, asking)
+            self._core.env.send(member, query)
         return bool(others)
 
     def ask_holders(self, partition: int) -> None:
@@ -225,9 +231,9 @@ class Generations:
         a higher one.
         """
         now = self._core.env.now
-        if now - self._asked.get(partition, -ASK_PAUSE) < ASK_PAUSE:
+        if now - self._queried_at.get(partition, -QUERY_INTERVAL_US) < QUERY_INTERVAL_US:
             return
-        self._asked[partition] = now
+        self._queried_at[partition] = now
         for member in self._holders(partition):
             if member != self._core.me:
                 self._core.env.send(member, GenerationQuery(partition))
@@ -259,12 +265,15 @@ class Generations:
         the peer may take seconds to open its own connection to this node.
         """
         partitions = self._partitions
-        entered = [(each.number, each.generation, each.dropped) for each in partitions.entered()]
-        missing = [*partitions.initialising, *partitions.stale]
-        asks = not answers and bool(partitions.initialising or partitions.verifying)
-        unadopted = partitions.bit_map(missing) if missing else b""
+        entered = [
+            (partition.number, partition.generation, partition.dropped)
+            for partition in partitions.entered()
+        ]
+        missing = [*partitions.initializing, *partitions.stale]
+        asks = not answers and bool(partitions.initializing or partitions.verifying)
+        unadopted = partitions.bitmap(missing) if missing else b""
         topology = partitions.ring.topology
-        epoch = topology.epoch if is_decided(topology) else 0
+        epoch = topology.epoch if is_agreed(topology) else 0
         return GenerationStates(entered, unadopted, asks, epoch)
 
     def on_states(self, member: int, states: GenerationStates) -> None:
@@ -280,19 +289,19 @@ class Generations:
                 if partition is not None and partition.generation < dropped <= generation:
                     # The replica is stale, but ``learn`` could not act because the store is not
                     # writable.
-                    partition.objection = (generation, dropped)
+                    partition.stale_proof = (generation, dropped)
         for number, partition in list(verifying.items()):
             if (
-                partition.objection is None
+                partition.stale_proof is None
                 and not is_set(missing, number)
                 and member in self._holders(number)
             ):
                 self._partitions.open(partition)
-        if self._partitions.initialising:
-            self._reported[member] = _Report(states)
+        if self._partitions.initializing:
+            self._reported[member] = _GenerationReport(states)
             if self._first_reported_at < 0:
                 self._first_reported_at = self._core.env.now
-                self._core.timers.at(self._core.env.now + ADOPTION_PATIENCE, self._ask_again)
+                self._core.timers.at(self._core.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
             self._adopt(member)
 
     def is_verifying(self, partition: int) -> bool:
@@ -300,7 +309,7 @@ class Generations:
         second.
         """
         verified = self._partitions.verifying.get(partition)
-        return verified is not None and verified.objection is None
+        return verified is not None and verified.stale_proof is None
 
     def _end_verification(self) -> None:
         """Start serving the replicas that were neither confirmed in time nor proven stale.
@@ -308,20 +317,20 @@ class Generations:
         A replica that was proven stale is set aside as soon as the store accepts writes.
         """
         for number, partition in list(self._partitions.verifying.items()):
-            if partition.objection is None:
+            if partition.stale_proof is None:
                 self._partitions.open(partition)
             else:
-                self.learn(number, *partition.objection)
+                self.learn(number, *partition.stale_proof)
         if self._partitions.verifying:
-            self._core.timers.at(self._core.env.now + CONFIRM_PATIENCE, self._end_verification)
+            self._core.timers.at(self._core.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
 
     def _ask_again(self) -> None:
         self._adopt()
-        if self._partitions.initialising:
+        if self._partitions.initializing:
             self._ask_all()
-            self._core.timers.at(self._core.env.now + ADOPTION_PATIENCE, self._ask_again)
+            self._core.timers.at(self._core.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
 
-    def _adopt(self, teller: int = 0) -> None:
+    def _adopt(self, reporter: int = 0) -> None:
         """Let new replicas adopt the highest generation that the other assigned nodes have
         reported.
 
@@ -338,31 +347,31 @@ class Generations:
         if not self._core.store.writable:
             return
         partitions = self._partitions
-        waited = self._core.env.now - self._first_reported_at >= ADOPTION_PATIENCE
+        waited = self._core.env.now - self._first_reported_at >= ADOPTION_TIMEOUT_US
         adopted: list[Partition] = []
-        for number, partition in partitions.initialising.items():
+        for number, partition in partitions.initializing.items():
             holders = self._holders(number)
-            if teller and teller not in holders:
+            if reporter and reporter not in holders:
                 continue
-            others = [each for each in holders if each != self._core.me]
+            others = [member for member in holders if member != self._core.me]
             epoch = partitions.epochs[number]
-            heard = [
-                each
-                for each in others
-                if each in self._reported and self._reported[each].epoch >= epoch
+            reported = [
+                member
+                for member in others
+                if member in self._reported and self._reported[member].epoch >= epoch
             ]
-            knowing = epoch and any(
-                not is_set(self._reported[each].unadopted, number) for each in heard
+            is_known = epoch and any(
+                not is_set(self._reported[member].unadopted, number) for member in reported
             )
             # This node is the only owner, so there is no other replica to wait for.
             sole = partition.owners == (self._core.me,)
-            enough = knowing or (waited and (heard or sole))
-            if enough and partitions.ring.far and not knowing:
-                enough = self._is_told(number, heard)
-            if enough or len(heard) == len(others):
+            enough = is_known or (waited and (reported or sole))
+            if enough and partitions.ring.far and not is_known:
+                enough = self._has_enough_reports(number, reported)
+            if enough or len(reported) == len(others):
                 generation, dropped = max(
-                    (self._reported[each].generation_of(number) for each in heard),
-                    default=(FIRST, FIRST),
+                    (self._reported[member].generation_of(number) for member in reported),
+                    default=(FIRST_GENERATION, FIRST_GENERATION),
                 )
                 adopted.append(partition)
                 if generation:
@@ -370,25 +379,27 @@ class Generations:
         if adopted:
             for partition in adopted:
                 partitions.open(partition)
-            partitions.keep_initialising()
+            partitions.store_initializing()
             self._core.env.report("generations_adopted", partitions=len(adopted))
-        if not partitions.initialising:
+        if not partitions.initializing:
             self._reported.clear()
 
-    def _is_told(self, partition: int, heard: list[int]) -> bool:
+    def _has_enough_reports(self, partition: int, reported: list[int]) -> bool:
         """Return whether the reports so far are enough in a cluster with several regions.
 
         They are enough if a reporting node knows the generation, because it has then taken part in
         the last round, or if an owner in every other region has reported.
         """
-        return any(not is_set(self._reported[each].unadopted, partition) for each in heard) or all(
-            any(each in heard for each in entries[partition].owners)
+        return any(
+            not is_set(self._reported[member].unadopted, partition) for member in reported
+        ) or all(
+            any(member in reported for member in entries[partition].owners)
             for entries in self._partitions.ring.far
         )
 
     # Versions that were reaped under the current generation.
 
-    def note_reaped(self, key: bytes, version: bytes) -> None:
+    def remember_reaped(self, key: bytes, version: bytes) -> None:
         """Remember a reaped version, so that it is not stored again under this generation."""
         self._reaped.setdefault(self._partition_of(key), {})[key] = version
 
@@ -405,7 +416,7 @@ class Generations:
     # Stale replicas.
     def _retire(self, partition: int, generation: int, dropped: int) -> None:
         """Set this node's replica aside, because it has missed the reap round ``dropped``."""
-        self._partitions.become(self._partitions.get(partition), State.STALE)
+        self._partitions.set_state(self._partitions.get(partition), ReplicaState.STALE)
         self._stale_below[partition] = generation
         self._core.on_stale_copy(partition, generation, dropped)
 
@@ -413,4 +424,4 @@ class Generations:
         """Return whether a write under ``generation`` went into a replica that has since proved
         stale.
         """
-        return generation < self._stale_below.get(self._partition_of(key), FIRST)
+        return generation < self._stale_below.get(self._partition_of(key), FIRST_GENERATION)

@@ -19,7 +19,7 @@ LOST: Final = -1
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Delivery(ReplyHandler):
+class RecordSender(ReplyHandler):
     """Sends one record as an ordinary replica put, and calls ``on_end`` exactly once.
 
     The default ``on_end`` does nothing. That is enough for read repair, because anti-entropy finds
@@ -88,11 +88,11 @@ class Delivery(ReplyHandler):
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
             generations = self._core.generations
-            held, generation = generations.read_again(self.key, payload, self._hinted)
-            if held is None:
+            stored, generation = generations.read_again(self.key, payload, self._hinted)
+            if stored is None:
                 self.end(OK)
                 return
-            if held and self.send(held, generation):
+            if stored and self.send(stored, generation):
                 return
         self.end(status)
 

@@ -35,22 +35,40 @@ from kvorum.model.records.reapable import NEVER, gone_at, is_gone
 from kvorum.model.records.record import EXPIRES, HAS_TOMBSTONE, holds_value
 from kvorum.model.records.stored_record import ENTRIES_SHIFT, HEAD_BYTES
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
 
-NOTES_KEPT: Final = 4096  # Maximum number of reap candidates that are saved in a checkpoint.
-NOTED_MAX: Final = 256  # Maximum number of reap candidates in one partition. A scan finds the rest.
+CHECKPOINT_CANDIDATES_MAX: Final = (
+    4096  # Maximum number of reap candidates that are saved in a checkpoint.
+)
+REAP_CANDIDATES_MAX: Final = (
+    256  # Maximum number of reap candidates in one partition. A scan finds the rest.
+)
 NOW: Final = 0  # The time in ``due`` for a partition that should be scanned immediately.
 # How long the data of an expired value is kept. The clocks of two regions must differ by less.
-HOUR: Final = 3_600_000_000
-GOES: Final = EXPIRES | HAS_TOMBSTONE  # The flags of a record that can be reaped now or later.
+EXPIRED_DATA_GRACE_US: Final = 3_600_000_000
+REAPABLE_FLAGS: Final = (
+    EXPIRES | HAS_TOMBSTONE
+)  # The flags of a record that can be reaped now or later.
 
 
-class Records:
+class RecordStore:
     """The records of one store, and their indexes."""
 
     __slots__ = (
-        "_actors_usual", "_buffer", "_core", "_is_watched", "_max_clock_skew", "_partitions",
-        "_put", "_store", "data_due", "due", "inventory", "many_actors", "trees", "unreaped",
+        "_actors_usual",
+        "_buffer",
+        "_core",
+        "_is_watched",
+        "_max_clock_skew",
+        "_partitions",
+        "_put",
+        "_store",
+        "data_due",
+        "due",
+        "many_actors",
+        "table_stats",
+        "trees",
+        "unreaped",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -59,7 +77,7 @@ class Records:
         self._store = store
         self._max_clock_skew = core.config.max_clock_skew_ms * 1000
         self.trees = Trees()
-        self.inventory = Inventory()
+        self.table_stats = TableStatsIndex()
         self._partitions = ring.partitions
         self._actors_usual: i64 = ring.n
         self._buffer = store.buffer
@@ -93,8 +111,8 @@ class Records:
         """
         # The first eight bytes of the record, which contain its flags and counts.
         head = read_i64_le(copy, HEAD_BYTES + (copy[2] | copy[3] << 8))
-        if head >> 8 & GOES or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual:
-            self.note(key, copy)
+        if head >> 8 & REAPABLE_FLAGS or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual:
+            self.track_for_reaping(key, copy)
         self.trees.change(key, held, copy)
         if (
             held is None
@@ -103,7 +121,7 @@ class Records:
             or (head | read_i64_le(held, HEAD_BYTES + (held[2] | held[3] << 8))) >> 8
             & HAS_TOMBSTONE
         ):  # Skipped for most puts, because they do not change the table's statistics.
-            self.inventory.change(key, held, copy)
+            self.table_stats.change(key, held, copy)
         if self._is_watched:
             self._put(key, copy)
         else:
@@ -119,10 +137,10 @@ class Records:
     def forget(self, key: bytes, held: bytes | None) -> None:
         """Remove a record entirely. (A client's delete stores a tombstone instead.)"""
         self.trees.change(key, held, None)
-        self.inventory.change(key, held, None)
+        self.table_stats.change(key, held, None)
         self._store.delete(key)
-        self.done(self.unreaped, key)
-        self.done(self.many_actors, key)
+        self.remove_candidate(self.unreaped, key)
+        self.remove_candidate(self.many_actors, key)
 
     def drop(self, partition: int) -> None:
         """Remove all records of a partition, with a single write-ahead log entry."""
@@ -130,13 +148,13 @@ class Records:
         low, high = partition_range(partition, shift)
         self._store.drop_range(low, high)
         first, end = partition << shift, partition + 1 << shift
-        if part := self.trees.filled(first, end):
-            self.inventory.drop(part, self.trees.filled(0, LEAVES))
+        if leaves := self.trees.filled(first, end):
+            self.table_stats.drop(leaves, self.trees.filled(0, LEAVES))
         self.trees.clear(first, end)
-        for notes in (self.unreaped, self.many_actors, self.due, self.data_due):
-            notes.pop(partition, None)
+        for by_partition in (self.unreaped, self.many_actors, self.due, self.data_due):
+            by_partition.pop(partition, None)
 
-    def done(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
+    def remove_candidate(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
         """Remove a reap candidate. Its partition stays in the dictionary until it
         is next examined.
         """
@@ -144,32 +162,32 @@ class Records:
         if noted:
             noted.pop(key, None)
 
-    def note(self, key: bytes, copy: bytes) -> None:
+    def track_for_reaping(self, key: bytes, copy: bytes) -> None:
         """Make a record a reap candidate, or schedule a scan, if any part of it can be reaped."""
         offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
         flags = copy[offset + 1]
         if flags & HAS_TOMBSTONE:
-            self._note(self.unreaped, key)
+            self._add_candidate(self.unreaped, key)
         elif flags & EXPIRES:
-            self.note_expiry(key, copy[offset:])
+            self.schedule_expiry_scan(key, copy[offset:])
         if copy[offset + 2] > self._actors_usual or copy[offset + 3]:
-            self._note(self.many_actors, key)
+            self._add_candidate(self.many_actors, key)
 
-    def note_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
+    def track_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
         """Make a scanned record a reap candidate if it has a tombstone or has expired.
 
         The caller must have checked that the partition has room for another candidate.
         """
         offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
-        if copy[offset + 1] & EXPIRES and self.is_gone(key, copy[offset:], expired_by):
-            self._note(self.unreaped, key)
+        if copy[offset + 1] & EXPIRES and self.is_reapable(key, copy[offset:], expired_by):
+            self._add_candidate(self.unreaped, key)
             if holds_value(copy, offset, 0):
                 partition = self._core.ring.partition_of_engine_key(key)
-                _put_earlier(self.data_due, partition, self._core.env.wall + HOUR)
+                _put_earlier(self.data_due, partition, self._core.env.wall + EXPIRED_DATA_GRACE_US)
         else:
-            self.note(key, copy)
+            self.track_for_reaping(key, copy)
 
-    def is_gone(self, key: bytes, record: bytes, expired_by: int) -> bool:
+    def is_reapable(self, key: bytes, record: bytes, expired_by: int) -> bool:
         """Return whether a reap round may remove the record, provided that all
         owners agree on it.
         """
@@ -178,13 +196,13 @@ class Records:
         kind = self._core.kind_of(key)
         return kind is not None and kind.is_deleted(record)
 
-    def note_expiry(self, key: bytes, record: bytes) -> None:
+    def schedule_expiry_scan(self, key: bytes, record: bytes) -> None:
         """Schedule a scan for the time at which the record can be reaped, if there
         is such a time.
         """
-        self.note_due(key, gone_at(record, self._max_clock_skew), HOUR)
+        self.schedule_scan(key, gone_at(record, self._max_clock_skew), EXPIRED_DATA_GRACE_US)
 
-    def note_due(self, key: bytes, at: int, longer: int = 0) -> None:
+    def schedule_scan(self, key: bytes, at: int, longer: int = 0) -> None:
         """Schedule a scan of the key's partition for when the time ``at`` has passed on all nodes.
 
         While another region is unavailable, the scan is delayed by ``longer`` microseconds.
@@ -200,7 +218,11 @@ class Records:
         at = HEAD_BYTES + (copy[2] | copy[3] << 8)
         if (
             not copy[at + 1] & EXPIRES
-            or not is_gone(copy[at:], self._core.clocks.expired_by - HOUR, self._max_clock_skew)
+            or not is_gone(
+                copy[at:],
+                self._core.clocks.expired_by - EXPIRED_DATA_GRACE_US,
+                self._max_clock_skew,
+            )
             or self._core.kind_of(key) is not None
         ):
             return copy
@@ -216,27 +238,29 @@ class Records:
         self.write(key, held, copy)
         return copy
 
-    def note_difference(self, key: bytes) -> None:
+    def recheck_in_next_round(self, key: bytes) -> None:
         """Make the next reap round examine a record of which another owner has a
         different version.
         """
-        self._note(self.many_actors, key)
+        self._add_candidate(self.many_actors, key)
 
-    def room(self, partition: int) -> int:
+    def candidate_capacity(self, partition: int) -> int:
         """Return how many more reap candidates the partition can hold."""
-        notes = (self.unreaped, self.many_actors)
-        return NOTED_MAX - max(len(each.get(partition, ())) for each in notes)
+        candidates = (self.unreaped, self.many_actors)
+        return REAP_CANDIDATES_MAX - max(
+            len(by_partition.get(partition, ())) for by_partition in candidates
+        )
 
-    def checkpoint_notes(self) -> tuple[list[bytes], list[tuple[int, int]]]:
+    def checkpoint_candidates(self) -> tuple[list[bytes], list[tuple[int, int]]]:
         """Return the reap candidates and the scan times that a checkpoint saves."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         keys = dict.fromkeys(chain.from_iterable(notes))
         due = {**self.due}
-        for key in islice(keys, NOTES_KEPT, None):
+        for key in islice(keys, CHECKPOINT_CANDIDATES_MAX, None):
             due[self._core.ring.partition_of_engine_key(key)] = NOW
-        return list(islice(keys, NOTES_KEPT)), sorted(due.items())
+        return list(islice(keys, CHECKPOINT_CANDIDATES_MAX)), sorted(due.items())
 
-    def take_notes(self, keys: list[bytes], due: list[tuple[int, int]]) -> None:
+    def restore_candidates(self, keys: list[bytes], due: list[tuple[int, int]]) -> None:
         """Restore the reap candidates from a checkpoint, skipping records that no
         longer qualify.
         """
@@ -246,22 +270,22 @@ class Records:
         for key in keys:
             held = self.get(key)
             if held:
-                self.note_scanned(key, held, NEVER - 1)
+                self.track_scanned(key, held, NEVER - 1)
             elif held is not None and self._buffer.away:
                 self.due[self._core.ring.partition_of_engine_key(key)] = NOW
 
     @property
-    def noted(self) -> int:
+    def candidate_count(self) -> int:
         """The number of reap candidates."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         return sum(len(noted) for noted in notes)
 
-    def _note(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
+    def _add_candidate(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
         partition = self._core.ring.partition_of_engine_key(key)
         noted = notes.get(partition)
         if noted is None:
             notes[partition] = {key: None}
-        elif len(noted) < NOTED_MAX:
+        elif len(noted) < REAP_CANDIDATES_MAX:
             noted[key] = None
         elif key not in noted:
             self.due[partition] = NOW

@@ -13,10 +13,10 @@ from kvorum.storage.store import Store
 
 ROWS_MAX: Final = 64  # The usual maximum number of records in one chunk.
 READ_BYTES: Final = 64 << 10  # A chunk ends with the record that takes it past this size.
-SLICE_COST: Final = 10
+CHUNK_COST: Final = 10
 
 
-class Walk:
+class Scanner:
     """One scan over the keys from ``at`` to ``end``, in descending order with ``reverse``."""
 
     __slots__ = ("_reverse", "_store", "at", "cost", "end")
@@ -29,7 +29,7 @@ class Walk:
         self.at = at  # All keys before this one have been read.
         # The exclusive upper bound. With ``reverse``, all keys from this one on have been read.
         self.end = end
-        self.cost = SLICE_COST  # The cost of the last chunk, in background work units.
+        self.cost = CHUNK_COST  # The cost of the last chunk, in background work units.
 
     def begin(self, at: bytes, end: bytes) -> None:
         """Start scanning a new range."""
@@ -56,7 +56,7 @@ class Walk:
         size = 0
         for _, entry in rows:
             size += len(entry)
-        self.cost = SLICE_COST + len(rows) * RECORD_READ + (size >> BYTES_SHIFT)
+        self.cost = CHUNK_COST + len(rows) * RECORD_READ + (size >> BYTES_SHIFT)
         full = len(rows) >= most or size > READ_BYTES
         if self._reverse:
             self.end = rows[-1][0] if full else self.at

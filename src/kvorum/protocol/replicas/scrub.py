@@ -18,8 +18,8 @@ from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, Trees, leaf_of, leaf_start
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
-from kvorum.protocol.replicas.table_stats import Encoded
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.storage.engine import EngineFailed
 
 # Maximum number of leaves that are recomputed in one step. In a small store most are empty.
@@ -31,16 +31,20 @@ LEAVES_SHIFT: Final = 8  # Scanning 256 empty leaves costs one unit of backgroun
 class Scrub(Task):
     """The background task that recomputes and verifies the Merkle leaves of one store."""
 
-    __slots__ = ("_core", "_pause", "_quarantines", "_scrub_at", "_walk", "trees")
+    __slots__ = ("_core", "_pause_us", "_quarantines", "_scanner", "_scrub_at", "trees")
 
-    def __init__(self, core: Core, leaves: bytes, inventory: list[Encoded] | None) -> None:
+    def __init__(
+        self, core: Core, leaves: bytes, inventory: list[EncodedTableStats] | None
+    ) -> None:
         """Load the leaves and table statistics from the checkpoint, or start to rebuild them."""
         self._core = core
         store, records = core.store, core.records
-        self._pause = max(core.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000)
+        self._pause_us = max(
+            core.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
+        )
         self._quarantines = 0  # Number of quarantined records at the last check.
         self._scrub_at = 0  # The next leaf for the periodic scrub.
-        self._walk = Walk(store)
+        self._scanner = Scanner(store)
         self.trees: Trees = records.trees
         if len(leaves) == LEAVES * LEAF_BYTES:
             self.trees.load(leaves)
@@ -49,29 +53,29 @@ class Scrub(Task):
             inventory = None
             core.background.wake(self)
         if inventory is not None:
-            records.inventory.load(inventory)
+            records.table_stats.load(inventory)
         elif store.start_count > 1 and not store.volatile:
-            records.inventory.begin_unknown()
+            records.table_stats.reset_all()
             core.background.wake(self)
-        core.timers.at(core.env.now + self._pause, self.on_timer)
+        core.timers.at(core.env.now + self._pause_us, self.on_timer)
 
     def encoded(self) -> bytes:
         """Return the leaves for the checkpoint, or empty bytes if any leaf is stale."""
         return bytes(self.trees.encoded(0, LEAVES)) if not self.trees.stale_count else b""
 
-    def look_for_damage(self) -> None:
+    def check_quarantine(self) -> None:
         """Mark the leaves of records that were quarantined since the last call as stale."""
         buffer = self._core.store.buffer
         new = buffer.quarantine_count - self._quarantines
         if new:
-            found = buffer.found_since(self._quarantines)
+            damaged_keys = buffer.found_since(self._quarantines)
             self._quarantines += new
-            if len(found) < new:
+            if len(damaged_keys) < new:
                 self.trees.mark_all_stale()
-                self._core.records.inventory.is_rough = True
-            for key in found:
+                self._core.records.table_stats.is_estimate = True
+            for key in damaged_keys:
                 if key[:1] == SPACE_RECORDS:
-                    self._core.records.inventory.note_damaged(key)
+                    self._core.records.table_stats.on_damaged(key)
                     self.trees.mark_stale(leaf_of(key))
         if self.trees.stale_count:
             self._core.background.wake(self)
@@ -79,22 +83,22 @@ class Scrub(Task):
     def on_timer(self) -> None:
         """Scrub the next block of leaves, or resume after an engine failure."""
         core = self._core
-        if self._walk.done and not self.trees.stale_count:
-            if core.records.inventory.is_rough:
-                core.records.inventory.begin()
+        if self._scanner.done and not self.trees.stale_count:
+            if core.records.table_stats.is_estimate:
+                core.records.table_stats.reset_counts()
             self._begin(self._scrub_at, self._scrub_at + SCRUB_LEAVES)
             self._scrub_at = (self._scrub_at + SCRUB_LEAVES) % LEAVES
         core.background.wake(self)
-        core.timers.at(core.env.now + self._pause, self.on_timer)
+        core.timers.at(core.env.now + self._pause_us, self.on_timer)
 
     def _begin(self, first: int, end: int) -> None:
-        self._walk.begin(leaf_start(first), leaf_start(min(end, LEAVES)))
+        self._scanner.begin(leaf_start(first), leaf_start(min(end, LEAVES)))
         self.trees.begin_scan(first)
 
     def work_for(self, allowance: int) -> int:
         core = self._core
-        trees, walk, inventory = self.trees, self._walk, core.records.inventory
-        if walk.done or (trees.stale_count and not trees.stale[self._leaf]):
+        trees, scanner, inventory = self.trees, self._scanner, core.records.table_stats
+        if scanner.done or (trees.stale_count and not trees.stale[self._leaf]):
             stale = trees.first_stale(0) if trees.stale_count else NO_LEAF
             if stale != NO_LEAF:
                 # Stop at the next valid leaf, so that one damaged record does not cause a full
@@ -105,30 +109,30 @@ class Scrub(Task):
                 self._begin(leaf_of(inventory.counted_to + b"\0\0"), LEAVES)
             else:
                 return 0
-        first, start = self._leaf, walk.at
-        until = min(walk.end, leaf_start(min(first + STEP_LEAVES, LEAVES)))
+        first, start = self._leaf, scanner.at
+        until = min(scanner.end, leaf_start(min(first + STEP_LEAVES, LEAVES)))
         try:
-            rows = walk.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
+            rows = scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
         except EngineFailed:
-            walk.stop()  # The next timer resumes the scan.
+            scanner.stop()  # The next timer resumes the scan.
             return 0
         if core.store.buffer.quarantine_count != self._quarantines:
             # This read found a damaged record that the leaf still includes, so restart the leaf.
-            self.look_for_damage()
-            walk.stop()
-            return walk.cost
-        wrong = trees.scanned(rows, walk.at) + inventory.scanned(rows, start, walk.at)
+            self.check_quarantine()
+            scanner.stop()
+            return scanner.cost
+        wrong = trees.scanned(rows, scanner.at) + inventory.scanned(rows, start, scanner.at)
         if wrong:
             core.env.counters.leaves_mended += wrong
             core.env.report("leaves_mended", count=wrong, first_leaf=first)
-        note = core.records.note
+        track = core.records.track_for_reaping
         for key, copy in rows:
-            note(key, copy)
+            track(key, copy)
         core.env.counters.records_scanned += len(rows)
-        settled = (LEAVES if walk.done else self._leaf) - first
-        return walk.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
+        settled = (LEAVES if scanner.done else self._leaf) - first
+        return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
 
     @property
     def _leaf(self) -> int:
         """The leaf of the next key to read."""
-        return leaf_of(self._walk.at + b"\0\0")
+        return leaf_of(self._scanner.at + b"\0\0")

@@ -16,101 +16,103 @@ from typing import Final
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 
-PLACE_BYTES: Final = 4
-PLACES: Final = 1 << 8 * PLACE_BYTES
+PREFIX_BYTES: Final = 4
+PREFIXES: Final = 1 << 8 * PREFIX_BYTES
 LEAF_SHIFT: Final = 16  # Right shift that turns a prefix into the number of its leaf.
-LEAVES: Final = PLACES >> LEAF_SHIFT
+LEAVES: Final = PREFIXES >> LEAF_SHIFT
 # Maximum number of prefixes, including duplicates, before they are sorted and deduplicated.
-NOTED_MAX: Final = 8192
+UNSORTED_MAX: Final = 8192
 # Maximum number of distinct prefixes. Beyond that, the bitmap of leaves is smaller.
-KEPT_MAX: Final = NOTED_MAX // 2
+DISTINCT_MAX: Final = UNSORTED_MAX // 2
 # Up to this many new prefixes are inserted one by one instead of sorting the whole array.
 FRESH_MAX: Final = 64
 
 
-def place_of(key: bytes) -> int:
+def prefix_of(key: bytes) -> int:
     """Return the prefix of an engine key."""
     return key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
 
 
-def place_from(key: bytes) -> int:
+def prefix_of_bound(key: bytes) -> int:
     """Return the prefix of a range's lower bound, which may be shorter than a full engine key."""
-    return PLACES if key >= SPACE_HINTS else place_of(key + b"\0\0\0\0")
+    return PREFIXES if key >= SPACE_HINTS else prefix_of(key + b"\0\0\0\0")
 
 
-def key_at(place: int) -> bytes:
+def key_at(prefix: int) -> bytes:
     """Return the lowest engine key with a prefix. For ``PREFIXES``, return the end
     of all records.
     """
-    return SPACE_HINTS if place >= PLACES else SPACE_RECORDS + place.to_bytes(PLACE_BYTES, "big")
+    return (
+        SPACE_HINTS if prefix >= PREFIXES else SPACE_RECORDS + prefix.to_bytes(PREFIX_BYTES, "big")
+    )
 
 
-class Places:
+class TablePositions:
     """The prefixes, or the leaves, at which one store may have records of one table."""
 
-    __slots__ = ("_in_order", "_last", "_leaves", "_noted")
+    __slots__ = ("_last", "_leaves", "_prefixes", "_sorted_count")
 
     def __init__(self, noted: bytes = b"", leaves: bytes = b"") -> None:
         """Start empty, or with the result of ``encoded``."""
-        self._noted = _swapped(array("I", noted))
+        self._prefixes = _swapped(array("I", noted))
         # Length of the sorted, duplicate-free part of the array. New prefixes are appended after
         # it.
-        self._in_order = len(self._noted)
+        self._sorted_count = len(self._prefixes)
         # One bit for each leaf. Empty while prefixes are stored individually.
         self._leaves = bytearray(leaves)
         self._last = -1  # The prefix that was added last.
 
     def encoded(self) -> tuple[bytes, bytes]:
         """Return the prefixes (32 bits each) and the bitmap of leaves. One of the two is empty."""
-        self._settle()
-        return _swapped(self._noted[:]).tobytes(), bytes(self._leaves)
+        self._sort()
+        return _swapped(self._prefixes[:]).tobytes(), bytes(self._leaves)
 
     @property
     def is_empty(self) -> bool:
         """Whether the table has no records in this store."""
-        return not self._noted and not any(self._leaves)
+        return not self._prefixes and not any(self._leaves)
 
     def has(self, key: bytes) -> bool:
         """Return whether a record's prefix is tracked."""
-        place = place_of(key)
+        prefix = prefix_of(key)
         if self._leaves:
-            return self._leaves[place >> 19] >> (place >> 16 & 7) & 1 == 1
-        self._settle()
-        at = bisect_left(self._noted, place)
-        return at < len(self._noted) and self._noted[at] == place
+            return self._leaves[prefix >> 19] >> (prefix >> 16 & 7) & 1 == 1
+        self._sort()
+        at = bisect_left(self._prefixes, prefix)
+        return at < len(self._prefixes) and self._prefixes[at] == prefix
 
     def add(self, key: bytes) -> None:
         """Track the prefix of a new record."""
-        place = key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
-        if place == self._last:
+        prefix = key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
+        if prefix == self._last:
             return  # The records of one partition key are often written consecutively.
-        self._last = place
+        self._last = prefix
         if self._leaves:
-            self._leaves[place >> 19] |= 1 << (place >> 16 & 7)
+            self._leaves[prefix >> 19] |= 1 << (prefix >> 16 & 7)
             return
-        self._noted.append(place)
-        if len(self._noted) >= NOTED_MAX:
-            self._settle()
-            if len(self._noted) > KEPT_MAX:
+        self._prefixes.append(prefix)
+        if len(self._prefixes) >= UNSORTED_MAX:
+            self._sort()
+            if len(self._prefixes) > DISTINCT_MAX:
                 self._leaves = bytearray(LEAVES >> 3)
-                for each in self._noted:
-                    self._leaves[each >> 19] |= 1 << (each >> 16 & 7)
-                self._noted = array("I")
-                self._in_order = 0
+                for tracked in self._prefixes:
+                    self._leaves[tracked >> 19] |= 1 << (tracked >> 16 & 7)
+                self._prefixes = array("I")
+                self._sorted_count = 0
 
-    def _settle(self) -> None:
+    def _sort(self) -> None:
         """Sort the newly added prefixes into the array, and remove duplicates."""
-        noted, count = self._noted, self._in_order
+        noted, count = self._prefixes, self._sorted_count
         if len(noted) - count > FRESH_MAX:
-            noted = self._noted = array("I", dict.fromkeys(sorted(noted)))
+            noted = self._prefixes = array("I", dict.fromkeys(sorted(noted)))
         elif len(noted) > count:
             fresh = noted[count:]
             del noted[count:]
-            for place in fresh:
-                at = bisect_left(noted, place)
-                if at == len(noted) or noted[at] != place:
-                    noted.insert(at, place)
-        self._in_order = len(noted)
+            for prefix in fresh:
+                at = bisect_left(noted, prefix)
+                if at == len(noted) or noted[at] != prefix:
+                    noted.insert(at, prefix)
+        self._sorted_count = len(noted)
 
     def runs(self, first: int, gap: int, most: int) -> list[tuple[int, int]]:
         """Return the next ranges of prefixes to read, starting at ``first``, as (start, end) pairs.
@@ -118,33 +120,33 @@ class Places:
         Together the ranges cover ``most`` tracked prefixes, or all that remain. Two ranges are
         merged unless they are more than ``gap`` apart.
         """
-        found: list[tuple[int, int]] = []
+        ranges: list[tuple[int, int]] = []
         start, end = -1, first
         if self._leaves:
             leaf = self._next_leaf(first >> LEAF_SHIFT)
             while leaf < LEAVES and most:
-                place = max(first, leaf << LEAF_SHIFT)
+                prefix = max(first, leaf << LEAF_SHIFT)
                 if start < 0:
-                    start = place
-                elif place - end > gap:
-                    found.append((start, end))
-                    start = place
+                    start = prefix
+                elif prefix - end > gap:
+                    ranges.append((start, end))
+                    start = prefix
                 end = leaf + 1 << LEAF_SHIFT
                 leaf = self._next_leaf(leaf + 1)
                 most -= 1
         else:
-            self._settle()
-            at = bisect_left(self._noted, first)
-            for place in self._noted[at : at + most]:
+            self._sort()
+            at = bisect_left(self._prefixes, first)
+            for prefix in self._prefixes[at : at + most]:
                 if start < 0:
-                    start = place
-                elif place - end > gap:
-                    found.append((start, end))
-                    start = place
-                end = place + 1
+                    start = prefix
+                elif prefix - end > gap:
+                    ranges.append((start, end))
+                    start = prefix
+                end = prefix + 1
         if start >= 0:
-            found.append((start, end))
-        return found
+            ranges.append((start, end))
+        return ranges
 
     def _next_leaf(self, leaf: int) -> int:
         """Return the first tracked leaf at or after ``leaf``, or ``LEAVES`` if there is none."""
@@ -165,9 +167,9 @@ class Places:
             for leaf in range(first + (1 << LEAF_SHIFT) - 1 >> LEAF_SHIFT, end >> LEAF_SHIFT):
                 self._leaves[leaf >> 3] &= ~(1 << (leaf & 7))
             return
-        self._settle()
-        del self._noted[bisect_left(self._noted, first) : bisect_left(self._noted, end)]
-        self._in_order = len(self._noted)
+        self._sort()
+        del self._prefixes[bisect_left(self._prefixes, first) : bisect_left(self._prefixes, end)]
+        self._sorted_count = len(self._prefixes)
 
 
 def _swapped(noted: "array[int]") -> "array[int]":

@@ -5,23 +5,23 @@ from typing import Final
 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
-from kvorum.protocol.replicas.scanner import READ_BYTES, SLICE_COST, Walk
-from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.protocol.replicas.scanner import CHUNK_COST, READ_BYTES, Scanner
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.store import Store
 
-PLACE_READ: Final = 3  # The cost of seeking to one prefix, in background work units.
+SEEK_COST: Final = 3  # The cost of seeking to one prefix, in background work units.
 
 
-class TableWalk(Walk):
+class TableScanner(Scanner):
     """A scan from ``at`` to ``end`` that returns only the records of one table."""
 
-    __slots__ = ("_inventory", "_table_id")
+    __slots__ = ("_table_id", "_table_stats")
 
     def __init__(
-        self, store: Store, inventory: Inventory, table_id: bytes, at: bytes, end: bytes
+        self, store: Store, inventory: TableStatsIndex, table_id: bytes, at: bytes, end: bytes
     ) -> None:
         super().__init__(store, at, end)
-        self._inventory = inventory
+        self._table_stats = inventory
         self._table_id = table_id
 
     def read(self, most: int, until: bytes = b"") -> list[tuple[bytes, bytes]]:
@@ -32,24 +32,24 @@ class TableWalk(Walk):
         """
         until = until or self.end
         rows: list[tuple[bytes, bytes]] = []
-        self.cost = SLICE_COST
+        self.cost = CHUNK_COST
         size = 0
         while self.at < until and most > 0 and size <= READ_BYTES:
-            runs = self._inventory.runs(self._table_id, self.at, until, most)
+            runs = self._table_stats.runs(self._table_id, self.at, until, most)
             if not runs:
                 self.at = until
                 break
-            found, self.at = self._store.scan_runs(runs, most, READ_BYTES - size)
-            own = []
-            for row in found:
+            scanned, self.at = self._store.scan_runs(runs, most, READ_BYTES - size)
+            matching = []
+            for row in scanned:
                 size += len(row[1])
                 if row[0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == self._table_id:
-                    own.append(row)
-            if len(own) < len(runs):
-                self._clear(runs, [key for key, _ in own])
-            rows += own
-            most -= max(len(found), len(runs))
-            self.cost += len(runs) * PLACE_READ + len(found) * RECORD_READ
+                    matching.append(row)
+            if len(matching) < len(runs):
+                self._clear(runs, [key for key, _ in matching])
+            rows += matching
+            most -= max(len(scanned), len(runs))
+            self.cost += len(runs) * SEEK_COST + len(scanned) * RECORD_READ
         self.cost += size >> BYTES_SHIFT
         return rows
 
@@ -63,4 +63,4 @@ class TableWalk(Walk):
             if (at == len(found) or found[at] >= high) and not self._store.buffer.holds_damaged(
                 low, high
             ):
-                self._inventory.found_nothing(self._table_id, low, high)
+                self._table_stats.found_nothing(self._table_id, low, high)

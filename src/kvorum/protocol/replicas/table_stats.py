@@ -19,58 +19,63 @@ from kvorum.model.key_hashing import (
 )
 from kvorum.model.records.record import HAS_TOMBSTONE, holds_value
 from kvorum.model.records.stored_record import HEAD_BYTES
-from kvorum.protocol.replicas.table_positions import PLACES, Places, key_at, place_from
+from kvorum.protocol.replicas.table_positions import (
+    PREFIXES,
+    TablePositions,
+    key_at,
+    prefix_of_bound,
+)
 
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
 SEEK_ROWS: Final = 8  # Number of records that can be read in the time of one seek.
 
 # The saved statistics of one table: its id, record count, size in bytes, and the two parts of
 # ``TablePositions.encoded``.
-Encoded = tuple[bytes, int, int, bytes, bytes]
+EncodedTableStats = tuple[bytes, int, int, bytes, bytes]
 
 
-class _Stock:
+class _TableStats:
     """The statistics of one table."""
 
-    __slots__ = ("bytes", "places", "records")
+    __slots__ = ("bytes", "positions", "records")
 
     def __init__(self) -> None:
         self.records = 0
         self.bytes = 0
-        self.places = Places()
+        self.positions = TablePositions()
 
 
-class Inventory:
+class TableStatsIndex:
     """The statistics of all tables in one store.
 
     Deleted keys are not counted as records, but their bytes are counted until they are reaped.
     """
 
-    __slots__ = ("_entries", "_stocks", "counted_to", "found_to", "is_rough")
+    __slots__ = ("_entries", "_tables", "counted_to", "found_to", "is_estimate")
 
     def __init__(self) -> None:
-        self._stocks: dict[bytes, _Stock] = {}  # The statistics by table id.
+        self._tables: dict[bytes, _TableStats] = {}  # The statistics by table id.
         self._entries = 0  # Number of stored records in all tables, including tombstones.
         self.counted_to = SPACE_HINTS
         self.found_to = SPACE_HINTS
         # Whether the counts are only estimates, because records were dropped or damaged uncounted.
-        self.is_rough = False
+        self.is_estimate = False
 
     # Counting.
 
-    def begin(self) -> None:
+    def reset_counts(self) -> None:
         """Reset all counts, so that the next scan counts the records again."""
-        for stock in self._stocks.values():
-            stock.records = stock.bytes = 0
+        for stats in self._tables.values():
+            stats.records = stats.bytes = 0
         self._entries = 0
         self.counted_to = FIRST_KEY
-        self.is_rough = False
+        self.is_estimate = False
 
-    def begin_unknown(self) -> None:
+    def reset_all(self) -> None:
         """Reset the counts and the positions, because nothing is known about the
         store's contents.
         """
-        self.begin()
+        self.reset_counts()
         self.found_to = FIRST_KEY
 
     @property
@@ -83,21 +88,23 @@ class Inventory:
 
         None means that there is no record.
         """
-        stock = self._stock(key)
+        stats = self._stats_for(key)
         if key < self.counted_to:
             if copy is not None:
-                stock.records += _has_value(copy)
-                stock.bytes += len(copy)
+                stats.records += _has_value(copy)
+                stats.bytes += len(copy)
                 self._entries += 1
             if held is not None:
-                stock.records -= _has_value(held)
-                stock.bytes -= len(held)
+                stats.records -= _has_value(held)
+                stats.bytes -= len(held)
                 self._entries -= 1
             if held is not None and not held:
                 # The old record was damaged, so it is unknown how it had been counted.
-                self.is_rough = True
+                self.is_estimate = True
         if not held and copy is not None:
-            stock.places.add(key)  # This includes a damaged record, which a scan may have skipped.
+            stats.positions.add(
+                key
+            )  # This includes a damaged record, which a scan may have skipped.
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:
         """Account for the result of a scan. ``rows`` are all records from ``start`` to ``end``.
@@ -109,15 +116,15 @@ class Inventory:
         finds = start <= self.found_to < end
         wrong = 0
         for key, copy in rows:
-            stock = self._stock(key)
+            stats = self._stats_for(key)
             if counts and key >= self.counted_to:
-                stock.records += _has_value(copy)
-                stock.bytes += len(copy)
+                stats.records += _has_value(copy)
+                stats.bytes += len(copy)
                 self._entries += 1
             if finds and key >= self.found_to:
-                stock.places.add(key)
+                stats.positions.add(key)
             elif not self.finds(key):
-                stock.places.add(key)
+                stats.positions.add(key)
                 wrong += 1
         if counts:
             self.counted_to = end
@@ -125,62 +132,66 @@ class Inventory:
             self.found_to = end
         return wrong
 
-    def _stock(self, key: bytes) -> _Stock:
+    def _stats_for(self, key: bytes) -> _TableStats:
         table_id = key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET]
-        stock = self._stocks.get(table_id)
-        if stock is None:
-            stock = self._stocks[table_id] = _Stock()
-        return stock
+        stats = self._tables.get(table_id)
+        if stats is None:
+            stats = self._tables[table_id] = _TableStats()
+        return stats
 
     def forget(self, table_id: bytes) -> None:
         """Remove the statistics of a table that has no records left."""
-        self._stocks.pop(table_id, None)
+        self._tables.pop(table_id, None)
 
-    def note_damaged(self, key: bytes) -> None:
+    def on_damaged(self, key: bytes) -> None:
         """Track the position of a damaged record, which scans skip but which may
         have been counted.
         """
-        self._stock(key).places.add(key)
-        self.is_rough = self.is_rough or key < self.counted_to
+        self._stats_for(key).positions.add(key)
+        self.is_estimate = self.is_estimate or key < self.counted_to
 
     def drop(self, part: int, whole: int) -> None:
         """Scale all counts down, after about ``part / whole`` of all records were removed."""
-        for stock in self._stocks.values():
-            stock.records -= stock.records * part // whole
-            stock.bytes -= stock.bytes * part // whole
+        for stats in self._tables.values():
+            stats.records -= stats.records * part // whole
+            stats.bytes -= stats.bytes * part // whole
         self._entries -= self._entries * part // whole
-        self.is_rough = part < whole
+        self.is_estimate = part < whole
 
     def of(self, table_id: bytes) -> tuple[int, int]:
         """Return a table's record count and size in bytes, as far as they have been counted."""
-        stock = self._stocks.get(table_id)
-        return (0, 0) if stock is None else (max(0, stock.records), max(0, stock.bytes))
+        stats = self._tables.get(table_id)
+        return (0, 0) if stats is None else (max(0, stats.records), max(0, stats.bytes))
 
-    def agrees_with(self, other: "Inventory") -> bool:
+    def agrees_with(self, other: "TableStatsIndex") -> bool:
         """Return whether both have the same counts. This is true if either has no exact counts."""
-        if any(each.is_rough or each.is_partial for each in (self, other)):
+        if any(index.is_estimate or index.is_partial for index in (self, other)):
             return True
-        tables = dict.fromkeys((*self._stocks, *other._stocks))
+        tables = dict.fromkeys((*self._tables, *other._tables))
         return all(self.of(table_id) == other.of(table_id) for table_id in tables)
 
-    def figures(self) -> list[tuple[bytes, int, int]] | None:
+    def sizes(self) -> list[tuple[bytes, int, int]] | None:
         """Return the id, record count and size of each non-empty table, or None
         during a rebuild.
         """
         if self.is_partial:
             return None
-        return [(each, *self.of(each)) for each, stock in self._stocks.items() if stock.bytes > 0]
+        return [
+            (table_id, *self.of(table_id))
+            for table_id, stats in self._tables.items()
+            if stats.bytes > 0
+        ]
 
     @property
     def records(self) -> int:
         """The number of records in all tables, as far as they have been counted."""
-        return sum([stock.records for stock in self._stocks.values()])
+        return sum([stats.records for stats in self._tables.values()])
 
     # Support for table scans.
 
     def finds(self, key: bytes) -> bool:
         """Return whether a scan of the record's table would find the record."""
-        return key >= self.found_to or self._stock(key).places.has(key)
+        return key >= self.found_to or self._stats_for(key).positions.has(key)
 
     def runs(self, table_id: bytes, at: bytes, end: bytes, most: int) -> list[tuple[bytes, bytes]]:
         """Return the next ranges of engine keys in which a table may have records.
@@ -190,45 +201,45 @@ class Inventory:
         """
         if at >= self.found_to:
             return [(at, end)]
-        stock = self._stocks.get(table_id)
+        stats = self._tables.get(table_id)
         until = min(end, self.found_to)
-        found: list[tuple[bytes, bytes]] = []
-        if stock is not None:
+        ranges: list[tuple[bytes, bytes]] = []
+        if stats is not None:
             # The count can be negative after the removal of a damaged record that was never
             # counted.
-            gap = SEEK_ROWS * PLACES // (max(self._entries, 0) + 1)
-            for first, last in stock.places.runs(place_from(at), gap, most):
+            gap = SEEK_ROWS * PREFIXES // (max(self._entries, 0) + 1)
+            for first, last in stats.positions.runs(prefix_of_bound(at), gap, most):
                 low, high = max(at, key_at(first)), min(until, key_at(last))
                 if low >= high:
                     break
-                found.append((low, high))
-        return found or ([(until, end)] if until < end else [])
+                ranges.append((low, high))
+        return ranges or ([(until, end)] if until < end else [])
 
     def found_nothing(self, table_id: bytes, low: bytes, high: bytes) -> None:
         """Record that the table has no records between two engine keys."""
-        stock = self._stocks.get(table_id)
-        if stock is not None and high <= self.found_to:
-            first = place_from(low)
-            stock.places.clear(first + (key_at(first) < low), place_from(high))
+        stats = self._tables.get(table_id)
+        if stats is not None and high <= self.found_to:
+            first = prefix_of_bound(low)
+            stats.positions.clear(first + (key_at(first) < low), prefix_of_bound(high))
 
     # Checkpoints.
 
-    def encoded(self) -> list[Encoded] | None:
+    def encoded(self) -> list[EncodedTableStats] | None:
         """Return the statistics for the checkpoint, or None if they must be rebuilt."""
-        if self.is_rough or self.is_partial or self.found_to < SPACE_HINTS:
+        if self.is_estimate or self.is_partial or self.found_to < SPACE_HINTS:
             return None
         return [
-            (table_id, *self.of(table_id), *stock.places.encoded())
-            for table_id, stock in self._stocks.items()
-            if not stock.places.is_empty
+            (table_id, *self.of(table_id), *stats.positions.encoded())
+            for table_id, stats in self._tables.items()
+            if not stats.positions.is_empty
         ]
 
-    def load(self, encoded: list[Encoded]) -> None:
+    def load(self, encoded: list[EncodedTableStats]) -> None:
         """Restore the statistics from the result of ``encoded``."""
         for table_id, records, size, noted, leaves in encoded:
-            stock = self._stocks[table_id] = _Stock()
-            stock.records, stock.bytes = records, size
-            stock.places = Places(noted, leaves)
+            stats = self._tables[table_id] = _TableStats()
+            stats.records, stats.bytes = records, size
+            stats.positions = TablePositions(noted, leaves)
 
 
 def _has_value(copy: bytes) -> bool:

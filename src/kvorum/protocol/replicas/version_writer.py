@@ -98,12 +98,12 @@ COUNTER: Final = Resolution.COUNTER
 # Limit for the version vector entries and runs of a record. The counts are stored in 16 bits, and
 # the records of three replicas may be merged into one. Only a forged context can come near this
 # limit.
-SEEN_MAX: Final = 16_384
+VERSION_VECTOR_SIZE_MAX: Final = 16_384
 CONTEXT_BYTES_USUAL: Final = 4_096
 CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
 # Records longer than this many bytes are not kept in memory for the deduplication of retries.
-LARGE: Final = 1024
-OTHER_KEY: Final = "this key cannot be stored, because a different key has the same hash"
+RETAINED_RECORD_BYTES_MAX: Final = 1024
+HASH_COLLISION: Final = "this key cannot be stored, because a different key has the same hash"
 
 
 class NotWritten(Exception):
@@ -118,10 +118,10 @@ class NotWritten(Exception):
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
-class Version:
+class CreatedVersion:
     """The version that a put has created. It is kept for as long as retries are deduplicated."""
 
-    __slots__ = ("_answer", "_made", "_write", "clock", "copy", "dot")
+    __slots__ = ("_created", "_response", "_write", "clock", "copy", "dot")
 
     def __init__(self, dot: bytes, clock: int, copy: bytes) -> None:
         """``clock`` is the new value's timestamp, and ``copy`` is the key's whole stored record."""
@@ -130,28 +130,28 @@ class Version:
         # The record to replicate. It is read again if a peer finds it outdated, or after
         # ``release``.
         self.copy = copy
-        self._made = copy
+        self._created = copy
         # The response and a summary of the write, which remain after ``release``.
-        self._answer = (b"", 0)
+        self._response = (b"", 0)
         self._write = (False, b"", b"")
 
     @property
     def record(self) -> bytes:
         """The record that the put created, or empty bytes after ``release``."""
-        return record_of(self._made) if self._made else b""
+        return record_of(self._created) if self._created else b""
 
-    def answer(self, key: bytes, wall: int) -> tuple[bytes, int]:
+    def response(self, key: bytes, wall: int) -> tuple[bytes, int]:
         """Return the context for the client, and the number of siblings beside the new value.
 
         The context covers what the client had already seen, plus its own new value.
         """
-        made = self._made
-        if not made:
-            return self._answer
-        at = record_offset(made)
-        if made[at + 6] == 1 and not made[at + 7]:  # The record has a single value.
-            return context_of_record(key, made, self.clock, at), 0
-        record = made[at:]
+        new_record = self._created
+        if not new_record:
+            return self._response
+        at = record_offset(new_record)
+        if new_record[at + 6] == 1 and not new_record[at + 7]:  # The record has a single value.
+            return context_of_record(key, new_record, self.clock, at), 0
+        record = new_record[at:]
         seen = context_after_put(record, self.dot)
         return context_of_seen(key, seen, self.clock), count_siblings(record, self.dot, wall)
 
@@ -159,17 +159,17 @@ class Version:
         """Free the record of a completed put. It is read from the store if it must
         be sent again.
         """
-        self._answer = self.answer(key, wall)
+        self._response = self.response(key, wall)
         self._write = self._written()
-        self._made = self.copy = b""
+        self._created = self.copy = b""
 
-    def keep_change(self, put: PutRequest, key: bytes) -> None:
+    def remember_crdt_update(self, put: PutRequest, key: bytes) -> None:
         """Remember a CRDT update. Its context covers only its own dot, because it read nothing."""
-        self._answer = context_of_dot(key, self.dot, self.clock), 0
-        self._made = b""
+        self._response = context_of_dot(key, self.dot, self.clock), 0
+        self._created = b""
         self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
-    def is_of(self, put: PutRequest) -> bool:
+    def is_same_write(self, put: PutRequest) -> bool:
         """Return whether ``put`` is the same write as this one, with the same kind,
         type and value.
         """
@@ -179,19 +179,26 @@ class Version:
 
     def _written(self) -> tuple[bool, bytes, bytes]:
         """Return a summary of the write: whether it is a delete, its content type, and a digest."""
-        for encoded in split_values(self.record) if self._made else ():
+        for encoded in split_values(self.record) if self._created else ():
             if encoded.startswith(self.dot):
                 value = Value(encoded)
                 return value.tombstone, value.content_type, xxh3_128_digest(value.data)
         return self._write
 
 
-class Minter:
+class VersionWriter:
     """Creates the new versions of keys in one store."""
 
     __slots__ = (
-        "_core", "_env", "_overdue", "_record_bytes_max", "_records", "_store", "clock",
-        "confirmed", "plain_clock",
+        "_core",
+        "_env",
+        "_record_bytes_max",
+        "_records",
+        "_renewal_reason",
+        "_store",
+        "clock",
+        "confirmed",
+        "plain_clock",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -210,28 +217,28 @@ class Minter:
         # Peers cannot receive a larger record.
         self._record_bytes_max = core.config.record_bytes_max
         # If not empty, the reason why the store id must be renewed before the next version.
-        self._overdue = ""
+        self._renewal_reason = ""
 
-    def mint(
+    def create_version(
         self, key: bytes, table: RequestSettings, context: bytes, ttl: int, put: PutRequest
-    ) -> Version:
+    ) -> CreatedVersion:
         """Create and store the new version for a put. Raises ``NotWritten``.
 
         ``context`` is the client's causal context, or empty. ``ttl`` is in microseconds, and 0
         means no expiry.
         """
         if not self.confirmed:
-            self._draw_unconfirmed()
+            self._renew_unconfirmed_id()
         held = self._records.get(key)
         if held and len(context) >= CONTEXT_BYTES_MIN and table.resolution is SIBLINGS_TABLE:
-            version = self._replace(held, key, context, ttl, put)
+            version = self._create_fast_path(held, key, context, ttl, put)
             if version is not None:
                 return version
-        return self._mint_slowly(held, key, table, context, ttl, put)
+        return self._create_slow_path(held, key, table, context, ttl, put)
 
-    def _replace(
+    def _create_fast_path(
         self, held: bytes, key: bytes, context: bytes, ttl: int, put: PutRequest
-    ) -> Version | None:
+    ) -> CreatedVersion | None:
         """Try the fast path for a read-modify-write, which edits the encoded record directly.
 
         Returns None if the put needs the general path.
@@ -252,13 +259,13 @@ class Minter:
                 put.value,
             )
         else:
-            copy = self._joined(held, context, clock, expiry, put)
+            copy = self._put_with_new_actor(held, context, clock, expiry, put)
         if copy is None:
             return None
         self._records.write(key, held, copy)
-        return Version(own_dot(copy), clock, copy)
+        return CreatedVersion(own_dot(copy), clock, copy)
 
-    def _joined(
+    def _put_with_new_actor(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
     ) -> bytes | None:
         """Apply a plain put to a record that has no local actor yet, and give it one."""
@@ -277,7 +284,7 @@ class Minter:
         store.next_stamp()
         return copy
 
-    def _mint_slowly(
+    def _create_slow_path(
         self,
         held: bytes | None,
         key: bytes,
@@ -285,19 +292,19 @@ class Minter:
         context: bytes,
         ttl: int,
         put: PutRequest,
-    ) -> Version:
+    ) -> CreatedVersion:
         """Create and store a version in the general case, when the fast path does not apply."""
         if held is not None and not held:
             self.check_readable()
         if held and put.put_id in held:
-            found = self._find_written(held, put)
-            if found is not None:
-                return found
-        version = self._make(held, key, table.settings, context, ttl, put)
+            existing = self._find_written(held, put)
+            if existing is not None:
+                return existing
+        version = self._build_version(held, key, table.settings, context, ttl, put)
         self._records.write(key, held, version.copy)
         return version
 
-    def mint_beside(
+    def create_hinted_version(
         self,
         held: bytes,
         key: bytes,
@@ -305,17 +312,17 @@ class Minter:
         context: bytes,
         ttl: int,
         put: PutRequest,
-    ) -> Version:
+    ) -> CreatedVersion:
         """Create a version on top of ``held``, which is the record in a hint.
 
         A hint has its own local actor. The caller must store the result in the same step. Raises
         ``NotWritten``.
         """
         if not self.confirmed:
-            self._draw_unconfirmed()
-        return self._make(held, key, table, context, ttl, put)
+            self._renew_unconfirmed_id()
+        return self._build_version(held, key, table, context, ttl, put)
 
-    def adopt(self, key: bytes, partition_key: bytes, record: bytes) -> Version:
+    def restore_record(self, key: bytes, partition_key: bytes, record: bytes) -> CreatedVersion:
         """Merge a whole record from a backup into this node's record. Raises ``NotWritten``.
 
         No version is created, and the values keep their dots. The record does not get a local
@@ -328,7 +335,7 @@ class Minter:
         own, merged = NO_OWN, record
         if held:
             if partition_key_of(held) != partition_key:
-                raise NotWritten(BAD_REQUEST, OTHER_KEY)
+                raise NotWritten(BAD_REQUEST, HASH_COLLISION)
             own = own_dot(held)
             self.check_received(own, record)
             merged = merge(record_of(held), record)
@@ -336,17 +343,17 @@ class Minter:
         if copy != held:
             self._records.write(key, held, copy)
         first = Value(split_values(record)[0])
-        return Version(first.dot, first.clock, copy)
+        return CreatedVersion(first.dot, first.clock, copy)
 
     def check_readable(self) -> None:
         """Raise ``NotWritten`` if the engine is unavailable, since a failed read is then not
         damage.
         """
-        away = self._store.buffer.away
-        if away:
-            raise NotWritten(OVERLOADED, away)
+        reason = self._store.buffer.away
+        if reason:
+            raise NotWritten(OVERLOADED, reason)
 
-    def _find_written(self, held: bytes, put: PutRequest) -> Version | None:
+    def _find_written(self, held: bytes, put: PutRequest) -> CreatedVersion | None:
         """Return the put's version if another node has already written it to this record (rule 5).
 
         A put with the same id but a different value is a different write, and is stored.
@@ -356,13 +363,13 @@ class Minter:
         write = (put.is_delete, put.content_type, put.value)
         record = record_of(held)
         for encoded in split_values(record):
-            each = Value(encoded)
-            if each.put_id == put.put_id and each.write[1:] == write:
+            value = Value(encoded)
+            if value.put_id == put.put_id and value.write[1:] == write:
                 self._env.counters.retries_found += 1
-                return Version(each.dot, each.clock, held)
+                return CreatedVersion(value.dot, value.clock, held)
         return None
 
-    def _make(
+    def _build_version(
         self,
         held: bytes | None,
         key: bytes,
@@ -370,19 +377,19 @@ class Minter:
         context: bytes,
         ttl: int,
         put: PutRequest,
-    ) -> Version:
+    ) -> CreatedVersion:
         """Assign a dot and compute the record with the new value. The caller stores the record."""
         record = b""
         own = NO_OWN
         if held:
             if partition_key_of(held) != put.partition_key:
-                raise NotWritten(BAD_REQUEST, OTHER_KEY)
+                raise NotWritten(BAD_REQUEST, HASH_COLLISION)
             record = record_of(held)
             own = own_dot(held)
         if table.resolution is COUNTER:
-            return self._count(record, own, table, context, put)
+            return self._update_counter(record, own, table, context, put)
         if table.resolution >= Resolution.SET and not put.is_delete:
-            return self._change(record, own, table, context, ttl, put)
+            return self._update_elements(record, own, table, context, ttl, put)
         if context:
             try:
                 check_context(key, context)
@@ -391,7 +398,7 @@ class Minter:
             if len(context) > CONTEXT_BYTES_USUAL:
                 self._check_bounded(record, context)
         wall = self._env.wall
-        dot = self._live_dot(own, record, context)
+        dot = self._next_dot(own, record, context)
         lww = table.resolution == Resolution.LWW
         if lww:
             self._tick_lww(
@@ -407,14 +414,14 @@ class Minter:
             dot, clock, expiry, put.put_id, put.is_delete, put.content_type, put.value
         )
         if lww:
-            made = update_lww(record or None, encoded)
+            new_record = update_lww(record or None, encoded)
         else:
-            made = self._with_siblings(record, context, encoded)
-            if head_of(made)[4] > 1:
-                self._check_size(record, made, table)
-        return Version(dot, clock, pack_copy(dot, put.partition_key, made))
+            new_record = self._with_siblings(record, context, encoded)
+            if head_of(new_record)[4] > 1:
+                self._check_size(record, new_record, table)
+        return CreatedVersion(dot, clock, pack_copy(dot, put.partition_key, new_record))
 
-    def _change(
+    def _update_elements(
         self,
         record: bytes,
         own: bytes,
@@ -422,7 +429,7 @@ class Minter:
         read: bytes,
         ttl: int,
         put: PutRequest,
-    ) -> Version:
+    ) -> CreatedVersion:
         """Return the version that results from adding or removing elements of a set or map.
 
         ``read`` is the record that a preceding quorum read returned, or empty.
@@ -434,9 +441,9 @@ class Minter:
         if read and read != record:
             self.check_received(own, read)
             if not self.confirmed:
-                self._draw_unconfirmed()
+                self._renew_unconfirmed_id()
         wall = self._env.wall
-        dot = self._live_dot(own, record, b"", len(elements))
+        dot = self._next_dot(own, record, b"", len(elements))
         if table.resolution is MAP:
             self._tick_lww(
                 highest_clock(record) if record else 0, highest_clock(read) if read else 0
@@ -444,7 +451,7 @@ class Minter:
             clock = put.after + 1 if put.after else self.clock.last
         else:
             clock = self.plain_clock.tick(wall)
-        made, dot = changed(
+        new_record, dot = changed(
             record,
             read,
             table.resolution,
@@ -455,38 +462,38 @@ class Minter:
             put.put_id,
             wall,
         )
-        self._check_elements(max(record, read, key=len), made, table)
-        return Version(dot, clock, pack_copy(dot, put.partition_key, made))
+        self._check_elements(max(record, read, key=len), new_record, table)
+        return CreatedVersion(dot, clock, pack_copy(dot, put.partition_key, new_record))
 
-    def _count(
+    def _update_counter(
         self, record: bytes, own: bytes, table: TableSettings, read: bytes, put: PutRequest
-    ) -> Version:
+    ) -> CreatedVersion:
         """Return the version that results from incrementing a counter, or from deleting it."""
         if read and read != record:
             self.check_received(own, read)
             if not self.confirmed:
-                self._draw_unconfirmed()
-        dot = self._live_dot(own, record, b"")
+                self._renew_unconfirmed_id()
+        dot = self._next_dot(own, record, b"")
         clock = self.plain_clock.tick(self._env.wall)
         try:
             if put.is_delete:
-                made = cleared(record, read, dot, clock)
+                new_record = cleared(record, read, dot, clock)
             else:
-                made = counted(record, amount_of(put.value), dot, clock)
+                new_record = counted(record, amount_of(put.value), dot, clock)
         except ValueError as error:
             raise NotWritten(BAD_REQUEST, str(error)) from error
-        self._check_elements(record, made, table)
-        return Version(dot, clock, pack_copy(dot, put.partition_key, made))
+        self._check_elements(record, new_record, table)
+        return CreatedVersion(dot, clock, pack_copy(dot, put.partition_key, new_record))
 
-    def _check_elements(self, record: bytes, made: bytes, table: TableSettings) -> None:
+    def _check_elements(self, record: bytes, new_record: bytes, table: TableSettings) -> None:
         """Raise ``NotWritten`` if an updated set, map or counter exceeds the table's limits."""
-        count = head_of(made)[4]
-        most = min(table.max_record_bytes, self._record_bytes_max)
+        count = head_of(new_record)[4]
+        bytes_max = min(table.max_record_bytes, self._record_bytes_max)
         if count > table.max_siblings and count > (head_of(record)[4] if record else 0):
             text = f"the key would have {count} elements, but its table allows only "
             text += f"{table.max_siblings} (max_siblings)"
-        elif len(made) > most and len(made) > len(record):
-            text = f"the key's elements would take {len(made)} bytes, but only {most} are allowed"
+        elif len(new_record) > bytes_max and len(new_record) > len(record):
+            text = f"the key's elements would take {len(new_record)} bytes, but only {bytes_max} are allowed"
         else:
             return
         text += ". Nothing was written. Remove some elements, or spread them over several keys"
@@ -502,7 +509,7 @@ class Minter:
                 return
             _, _, entries, runs, _ = head_of(record)
             known = entries + runs
-        if known + len(context) // ENTRY_BYTES > SEEN_MAX:
+        if known + len(context) // ENTRY_BYTES > VERSION_VECTOR_SIZE_MAX:
             text = (
                 "the context is too large to be stored; read the key again and use the new context"
             )
@@ -539,7 +546,7 @@ class Minter:
                 OVERLOADED, "this node is still saving its clock lease to disk; retry the request"
             )
 
-    def _live_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
+    def _next_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
         """Return the next dot of the local actor, or the first dot of a new actor (rule 3).
 
         The actor is guaranteed to have ``count`` unused dots, starting with this one. Raises
@@ -584,21 +591,21 @@ class Minter:
         seen, encoded = take_place_of_equals(record, seen, encoded)
         return update(record, seen, encoded)
 
-    def _check_size(self, record: bytes, made: bytes, table: TableSettings) -> None:
+    def _check_size(self, record: bytes, new_record: bytes, table: TableSettings) -> None:
         """Raise ``NotWritten`` if the new record exceeds a limit.
 
         The table's limits apply only to a put that adds a sibling, so that a put that merges
         siblings always succeeds. No record may grow beyond the size that peers can receive.
         """
-        if len(made) > len(record) and len(made) > self._record_bytes_max:
+        if len(new_record) > len(record) and len(new_record) > self._record_bytes_max:
             raise NotWritten(
                 TOO_LARGE,
-                f"the record would take {len(made)} bytes, but this node allows only "
+                f"the record would take {len(new_record)} bytes, but this node allows only "
                 f"{self._record_bytes_max}; read the key, merge its values, and put the result "
                 "with the context",
             )
         before = head_of(record)[4] if record else 0
-        after = head_of(made)[4]
+        after = head_of(new_record)[4]
         if after <= before:
             return
         if after > table.max_siblings:
@@ -608,10 +615,10 @@ class Minter:
                 f"{table.max_siblings}; read the key, merge its values, and put the result with "
                 "the context",
             )
-        if len(made) > table.max_record_bytes:
+        if len(new_record) > table.max_record_bytes:
             raise NotWritten(
                 TOO_LARGE,
-                f"the record would take {len(made)} bytes, but its table allows only "
+                f"the record would take {len(new_record)} bytes, but its table allows only "
                 f"{table.max_record_bytes}; read the key, merge its values, and put the result "
                 "with the context",
             )
@@ -635,11 +642,11 @@ class Minter:
         cannot be stored. No version is created until that succeeds.
         """
         self.confirmed = False
-        self._overdue = reason
+        self._renewal_reason = reason
         if lost:
             self._core.catch_up.clear_complete_flags()
         self._store.renew(reason)
-        self._overdue = ""
+        self._renewal_reason = ""
         self.confirmed = True  # A newly generated id is unique.
         self._env.counters.incarnations_ended += 1
         self._env.report("incarnation_ended", reason=reason, store_id=self._store.store_id.hex())
@@ -653,15 +660,15 @@ class Minter:
 
     def confirm(self) -> None:
         """Record that another member has responded, and knows of no clone of this store."""
-        self.confirmed = not self._overdue
+        self.confirmed = not self._renewal_reason
 
-    def _draw_unconfirmed(self) -> None:
+    def _renew_unconfirmed_id(self) -> None:
         """Renew the store id because it is unconfirmed or must be replaced. Raises
         ``NotWritten``.
         """
         try:
-            if self._overdue:
-                self.renew_store_id(self._overdue)
+            if self._renewal_reason:
+                self.renew_store_id(self._renewal_reason)
             else:
                 self.renew_store_id(
                     "no other node has responded since the start, so this disk could be a clone",

@@ -12,7 +12,7 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.record_sender import LOST, Delivery
+from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import OK, OP_CROSSING, STALE_GENERATION, pack_put
 
@@ -22,7 +22,7 @@ RETRIES_MAX: Final = 3
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class CrossRegionWrite(Delivery):
+class CrossRegionWrite(RecordSender):
     """Sends one record to any one of the key's owners in another region.
 
     The record counts as delivered only when it is on that owner's disk, so that a power loss there

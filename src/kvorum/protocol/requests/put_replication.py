@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.model.quorum import moving_verdict, put_verdict
 from kvorum.model.records.merge import knows_of
 from kvorum.model.records.stored_record import record_of
-from kvorum.protocol.replicas.version_writer import LARGE, Version
+from kvorum.protocol.replicas.version_writer import RETAINED_RECORD_BYTES_MAX, CreatedVersion
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
     NOT_READY,
@@ -167,7 +167,7 @@ class PutReplication(ReplyHandler):
     w: int
     disk_needed: int  # How many of the ``w`` replicas must have the record on disk.
     sloppy: bool
-    version: Version
+    version: CreatedVersion
     generation: int  # The reap generation under which the record in ``version`` was read.
     acked: int
     on_disk_mask: int
@@ -205,7 +205,7 @@ class PutReplication(ReplyHandler):
             self.failed |= owner.bit
             return False
         copy = self.version.copy
-        if self.answered and len(copy) > LARGE:
+        if self.answered and len(copy) > RETAINED_RECORD_BYTES_MAX:
             # Release the large record, which was reread only for this message.
             self.version.copy = b""
         link = owner.large_link if len(copy) > self.env.large_bytes else owner.link

@@ -23,9 +23,9 @@ from kvorum.model.merkle import entry_hash
 from kvorum.model.records.hint import hinted_copy
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
-from kvorum.protocol.replicas.table_scanner import TableWalk
-from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.table_scanner import TableScanner
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.store import Store
 from kvorum.wire.messages.ranges import SliceAnswer, SliceQuery
 
@@ -63,12 +63,12 @@ class ChunkReader:
 
     __slots__ = ("_backward", "_counted_at", "_env", "_forward", "_inventory", "_served", "_store")
 
-    def __init__(self, env: Environment, store: Store, inventory: Inventory) -> None:
+    def __init__(self, env: Environment, store: Store, inventory: TableStatsIndex) -> None:
         self._env = env
         self._store = store
         self._inventory = inventory
-        self._forward = Walk(store)
-        self._backward = Walk(store, reverse=True)
+        self._forward = Scanner(store)
+        self._backward = Scanner(store, reverse=True)
         self._counted_at = -1  # The time of the event loop iteration to which ``_served`` refers.
         self._served = 0
 
@@ -91,7 +91,7 @@ class ChunkReader:
 
     def read_table(self, table_id: bytes, start: bytes, end: bytes) -> RangeChunk:
         """Read the next chunk of one table's records. Raises ``EngineFailed``."""
-        walk = TableWalk(self._store, self._inventory, table_id, start, end)
+        walk = TableScanner(self._store, self._inventory, table_id, start, end)
         rows = walk.read(ROWS_MAX)
         damaged = any(
             start <= key < walk.at and key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id

@@ -19,7 +19,7 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.reap_generations import pack_stale
-from kvorum.protocol.replicas.record_sender import Delivery
+from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.range_chunks import ChunkReader, is_equal
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import (
@@ -83,7 +83,7 @@ class ReplicaHandler(Answers):
         self._generations = core.generations
         # By partition: the reap generation under which this node accepts puts, or a negative
         # number.
-        self._taken = core.partitions.taken
+        self._taken = core.partitions.writable
         # Like ``_taken``, but also includes the partitions for which this node is a fallback.
         self._current = core.partitions.current
         # By partition: the topology epoch in which its assignment last changed.
@@ -95,7 +95,7 @@ class ReplicaHandler(Answers):
         self._merger = core.merger
         self._dropped = core.registry.dropped_ids
         self._large_bytes = core.config.large_bytes
-        self.chunks = ChunkReader(core.env, core.store, core.records.inventory)
+        self.chunks = ChunkReader(core.env, core.store, core.records.table_stats)
         self._refusal = ""  # The reason why this batch cannot write, or empty if it can.
         self._ring = core.ring
         self._shift = core.ring.shift
@@ -161,7 +161,7 @@ class ReplicaHandler(Answers):
             stored = with_own(stored, NO_OWN)
             for member in ring.takers(partition):
                 if member != core.me:
-                    sender = Delivery(core, member, key, ring.partition_epoch(partition))
+                    sender = RecordSender(core, member, key, ring.partition_epoch(partition))
                     sender.send(stored, generation)
         return status
 

@@ -13,7 +13,7 @@ from kvorum.model.records.crdt_counter import amount_of
 from kvorum.model.records.crdt_set_map import decode_change
 from kvorum.model.records.record import LWW, RecordInvalid, check_record, head_of
 from kvorum.model.tables import LONGEST_TTL_SECONDS, TableSettings
-from kvorum.protocol.replicas.version_writer import SEEN_MAX, NotWritten
+from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX, NotWritten
 from kvorum.wire.client_frames import CHANGE, DEFAULT, MOMENT, REPEATABLE, WHOLE_RECORD, PutRequest
 
 DURABILITY_MAX: Final = 3
@@ -124,7 +124,7 @@ def _record_error(record: bytes, table: TableSettings) -> str:
     except RecordInvalid as error:
         return str(error)
     _, flags, entries, runs, values = head_of(record)
-    if not values or entries + runs > SEEN_MAX:
+    if not values or entries + runs > VERSION_VECTOR_SIZE_MAX:
         return (
             "a whole record must have at least one value, and its causal context must not "
             "exceed the size limit"

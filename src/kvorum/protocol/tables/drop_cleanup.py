@@ -8,8 +8,8 @@ from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECO
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_SWEPT
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Walk
-from kvorum.protocol.replicas.table_scanner import TableWalk
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.storage.engine import EngineFailed
 
 
@@ -22,7 +22,7 @@ class Dropped(Task):
         self._core = core
         self.ids: dict[bytes, None] = {}
         self._going: dict[bytes, None] = {}  # those whose records ``_walks`` remove
-        self._walks: list[Walk] = []  # the last one is under way
+        self._walks: list[Scanner] = []  # the last one is under way
 
     def wake(self) -> None:
         """Remove records from now on, while there are any to remove."""
@@ -55,16 +55,16 @@ class Dropped(Task):
     def _begin(self) -> None:
         """Plan the walks for all tables that are dropped by now."""
         core = self._core
-        inventory = core.records.inventory
+        inventory = core.records.table_stats
         self._going |= self.ids
         if inventory.found_to < SPACE_HINTS:
-            self._walks.append(Walk(core.store, SPACE_RECORDS, SPACE_HINTS))
+            self._walks.append(Scanner(core.store, SPACE_RECORDS, SPACE_HINTS))
         else:
             self._walks += [
-                TableWalk(core.store, inventory, table_id, SPACE_RECORDS, SPACE_HINTS)
+                TableScanner(core.store, inventory, table_id, SPACE_RECORDS, SPACE_HINTS)
                 for table_id in self._going
             ]
-        self._walks.append(Walk(core.store, SPACE_HINTS, BEYOND_HINTS))
+        self._walks.append(Scanner(core.store, SPACE_HINTS, BEYOND_HINTS))
 
     def _end(self) -> None:
         """Note that nothing is left of the tables whose records were removed."""
@@ -76,7 +76,7 @@ class Dropped(Task):
         for table_id in going:
             del self.ids[table_id]
             core.store.put(SPACE_SWEPT + table_id, b"\x01")
-            core.records.inventory.forget(table_id)
+            core.records.table_stats.forget(table_id)
         going.clear()
 
     def _forget(self, key: bytes, held: bytes) -> None:

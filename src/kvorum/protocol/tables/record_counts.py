@@ -60,9 +60,9 @@ class Counting:
         question = TablesUpdate(0, [], counts=True)
         near = [each for each in core.peer_ids if not core.ring.is_far(each)]
         self._awaited = {each: None for each in near if core.env.send(each, question)}
-        inventory = core.records.inventory
-        self._is_rough = inventory.is_rough
-        self._take(core.me, inventory.figures())
+        inventory = core.records.table_stats
+        self._is_rough = inventory.is_estimate
+        self._take(core.me, inventory.sizes())
         if self._awaited:
             core.timers.at(core.env.now + PATIENCE, partial(self._on_silence, self._round))
         else:
@@ -126,9 +126,9 @@ class Counting:
         """Whether what ``sizes_of`` returns now may be somewhat wrong."""
         if self._is_fresh:
             return self._was_about
-        ring, inventory = self._core.ring, self._core.records.inventory
+        ring, inventory = self._core.ring, self._core.records.table_stats
         owns_all = len(ring.partitions_of(self._core.me)) == ring.partitions
-        return not owns_all or not ring.is_still or inventory.is_partial or inventory.is_rough
+        return not owns_all or not ring.is_still or inventory.is_partial or inventory.is_estimate
 
     def sizes_of(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
         """Return id, records and bytes of tables, as far as they are known without waiting."""
@@ -147,7 +147,7 @@ class Counting:
     def _estimated(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
         """Return what this node's own partitions tell of all, without tables that may be there."""
         core = self._core
-        ring, inventory = core.ring, core.records.inventory
+        ring, inventory = core.ring, core.records.table_stats
         counted = ring.partitions_of(core.me)
         if inventory.is_partial:
             end = inventory.counted_to

@@ -34,7 +34,7 @@ from kvorum.model.users import Register, UserRegistry, register_problem
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
-from kvorum.protocol.replicas.scanner import Walk
+from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.tables.drop_cleanup import Dropped
 from kvorum.protocol.tables.record_counts import Counting
 from kvorum.storage.store import Store
@@ -204,8 +204,8 @@ class Tables:
         self.learn(update.tables, update.users)
         if not update.counts:
             return TablesUpdated(update.number)
-        inventory = self._core.records.inventory
-        return TablesUpdated(update.number, inventory.figures(), inventory.is_rough)
+        inventory = self._core.records.table_stats
+        return TablesUpdated(update.number, inventory.sizes(), inventory.is_estimate)
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[Register] = ()) -> None:
         """Merge settings and registers, and store and pass on those that are new."""
@@ -578,7 +578,7 @@ class Tables:
 def _all_below(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
     """Return all rows under the prefix ``space``, which ids of tables or names of users follow."""
     found: list[tuple[bytes, bytes]] = []
-    walk = Walk(store, space, space + BEYOND_IDS)
+    walk = Scanner(store, space, space + BEYOND_IDS)
     while rows := walk.read(START_SLICE):
         found += rows
     return found

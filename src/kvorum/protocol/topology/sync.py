@@ -27,7 +27,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import is_decided
+from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
 from kvorum.wire.messages.gossip import TopologyChanged, TopologyTold, TopologyWanted
@@ -53,7 +53,7 @@ def newest_topology(store: Store, given: Topology) -> Topology:
         if not is_newer(topology, given) and not is_newer(given, topology):
             raise SettingsInvalid(forked_text(topology, given))
         return topology if is_newer(topology, given) else given
-    if topology.epoch > given.epoch or (topology.epoch == given.epoch and is_decided(topology)):
+    if topology.epoch > given.epoch or (topology.epoch == given.epoch and is_agreed(topology)):
         return topology
     return given
 

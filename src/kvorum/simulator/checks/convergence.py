@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import Trees
 from kvorum.model.records.stored_record import record_of
-from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.simulator.checks.history import History
 
 if TYPE_CHECKING:
@@ -58,19 +58,19 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
     if trees.stale_count:
         found.append(f"{machine.name} has {trees.stale_count} leaves to count")
     else:
-        counted, inventory, found_all = Trees(), Inventory(), True
+        counted, inventory, found_all = Trees(), TableStatsIndex(), True
         start = SPACE_RECORDS
         while rows := process.store.scan(start, SPACE_HINTS, 1 << 30):
             for key, stored in rows:
                 counted.change(key, None, stored)
                 inventory.change(key, None, stored)
-                found_all = found_all and node.records.inventory.finds(key)
+                found_all = found_all and node.records.table_stats.finds(key)
             start = rows[-1][0] + b"\0"  # A list ends early if its values are large.
         if counted.leaves != trees.leaves:
             found.append(f"the leaves of {machine.name} are not what its records make")
         if not found_all:
             found.append(f"{machine.name} has records that no walk over their table would find")
-        if not node.records.inventory.agrees_with(inventory):
+        if not node.records.table_stats.agrees_with(inventory):
             found.append(f"{machine.name} has counted the records of its tables wrongly")
     if process.env.counters.leaves_mended:
         found.append(f"{machine.name} had leaves that were wrong, and did not know it")

@@ -15,7 +15,7 @@ from kvorum.model.records.hint import Hint, decode_hint, hinted_copy
 from kvorum.model.records.merge import alive, lacks_data, seen_of
 from kvorum.model.records.record import LWW, Value, order_of, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
-from kvorum.protocol.replicas.partition_state import Part
+from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.simulator.checks.hint_bounds import judge_hint_bounds
 from kvorum.simulator.checks.key_history import REFUSED, Copy, KeyHistory, Mint, Write
 from kvorum.simulator.checks.merge_laws import MergeLaws
@@ -203,7 +203,7 @@ class History(OutcomeWitness):
         ring = process.node.ring
         number = ring.partition_of_engine_key(key)
         owners = before.owners
-        if hint is None and process.node.partitions.get(number).part == Part.NONE:
+        if hint is None and process.node.partitions.get(number).role == ReplicaRole.NONE:
             owners = ring.owners(number)  # They have taken it over, with all else of the partition.
         elif hint is None and process.node.partitions.current[number] < 0:
             self.on_destroyed(process.machine, key)  # Set aside, with all else of the partition.

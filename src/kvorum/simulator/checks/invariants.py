@@ -111,7 +111,7 @@ class Checks:
     def on_generations_adopted(self, process: "Process") -> None:
         """Record which replicas of a node have finished initializing."""
         member, now = process.machine.member, self._world.schedule.now
-        for partition, generation in enumerate(process.node.partitions.taken):
+        for partition, generation in enumerate(process.node.partitions.writable):
             if generation >= 0:
                 self._initialized_at.setdefault((member, partition), now)
 

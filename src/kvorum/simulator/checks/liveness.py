@@ -16,7 +16,7 @@ had not just heard from that node: what was sent before a failure may arrive sec
 Where one direction of a path was cut, what it has held up arrives only after as long again, and the
 other side cannot tell that from a busy node. So such a path counts as back only then.
 
-A node that starts and does not reach all others may wait ``CONFIRM_PATIENCE`` for its copies to be
+A node that starts and does not reach all others may wait ``CONFIRM_TIMEOUT_US`` for its copies to be
 confirmed. It entitles no client until then, and a put that it has stays with it.
 
 Only plans that are ``prompt`` are checked: their disks, paths and processes are fast.
@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.core.node_connection import IDLE_AFTER
 from kvorum.client.ops.requests import Get, Put
 from kvorum.errors import QuorumNotMet
-from kvorum.protocol.replicas.reap_generations import CONFIRM_PATIENCE
+from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.client_frames import READ_FIRST
 
@@ -88,7 +88,7 @@ class Promptness:
                 self._down_at[member] = now
             elif (
                 machine.process.node.partitions.verifying
-                and now - self._down_at.get(member, 0) <= CONFIRM_PATIENCE
+                and now - self._down_at.get(member, 0) <= CONFIRM_TIMEOUT_US
                 and any(self._since[member, other] == NEVER for other in members)
             ):
                 self._waited_at[member] = now

@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import Level
 from kvorum.protocol.connections.authorization import Caller
-from kvorum.protocol.request_handlers import Need
+from kvorum.protocol.request_handlers import RequiredRight
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-READING: Final = Need(Level.READ, DEFAULT_TABLE)  # what visitors try
+READING: Final = RequiredRight(Level.READ, DEFAULT_TABLE)  # what visitors try
 COVERING: Final = (DEFAULT_TABLE, "def*")  # tables whose rights allow it
 
 

@@ -198,7 +198,7 @@ class Writability:
             machine.volatile
             or machine.destroyed_at >= 0
             or process is None
-            or partition in process.node.partitions.initialising
+            or partition in process.node.partitions.initializing
         )
 
     # Puts.

@@ -14,7 +14,7 @@ from kvorum.model.records.causal_context import context_of_record
 from kvorum.model.records.record import Value, head_of, highest_clock, record_digest, split_values
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of, with_own
 from kvorum.protocol.replicas.reap_generations import make_generation
-from kvorum.protocol.replicas.record_store import NOTES_KEPT, NOW
+from kvorum.protocol.replicas.record_store import CHECKPOINT_CANDIDATES_MAX, NOW
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.flush import drain
@@ -162,11 +162,11 @@ def test_what_waits_to_be_reaped_is_known_after_a_clean_stop() -> None:
 
 def test_only_so_many_notes_are_kept_from_one_run_to_the_next() -> None:
     one = OneNode()
-    keys = [number.to_bytes(33, "big") for number in range(NOTES_KEPT + 5)]
+    keys = [number.to_bytes(33, "big") for number in range(CHECKPOINT_CANDIDATES_MAX + 5)]
     for place, key in enumerate(keys):
         one.node.records.unreaped.setdefault(place % 40, {})[key] = None
-    kept, due = one.node.records.checkpoint_notes()
-    assert len(set(kept)) == NOTES_KEPT
+    kept, due = one.node.records.checkpoint_candidates()
+    assert len(set(kept)) == CHECKPOINT_CANDIDATES_MAX
     cut = {one.ring.partition_of_engine_key(key) for key in keys} - {
         one.ring.partition_of_engine_key(key) for key in kept
     }
@@ -184,9 +184,9 @@ def test_a_tombstone_that_is_damaged_here_is_no_matter_for_a_round() -> None:
     one.damage(one.key())
     one.advance(20 * SECOND)
     assert one.env.counters.reap_rounds == 0
-    assert one.node.records.noted == 0
+    assert one.node.records.candidate_count == 0
     one.node.merger.merge_received(one.key(), tombstone)
-    assert one.node.records.noted == 1
+    assert one.node.records.candidate_count == 1
 
 
 def test_a_delete_stays_noted_while_the_engine_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -231,9 +231,9 @@ def test_no_more_is_read_for_one_round_than_one_step_may_take() -> None:
     for name in here[:5]:
         one.put(name, w=1, durability=0, value=bytes(BYTES_MAX // 2))
         one.put(name, w=1, durability=0, flags=TOMBSTONE, value=b"")
-    assert one.node.records.noted == 5
+    assert one.node.records.candidate_count == 5
     assert one.node.feature(Deletes).reaping._begin(partition) == 2
-    assert one.node.records.noted == 3
+    assert one.node.records.candidate_count == 3
 
 
 def test_a_drop_touches_nothing_of_another_partition_and_nothing_that_is_not_held() -> None:

@@ -10,14 +10,14 @@ from kvorum.features.tombstones.reap_scan import REST_MIN, ROOM_MIN
 from kvorum.model.records.record import holds_value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas import record_store
-from kvorum.protocol.replicas.record_store import NOTED_MAX, NOW
+from kvorum.protocol.replicas.record_store import NOW, REAP_CANDIDATES_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import TOMBSTONE
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 
 SECOND = 1_000_000
-MANY = NOTED_MAX + 150
+MANY = REAP_CANDIDATES_MAX + 150
 QUICK = NodeConfig(max_clock_skew_ms=100)
 
 
@@ -56,7 +56,7 @@ def test_deletes_of_a_long_absence_all_go_and_nothing_is_read_meanwhile() -> Non
     fill(cluster, MANY)
     cluster.live(20)
     assert held(cluster)[:2] == [MANY] * 2
-    assert waiting(cluster)[:2] == [(NOTED_MAX, 1)] * 2
+    assert waiting(cluster)[:2] == [(REAP_CANDIDATES_MAX, 1)] * 2
     assert scanned(cluster) == [0] * 3, "there is no room for what would be found"
     for other in (1, 2):
         cluster.join(other, 3)
@@ -84,7 +84,7 @@ def test_data_of_all_that_has_expired_goes_while_another_region_is_away(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """More than there are notes, and more than once."""
-    monkeypatch.setattr(record_store, "HOUR", SECOND)
+    monkeypatch.setattr(record_store, "EXPIRED_DATA_GRACE_US", SECOND)
     cluster = Cluster(2, 1, config=QUICK, regions=("eu", "us"))
     cluster.stop(2)
     for first in (0, MANY):
@@ -130,7 +130,7 @@ def test_what_is_due_is_known_after_a_clean_stop() -> None:
 def walking() -> tuple[OneNode, int]:
     """A node in the midst of a walk, for which there is no room."""
     one = OneNode()  # The others are away.
-    for number in range(MANY + NOTED_MAX):
+    for number in range(MANY + REAP_CANDIDATES_MAX):
         one.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE, w=1)
     (partition,) = one.node.records.due
     noted = one.node.records.unreaped[partition]
@@ -138,7 +138,7 @@ def walking() -> tuple[OneNode, int]:
         del noted[key]
     one.advance(5 * SECOND)
     assert list(one.node.feature(Deletes).scan.walks) == [partition]
-    assert one.node.records.room(partition) < ROOM_MIN
+    assert one.node.records.candidate_capacity(partition) < ROOM_MIN
     return one, partition
 
 

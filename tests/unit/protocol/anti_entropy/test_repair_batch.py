@@ -7,7 +7,7 @@ import pytest
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import pack_copy
 from kvorum.protocol.anti_entropy.repair_batch import Shipment
-from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import NOT_TAKEN, RECORD, STALE_GENERATION
 from tests.support.fakes.recording import Answer, OneNode, generation_of
@@ -16,7 +16,7 @@ from tests.support.records import dot, value
 SECOND = make_generation(2, 2)
 THIRD = make_generation(3, 2)
 NAMES = (b"alice", b"bob", b"carol")
-STALE: Answer = (STALE_GENERATION, pack("<QQ", SECOND, FIRST))
+STALE: Answer = (STALE_GENERATION, pack("<QQ", SECOND, FIRST_GENERATION))
 
 
 class Story:
@@ -38,7 +38,7 @@ class Story:
         for key in self.keys[:count]:
             held = self.one.store.get(key)
             assert held
-            self.shipment.add(key, held, FIRST)
+            self.shipment.add(key, held, FIRST_GENERATION)
         return self
 
     def sealed(self) -> "Story":

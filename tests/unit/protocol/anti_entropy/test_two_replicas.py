@@ -11,7 +11,7 @@ from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.responder import Answerer, Question
 from kvorum.protocol.anti_entropy.sessions import Session
-from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.messages.reaping import GenerationState
 from tests.support.fakes.recording import OneNode
@@ -163,8 +163,8 @@ def test_a_copy_that_is_set_aside_after_it_was_compared_is_filled_before_it_coun
     other = pair.cluster[3 - one.me]
     partition = one.partition_of()
     raised = make_generation(6, other.me)
-    other.node.on_control(one.me, GenerationState(partition, raised, FIRST))
-    other.node.generations.note_drop(partition, raised)
+    other.node.on_control(one.me, GenerationState(partition, raised, FIRST_GENERATION))
+    other.node.generations.record_drop(partition, raised)
     one.node.on_control(other.me, other.node.generations.state_of(partition))
     assert one.node.partitions.behind[partition]
     while one.node.partitions.behind[partition] or one.node.partitions.current[partition] < 0:

@@ -12,7 +12,7 @@ from kvorum.model.rate_limits import BYTES, REQUESTS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import EVERYTHING, MONITOR, OWNER, Level, Register, key_of, login_of
 from kvorum.protocol.connections.authorization import Access, Caller
-from kvorum.protocol.request_handlers import NOTHING, Need
+from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.rest import url_parsing
 from kvorum.rest.routes import ROUTES
 from kvorum.rest.routes import need_of as rest_need_of
@@ -214,20 +214,20 @@ def test_a_login_is_the_key_of_a_user_that_there_is() -> None:
 
 # HTTP.
 
-T = Need(Level.READ, "t")
-WATCHING = Need(Level.READ, MONITOR)
-NEEDS: dict[int, dict[bytes, Need]] = {
-    url_parsing.INDEX: dict.fromkeys((b"GET", b"HEAD"), NOTHING),
-    url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NOTHING),
+T = RequiredRight(Level.READ, "t")
+WATCHING = RequiredRight(Level.READ, MONITOR)
+NEEDS: dict[int, dict[bytes, RequiredRight]] = {
+    url_parsing.INDEX: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
+    url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
     url_parsing.SERVER: dict.fromkeys(
-        (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE"), NOTHING
+        (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE"), NO_RIGHT
     ),  # where nothing is but a refusal
     url_parsing.TABLES: dict.fromkeys((b"GET", b"HEAD"), WATCHING),
     url_parsing.TABLE: dict.fromkeys((b"GET", b"HEAD"), T)
-    | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), Need(Level.ADMIN, "t")),
+    | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), RequiredRight(Level.ADMIN, "t")),
     url_parsing.KEYS: dict.fromkeys((b"GET", b"HEAD"), T),
     url_parsing.KEY: dict.fromkeys((b"GET", b"HEAD"), T)
-    | dict.fromkeys((b"POST", b"PUT", b"PATCH", b"DELETE"), Need(Level.WRITE, "t")),
+    | dict.fromkeys((b"POST", b"PUT", b"PATCH", b"DELETE"), RequiredRight(Level.WRITE, "t")),
     url_parsing.BATCH: {b"POST": T},
     url_parsing.CHANGES: dict.fromkeys((b"GET", b"HEAD"), T),
 }
@@ -250,9 +250,9 @@ def test_every_route_of_the_administration_port_needs_what_is_said_here() -> Non
                 continue  # Open to everybody.
             wanted = WATCHING
             if path in admin.DATA_PATHS:
-                wanted = T if method == "GET" else Need(Level.WRITE, EVERYTHING)
+                wanted = T if method == "GET" else RequiredRight(Level.WRITE, EVERYTHING)
             assert admin.need_of(method, path, {"key": "k", "table": "t"}) == wanted
-    assert admin.need_of("GET", "/api/key", {"key": "k"}) == Need(Level.READ, "default")
+    assert admin.need_of("GET", "/api/key", {"key": "k"}) == RequiredRight(Level.READ, "default")
 
 
 def test_after_a_change_of_secrets_only_the_new_ones_hold() -> None:

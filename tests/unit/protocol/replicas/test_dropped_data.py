@@ -9,7 +9,7 @@ from kvorum.model.records.crdt_set_map import changed, decode_change, pack_field
 from kvorum.model.records.merge import lacks_data, without_data
 from kvorum.model.records.record import Value, first_record, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
-from kvorum.protocol.replicas.record_store import HOUR
+from kvorum.protocol.replicas.record_store import EXPIRED_DATA_GRACE_US
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot
 
@@ -40,7 +40,7 @@ def test_a_map_that_got_another_field_elsewhere_has_all_its_fields() -> None:
     """As a session that is used in another region while it expires here."""
     one = OneNode()
     session = a_session(one, b"cart", b"name")
-    longer = a_session(one, b"page", before=session, expiry=one.env.wall + HOUR)
+    longer = a_session(one, b"page", before=session, expiry=one.env.wall + EXPIRED_DATA_GRACE_US)
     key = one.hold(record=without_data(session))
     receive(one, key, longer)
     assert len([each for each in data_of(one, key) if each]) == 3
@@ -53,7 +53,7 @@ def test_data_that_went_an_hour_after_its_end_does_not_come_back(
     make: Callable[[bytes], bytes],
 ) -> None:
     one = OneNode()
-    ended = one.env.wall - 2 * HOUR
+    ended = one.env.wall - 2 * EXPIRED_DATA_GRACE_US
     whole = make(pack_value(dot(1, 1), 5, ended, bytes(16), False, b"text/plain", b"book"))
     key = one.hold(record=without_data(whole))
     receive(one, key, whole)

@@ -6,8 +6,8 @@ import msgspec
 
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_GENERATIONS
-from kvorum.protocol.replicas.partition_state import State
-from kvorum.protocol.replicas.reap_generations import CONFIRM_PATIENCE, make_generation
+from kvorum.protocol.replicas.partition_state import ReplicaState
+from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US, make_generation
 from kvorum.wire.messages.reaping import GenerationState, GenerationStates
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology, with_entry
@@ -49,24 +49,24 @@ def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_a
     one.ring.put_in_force(one.topology)
     one.restart()
     partition = one.node.partitions.get(PARTITION)
-    assert partition.state == State.INITIALISING
+    assert partition.state == ReplicaState.INITIALIZING
     adopt(one)
     one.connect()
-    assert partition.state == State.FILLING
+    assert partition.state == ReplicaState.CATCHING_UP
     one.get(key, r=1)
     one.answers(3, 0)
     one.client.found()
     one.node.catch_up.settle(3, [PARTITION])
-    assert partition.state == State.SERVING
+    assert partition.state == ReplicaState.SERVING
     assert partition.complete
 
 
 def test_whoever_stays_an_owner_waits_only_for_the_new_ones() -> None:
     one = OneNode(topology=founded((1, 2)))
     partitions = one.node.partitions
-    assert partitions.get(PARTITION).state == State.SERVING
+    assert partitions.get(PARTITION).state == ReplicaState.SERVING
     partitions.change(with_owners(one.topology, (3, 1)))
-    assert partitions.get(PARTITION).state == State.FILLING
+    assert partitions.get(PARTITION).state == ReplicaState.CATCHING_UP
     assert partitions.get(PARTITION).complete
     assert [member for member in one.others if one.node.catch_up.waits_for(member)] == [3]
 
@@ -81,12 +81,12 @@ def test_what_is_left_of_an_old_copy_is_served_once_nobody_says_that_it_is_stale
     one = OneNode(topology=founded((2, 3)))
     told(one, owners=(2, 3), fallbacks=(4, 5))
     partition = one.node.partitions.get(PARTITION)
-    assert partition.state == State.ABSENT
+    assert partition.state == ReplicaState.ABSENT
     one.store.put(one.ring.partition_range(PARTITION)[0] + b"key", b"copy")
     told(one, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
-    assert partition.state == State.VERIFYING
-    one.advance(CONFIRM_PATIENCE + 100_000)
-    assert partition.state == State.FILLING
+    assert partition.state == ReplicaState.VERIFYING
+    one.advance(CONFIRM_TIMEOUT_US + 100_000)
+    assert partition.state == ReplicaState.CATCHING_UP
 
 
 def test_with_a_copy_its_generation_goes_too() -> None:

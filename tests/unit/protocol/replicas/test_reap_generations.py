@@ -6,8 +6,8 @@ import pytest
 
 from kvorum.client.results import Stored
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
-from kvorum.protocol.replicas.partition_state import FIRST
-from kvorum.protocol.replicas.reap_generations import ADOPTION_PATIENCE, make_generation
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
+from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US, make_generation
 from kvorum.wire.batch_client import LATER, NOT_TAKEN, OK, OVERLOADED
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 from kvorum.wire.messages.stale_copies import AsideAnswer, AsideQuery, CopyAside
@@ -28,7 +28,7 @@ def given(one: OneNode, generation: int) -> int:
     return replica.on_put(one.key(), COPY, 1, generation)
 
 
-def enter(one: OneNode, generation: int = FIFTH, dropped: int = FIRST) -> None:
+def enter(one: OneNode, generation: int = FIFTH, dropped: int = FIRST_GENERATION) -> None:
     one.node.on_control(2, GenerationState(one.partition_of(), generation, dropped))
 
 
@@ -64,8 +64,8 @@ def test_a_listed_fallback_is_asked_where_no_owner_answers() -> None:
     one = OneNode(count=4, adopts=False)
     found = next(p for p in range(one.ring.partitions) if one.ring.is_owner(1, p))
     (fallback,) = one.ring.fallbacks(found)
-    one.node.on_control(fallback, GenerationStates([(found, FIFTH, FIRST)]))
-    one.advance(2 * ADOPTION_PATIENCE)
+    one.node.on_control(fallback, GenerationStates([(found, FIFTH, FIRST_GENERATION)]))
+    one.advance(2 * ADOPTION_TIMEOUT_US)
     assert one.node.partitions.current[found] == FIFTH
 
 
@@ -75,7 +75,7 @@ def test_whoever_is_listed_only_as_a_fallback_takes_no_record_as_an_owner() -> N
         key = one.key(b"%d" % number)
         if not one.ring.is_owner(1, one.ring.partition_of_engine_key(key)):
             one.node.replica.begin()
-            assert one.node.replica.on_put(key, COPY, 1, FIRST) == NOT_TAKEN
+            assert one.node.replica.on_put(key, COPY, 1, FIRST_GENERATION) == NOT_TAKEN
             return
     raise AssertionError("every partition has all four members as owners")
 

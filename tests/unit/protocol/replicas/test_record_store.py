@@ -8,7 +8,7 @@ from kvorum.model.merkle import entry_hash, leaf_of
 from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import pack_value
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
-from kvorum.protocol.replicas.record_store import Records
+from kvorum.protocol.replicas.record_store import RecordStore
 from tests.support.fakes.recording import core_on
 from tests.support.fakes.replicas import KEY, PARTITION_KEY
 from tests.support.members import some_topology
@@ -33,20 +33,20 @@ def copy(*actors: int, tombstone: bool = False) -> bytes:
 
 
 @pytest.fixture
-def records() -> Records:
+def records() -> RecordStore:
     ring = Ring(some_topology())
     assert ring.n == 3
     config = NodeConfig(max_clock_skew_ms=SKEW // 1000)
-    return Records(core_on(config=config, ring=ring))
+    return RecordStore(core_on(config=config, ring=ring))
 
 
 def noted(notes: dict[int, dict[bytes, None]]) -> list[bytes]:
     return [key for partition in notes.values() for key in partition]
 
 
-def test_a_delete_and_a_record_of_more_actors_than_owners_are_noted(records: Records):
+def test_a_delete_and_a_record_of_more_actors_than_owners_are_noted(records: RecordStore):
     records.write(KEY, None, copy(1, 2, 3))
-    assert not records.noted
+    assert not records.candidate_count
     records.write(KEY, copy(1, 2, 3), copy(1, 2, 3, 4))
     assert noted(records.many_actors) == [KEY]
     assert not records.unreaped
@@ -55,14 +55,14 @@ def test_a_delete_and_a_record_of_more_actors_than_owners_are_noted(records: Rec
 
     assert noted(records.unreaped) == [KEY]
     records.forget(KEY, records.get(KEY))
-    assert not records.noted
+    assert not records.candidate_count
     assert records.get(KEY) is None
     assert records.trees.leaves[leaf_of(KEY)] == 0
 
 
 @pytest.mark.parametrize("actors", [(1, 2), (1, 2, 3), (1, 2, 3, 4)])
 def test_what_replaces_a_record_is_kept_hashed_and_noted_by_its_actors(
-    records: Records, actors: tuple[int, ...]
+    records: RecordStore, actors: tuple[int, ...]
 ):
     before, after = copy(*actors[:-1]), copy(*actors)
     records.write(KEY, None, before)

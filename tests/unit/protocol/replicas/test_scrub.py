@@ -77,7 +77,7 @@ def test_damage_that_is_no_records_makes_no_leaf_stale() -> None:
     story.one.store.put(hint, b"\0" * 40)
     story.one.damage(hint)
     assert story.one.store.get(hint) == b""
-    story.scan.look_for_damage()
+    story.scan.check_quarantine()
     assert story.trees.stale_count == 0
     assert not story.one.node.background.busy
 

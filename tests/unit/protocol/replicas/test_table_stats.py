@@ -8,7 +8,7 @@ from kvorum.model.merkle import LEAVES
 from kvorum.model.records.merge import encode
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.scrub import SCRUB_LEAVES
-from kvorum.protocol.replicas.table_stats import Inventory
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
@@ -62,13 +62,13 @@ def test_deleted_keys_do_not_count_and_count_again_when_they_are_written() -> No
         one.get(b"alice")
         context = one.client.found().context if one.client.payloads else b""
         one.put(b"alice", data, context, durability=0, flags=flags)
-        counts.append(one.node.records.inventory.of(DEFAULT_TABLE_ID)[0])
+        counts.append(one.node.records.table_stats.of(DEFAULT_TABLE_ID)[0])
     assert counts == [1, 0, 1, 0]
 
 
 def test_the_scrub_finds_records_whose_places_got_lost(small: tuple[OneNode, bytes]) -> None:
     one, table = small
-    one.node.records.inventory.forget(table)
+    one.node.records.table_stats.forget(table)
     for _ in range(LEAVES // SCRUB_LEAVES):
         one.node.scrub.on_timer()
         while one.node.scrub.work_for(1000):
@@ -83,21 +83,21 @@ def test_a_record_that_was_damaged_after_it_was_counted_does_not_count_for_ever(
     one = OneNode(count=1, n=1, config=NodeConfig(scrub_interval_s=1))
     for name in (b"alice", b"bob"):
         one.put(name, durability=0)
-    inventory = one.node.records.inventory
+    inventory = one.node.records.table_stats
     assert inventory.of(DEFAULT_TABLE_ID)[0] == 2
     one.damage(one.key(b"alice"))
     one.client.take()
     one.get(b"alice")  # finds the damage
     one.advance(5_000_000)
     assert inventory.of(DEFAULT_TABLE_ID)[0] == 1
-    assert not inventory.is_rough
+    assert not inventory.is_estimate
 
 
 def test_a_table_can_be_read_after_a_damaged_record_went_that_nobody_had_counted() -> None:
     one = OneNode(count=1, n=1)
     one.put(b"alice", durability=0)
-    key, inventory = one.key(b"alice"), Inventory()
-    inventory.note_damaged(key)
+    key, inventory = one.key(b"alice"), TableStatsIndex()
+    inventory.on_damaged(key)
     inventory.change(key, b"", None)
     assert inventory.runs(DEFAULT_TABLE_ID, key[:1], SPACE_HINTS, 10)
 
@@ -113,4 +113,4 @@ def test_a_value_counts_no_more_where_its_record_keeps_its_length_and_a_tombston
     assert len(shown) == len(deleted)
     for record, count in ((shown, 1), (deleted, 0)):
         one.hold(b"alice", record)
-        assert one.node.records.inventory.of(DEFAULT_TABLE_ID)[0] == count
+        assert one.node.records.table_stats.of(DEFAULT_TABLE_ID)[0] == count

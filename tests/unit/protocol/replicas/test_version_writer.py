@@ -14,7 +14,7 @@ from kvorum.model.records.record import REPEATABLE, head_of, highest_clock, lww_
 from kvorum.model.records.stored_record import own_dot, with_own
 from kvorum.model.records.version_vector import COUNTER_MAX, Seen, make_dot
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.replicas.version_writer import SEEN_MAX
+from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX
 from tests.support.fakes.replicas import (
     KEY,
     LWW,
@@ -184,7 +184,7 @@ def test_forged_contexts_are_refused_before_a_record_is_full() -> None:
             break
     assert outcome == TOO_LARGE
     assert "more gaps than a record can hold" in replica.refusal
-    assert head_of(replica.record)[3] <= SEEN_MAX
+    assert head_of(replica.record)[3] <= VERSION_VECTOR_SIZE_MAX
     assert mint(replica, replica.read()) == MINTED, "who has read the key may go on"
     assert mint(replica, b"") == MINTED
 

@@ -8,7 +8,7 @@ from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.model.records.hint import Hint
-from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import OK, OP_PUT, STALE_GENERATION
 from kvorum.wire.client_frames import FORWARDED
@@ -94,7 +94,7 @@ def test_a_hint_that_is_refused_as_stale_is_read_again_unless_a_reap_has_made_it
     story = Story()
     story.one.connect(story.other)
     story.put(w=2)
-    dropped = FIFTH if reaped else FIRST
+    dropped = FIFTH if reaped else FIRST_GENERATION
     story.one.answers(story.other, (STALE_GENERATION, pack("<QQ", SIXTH, dropped)))
     asked = [entry.generation for entry in story.one.asked(story.other)]
     if reaped:

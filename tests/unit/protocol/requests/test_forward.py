@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
-from kvorum.protocol.replicas.partition_state import Partition, State
+from kvorum.protocol.replicas.partition_state import Partition, ReplicaState
 from kvorum.protocol.requests.forward import FIRST_SENT_OFFSET
 from kvorum.wire.client_frames import (
     FORWARDED,
@@ -32,10 +32,10 @@ def foreign_key(one: OneNode) -> bytes:
     raise AssertionError("this node owns everything")
 
 
-def unserved(one: OneNode, state: State) -> Partition:
+def unserved(one: OneNode, state: ReplicaState) -> Partition:
     """Have an owner not serve the key yet; return its partition."""
     partition = one.node.partitions.get(one.ring.partition_of_engine_key(one.key()))
-    one.node.partitions.become(partition, state)
+    one.node.partitions.set_state(partition, state)
     return partition
 
 
@@ -221,7 +221,7 @@ def test_a_put_that_an_owner_has_passed_on_is_not_written_by_it_when_it_comes_ag
     """An owner that has just started does not serve the key yet; clients ask one again."""
     cluster = Cluster()
     one = cluster[1]
-    partition = unserved(one, State.VERIFYING)
+    partition = unserved(one, ReplicaState.VERIFYING)
     port, other = RecordingPort(), RecordingPort()
     one.put(value=b"first", client=port, counter=1, durability=0, w=3)
     cluster.settle()
@@ -242,7 +242,7 @@ def test_a_put_that_an_owner_has_passed_on_is_not_written_by_it_when_it_comes_ag
 def test_a_put_that_an_owner_has_tried_itself_first_is_passed_on_all_the_same() -> None:
     """Its copy is new, and the other owners are overdue with answers."""
     one = OneNode().connect()
-    partition = unserved(one, State.INITIALISING)
+    partition = unserved(one, ReplicaState.INITIALIZING)
     port = RecordingPort()
     one.env.forward_ports = {2: port, 3: port}
     one.get(client=RecordingPort())
@@ -275,7 +275,7 @@ def test_a_put_does_not_go_where_answers_are_overdue() -> None:
 def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
     """Its copies are confirmed within a second, which the client may wait."""
     one = OneNode()
-    partition = unserved(one, State.VERIFYING)
+    partition = unserved(one, ReplicaState.VERIFYING)
     one.put(durability=0, w=1)
     for _ in (2, 3):
         one.node.forwarder.on_not_opened(one.env.forward_wanted[-1])
@@ -289,7 +289,7 @@ def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
 def test_a_put_that_was_refused_where_an_owner_had_passed_it_on_may_come_again() -> None:
     """Nothing was written, so under this id nothing is unknown."""
     one = OneNode().connect()
-    partition = unserved(one, State.VERIFYING)
+    partition = unserved(one, ReplicaState.VERIFYING)
     port = RecordingPort()
     one.env.forward_ports = {2: port, 3: port}
     for counter in (1, 2):

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import PartitionEntry
-from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.wire.batch_client import (
@@ -91,7 +91,7 @@ def test_a_large_record_is_not_kept_for_a_former_owner_that_finds_it_outdated() 
     story.follow(owners=(1, 2, 4), fallbacks=(3, 5))
     one.answers(2, OK)
     one.client.stored()
-    one.answers(3, (STALE_GENERATION, pack("<QQ", make_generation(6, 3), FIRST)))
+    one.answers(3, (STALE_GENERATION, pack("<QQ", make_generation(6, 3), FIRST_GENERATION)))
     put = one.node.requests.put_ids.find(CLIENT_ID, 7)
     assert isinstance(put, PutCoordinator)
     assert put.version.copy == b""

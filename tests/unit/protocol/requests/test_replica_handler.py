@@ -57,8 +57,8 @@ def test_a_round_is_to_look_at_a_record_that_somebody_has_as_it_was_before_the_l
     one = OneNode()
     lean = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
     given(one, sent(lean))
-    one.node.generations.note_reaped(one.key(), record_digest(BESIDE))
-    assert not one.node.records.noted
+    one.node.generations.remember_reaped(one.key(), record_digest(BESIDE))
+    assert not one.node.records.candidate_count
 
     assert given(one, sent(BESIDE)) == OK
 
@@ -199,7 +199,7 @@ def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
 
     def adopt() -> bool:
         with pytest.raises(NotWritten) as refusal:
-            one.node.version_writer.adopt(one.key(), ALICE, BESIDE)
+            one.node.version_writer.restore_record(one.key(), ALICE, BESIDE)
         return refusal.value.code == OVERLOADED
 
     for write in (

@@ -13,7 +13,7 @@ import pytest
 from kvorum.model.records.merge import encode, merge
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
-from kvorum.protocol.replicas.partition_state import FIRST
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import (
     FAILED_HERE,
@@ -45,7 +45,7 @@ ANSWERS: dict[str, Answer] = {
     "ok": OK, "none": OK, "later": LATER, "full": (UNWRITABLE, b"full"),
     "dropped": (NOT_TAKEN, b"the table has been dropped"), "starting": (NOT_READY, b""),
     "crowded": (OVERLOADED, b"no more hints fit here"), "damaged": (FAILED_HERE, b"damaged"),
-    "stale": (STALE_GENERATION, pack("<QQ", make_generation(2, 2), FIRST)),
+    "stale": (STALE_GENERATION, pack("<QQ", make_generation(2, 2), FIRST_GENERATION)),
     "garbage": a_record(RECORDS["new"][:-1]), "behind-none": NOTHING_BEHIND,
     **{name: a_record(record) for name, record in RECORDS.items()},
     **{f"behind-{name}": (RECORD_BEHIND, record) for name, record in RECORDS.items()},

@@ -67,7 +67,7 @@ def test_who_asks_while_others_are_told_has_what_was_written_meanwhile() -> None
     one.question(TableList(1))
     one.put(durability=0, w=1)
     one.question(TableList(2))
-    held = one.node.records.inventory.figures()
+    held = one.node.records.table_stats.sizes()
     one.client.take()
     one.node.on_control(2, TablesUpdated(0, []))
     assert [each[1] for each in one.client.message(TableAnswer).sizes] == [0]

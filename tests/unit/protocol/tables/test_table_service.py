@@ -12,7 +12,7 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
 from kvorum.protocol.background_scheduler import BackgroundScheduler
-from kvorum.protocol.replicas.record_store import Records
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import Store
@@ -27,7 +27,7 @@ RING = Ring(make_topology((Member(1, "a", "127.0.0.1", 7401),), 1, 8, bytes(24))
 def tables_on(store: Store) -> Tables:
     core = core_on(store, ring=RING)
     core.background = BackgroundScheduler(core)
-    core.records = Records(core)
+    core.records = RecordStore(core)
     ignored: Any = SimpleNamespace(renew=lambda: None)
     core.lease = ignored
     return Tables(core)

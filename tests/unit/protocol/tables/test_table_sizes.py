@@ -31,7 +31,7 @@ def write(one: OneNode, random: Random, times: int = 200) -> None:
 
 
 def figures(one: OneNode) -> list[tuple[int, int]]:
-    return [one.node.records.inventory.of(table) for table in TABLES]
+    return [one.node.records.table_stats.of(table) for table in TABLES]
 
 
 def truth(one: OneNode) -> list[tuple[int, int]]:
@@ -59,7 +59,7 @@ def test_a_checkpoint_without_figures_has_them_counted_and_the_trees_stay_known(
     """As one of an earlier version."""
     one = OneNode()
     write(one, Random(2))
-    one.node.records.inventory.is_rough = True
+    one.node.records.table_stats.is_estimate = True
     one.sync()
     one.restart()
     assert not one.node.records.trees.stale_count

@@ -79,7 +79,7 @@ class StateMachine:
             # The leader deletes an expired value by its own clock, so the usual allowance for clock
             # skew is subtracted here.
             expiry = Value(stored[at + HEAD_BYTES :]).expiry
-            self._records.note_due(key, expiry - self._max_clock_skew_us)
+            self._records.schedule_scan(key, expiry - self._max_clock_skew_us)
         return True
 
     def repair(self, log: RaftLog, key: bytes) -> None:

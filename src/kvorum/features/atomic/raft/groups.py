@@ -51,7 +51,7 @@ from kvorum.features.atomic.raft.retention import Retention
 from kvorum.model.keyspace import SPACE_SEATS
 from kvorum.model.records.record import RecordInvalid
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import OPEN, Part
+from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, ReplicaRole
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
 from kvorum.wire.messages.raft import LogClaim, Logging, LogTerms, LogVote, LogWake
 
@@ -319,7 +319,7 @@ class RaftGroups:
             return False
         if not log.is_voting and log.in_sync_epoch >= 0:
             replica = self._partitions.get(log.partition)
-            unsynced_peers = len({*replica.awaited, *replica.unmet})
+            unsynced_peers = len({*replica.awaited, *replica.unsynced_owners})
             # A future owner may lack one peer, because a move can finish without a dead owner.
             if unsynced_peers <= self._is_future_owner(
                 log.partition
@@ -556,7 +556,10 @@ class RaftGroups:
         for partition, term in terms:
             if not 0 <= partition < self.ring.partitions:
                 continue
-            if not self.primary_region.is_here or self._partitions.get(partition).part < Part.TAKER:
+            if (
+                not self.primary_region.is_here
+                or self._partitions.get(partition).role < ReplicaRole.PENDING
+            ):
                 # The partition may move to this node later.
                 self._remote_logs.setdefault(partition, {})[member] = None
                 continue
@@ -675,7 +678,7 @@ class RaftGroups:
     def _check_log(self, partition: int) -> None:
         put_id_lifetime_us = 2 * self.config.retry_window_ms * 1000
         log = self.open(partition)
-        if self._partitions.get(partition).state not in OPEN or not log.is_readable:
+        if self._partitions.get(partition).state not in WRITABLE_STATES or not log.is_readable:
             return
         self._try_become_voting(log)
         leader = log.leadership

@@ -56,7 +56,7 @@ class PrimaryRegion:
         # node owns the log, and a value in ``taken`` is not negative if it accepts the log's
         # entries.
         self.owned = core.partitions.owned
-        self.taken = core.partitions.taken
+        self.taken = core.partitions.writable
         self.on_topology()
 
     def on_topology(self) -> bool:
@@ -82,7 +82,7 @@ class PrimaryRegion:
                 self.is_joint = change.joint
         self.owned = partitions.owned if self.is_here else self._no_partitions
         self.taken = (
-            partitions.taken if self.is_here or self.is_moving_here else self._no_partitions
+            partitions.writable if self.is_here or self.is_moving_here else self._no_partitions
         )
         self.is_lost = has_removed and self.region != before[0]
         return before != (self.region, self._change_epoch)
@@ -128,7 +128,7 @@ class PrimaryRegion:
         peers = tuple(
             [member for member in core.anti_entropy.counterparts(partition) if member in owners]
         )
-        unsynced = core.partitions.get(partition).unmet
+        unsynced = core.partitions.get(partition).unsynced_owners
         if anew or any(core.ring.is_far(member) and member not in peers for member in unsynced):
             core.catch_up.require_sync_with(partition, peers)
 

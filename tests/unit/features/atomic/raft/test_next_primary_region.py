@@ -62,7 +62,7 @@ def test_a_learner_has_the_log_once_it_is_level_and_has_met_home() -> None:
     part = one.node.feature(AtomicTables)
     assert take(one, 70, 0, LOG_START | IN_SYNC, rows) == OK
     assert (seat.last_index, seat.is_voting, part.is_ready(NUMBER)) == (72, False, False)
-    (met,) = one.node.partitions.get(NUMBER).unmet
+    (met,) = one.node.partitions.get(NUMBER).unsynced_owners
     assert met in EU
     one.node.catch_up.on_synced(met, [NUMBER])
     assert part.is_ready(NUMBER)
