@@ -216,6 +216,7 @@ class Shell:
         ("docs/operate/backup.md", 5),
         ("docs/operate/cluster.md", 1),
         ("docs/operate/monitor.md", 3),
+        ("docs/operate/status.md", 3),
         ("docs/operate/regions.md", 9),
         ("docs/reference/python.md", 3),
         ("docs/reference/http.md", 16),

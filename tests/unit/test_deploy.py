@@ -95,6 +95,17 @@ def test_every_alert_says_what_is_wrong_and_what_to_do() -> None:
         assert set(alert["annotations"]) == {"summary", "action", "runbook"}
 
 
+def test_runbook_has_exactly_one_entry_for_each_alert() -> None:
+    runbook = (OPERATE / "alerts.md").read_text()
+    entries = re.findall(r"^### (\w+)\n\n\*\*(\w+)\.\*\*", runbook, re.MULTILINE)
+    assert len(entries) == runbook.count("\n### ")
+    assert sorted(entries) == sorted(
+        (alert["alert"], alert["labels"]["severity"].capitalize()) for alert in alerts()
+    )
+    for alert in alerts():
+        assert alert["annotations"]["runbook"] == f"docs/operate/alerts.md#{alert['alert'].lower()}"
+
+
 @requires("promtool")
 def test_prometheus_takes_the_rules() -> None:
     done = subprocess.run(

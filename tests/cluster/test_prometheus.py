@@ -1,0 +1,96 @@
+"""A real Prometheus scrapes a cluster with TLS, set up as the manual describes."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import dedent
+from typing import Any
+from urllib.request import ProxyHandler, build_opener
+
+import yaml
+
+from kvorum.cli.cluster.certificates import make_file
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.ports import free_row
+from tests.support.requirements import requires
+from tests.support.waiting import wait_until
+
+ROOT = Path(__file__).parents[2]
+FILES = ROOT / "deploy" / "prometheus"
+MANUAL = (ROOT / "docs" / "operate" / "monitor.md").read_text()
+
+
+def block_in_manual(language: str) -> str:
+    [block] = re.findall(rf"```{language}\n(.*?)```", MANUAL, re.DOTALL)
+    return dedent(block)
+
+
+def test_manual_shows_the_supplied_configuration() -> None:
+    supplied = yaml.safe_load((FILES / "prometheus.yml").read_text())
+    del supplied["global"]
+    assert yaml.safe_load(block_in_manual("yaml")) == supplied
+
+
+def api(address: str, path: str) -> Any:
+    """Return the data of a Prometheus API response, or None while the server is starting."""
+    try:
+        with build_opener(ProxyHandler({})).open(f"http://{address}/api/v1/{path}") as response:
+            return json.load(response)["data"]
+    except OSError:
+        return None
+
+
+@requires("prometheus", "promtool")
+def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None:
+    cluster_file = str(tmp_path / "cluster.pem")
+    make_file(cluster_file)
+    with running_cluster(admin=True, secure=cluster_file) as cluster:
+        environment = os.environ | {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "KVORUM_SECURE": cluster_file,
+            "KVORUM_NODES": ",".join(cluster.addresses),
+        }
+        script = block_in_manual("sh")
+        subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=environment, check=True)
+        shutil.copy(FILES / "kvorum.rules.yml", tmp_path)
+        settings = (FILES / "prometheus.yml").read_text().replace("15s", "2s")
+        for number, node in enumerate(cluster.processes.values(), 1):
+            settings = settings.replace(f"10.0.0.{number}:7490", str(node.admin))
+        config = tmp_path / "prometheus.yml"
+        config.write_text(settings)
+        subprocess.run(["promtool", "check", "config", config], check=True)
+
+        address = f"127.0.0.1:{free_row(1)}"
+        command = [
+            "prometheus",
+            f"--config.file={config}",
+            f"--storage.tsdb.path={tmp_path / 'data'}",
+            f"--web.listen-address={address}",
+        ]
+
+        def scraped_nodes() -> set[str]:
+            data = api(address, "query?query=kvorum_node_info")
+            return {series["metric"]["name"] for series in data["result"]} if data else set()
+
+        def rules() -> list[Any]:
+            return list(api(address, "rules")["groups"][0]["rules"])
+
+        def summaries() -> set[str]:
+            return {alert["annotations"]["summary"] for rule in rules() for alert in rule["alerts"]}
+
+        with subprocess.Popen(command) as prometheus:
+            try:
+                wait_until(lambda: scraped_nodes() == {"a", "b", "c"}, "nodes are not scraped")
+                cluster.kill("c")
+                expected = {
+                    f"{cluster.processes['c'].admin} is unreachable",
+                    f"{cluster.processes['a'].admin} is not connected to node c",
+                }
+                wait_until(lambda: expected <= summaries(), "the alerts do not become pending")
+                assert {rule["health"] for rule in rules()} == {"ok"}
+            finally:
+                prometheus.terminate()
