@@ -1,0 +1,65 @@
+"""``kvorum status --check`` against simulated clusters, on virtual time."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from kvorum.cli.cluster import status
+from kvorum.testing import Cluster
+from tests.support.command_line import kvorum, lead_commands_to
+
+SAFE = (0, "ok: it is safe to restart one node\n", "")
+
+
+@pytest.fixture
+def regions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """Two regions (a, b, c and d, e, f) with data in a plain and an atomic table."""
+    with Cluster(regions=("eu", "us")) as cluster:
+        lead_commands_to(cluster, monkeypatch)
+        monkeypatch.setattr(status, "sleep", cluster.sleep)
+        monkeypatch.setattr(status, "monotonic", lambda: cluster.now / 1_000_000)
+        client = cluster.client()
+        client.create_table("orders", resolution="atomic")
+        for table in ("default", "orders"):
+            client.table(table).put("alice", b"book")
+        assert kvorum("status", "--check", "--wait", "1min") == SAFE
+        yield cluster
+
+
+def reasons() -> list[str]:
+    done = kvorum("status", "--check", "--json")
+    result = json.loads(done.out)
+    assert (done.code, result["safe"]) == (1, False)
+    return list(result["reasons"])
+
+
+@pytest.mark.parametrize("node", ["a", "e"])
+def test_check_fails_from_a_crash_until_the_node_has_recovered(regions: Cluster, node: str) -> None:
+    regions.lose_power(node)
+    assert reasons()[0].startswith(f"node {node} is unreachable")
+    regions.start(node, at_once=True)
+    assert reasons()
+    assert kvorum("status", "--check", "--wait", "2min") == SAFE
+
+
+def test_wait_gives_up_during_a_network_partition_and_passes_after_it(regions: Cluster) -> None:
+    regions.cut("us")
+    started_at = regions.now
+    done = kvorum("status", "--check", "--wait", "20s")
+    assert regions.now - started_at >= 20_000_000
+    assert (done.code, done.out.splitlines()[0]) == (1, "not safe to restart a node:")
+    assert "  node d is unreachable" in done.out
+    assert "  the replication lag of region us is " in done.out
+    regions.heal()
+    assert kvorum("status", "--check", "--wait", "2min") == SAFE
+
+
+def test_unreachable_cluster_is_not_safe() -> None:
+    [reason] = reasons()
+    assert reason.startswith("the state of the cluster is unknown: ")
+
+
+@pytest.mark.parametrize("options", [("--wait", "1s"), ("--check", "--members")])
+def test_options_that_would_be_ignored_are_refused(options: tuple[str, ...]) -> None:
+    assert kvorum("status", *options).code == 2
