@@ -81,9 +81,8 @@ def _margin_within(
         replicas_left = counted(replicas, "replica")
         risk = f" If {next_node} fails, {next_impact}." if next_impact else ""
         missing_nodes = "a node" if lacking == 1 else f"{lacking} nodes"
-        parts.append(
-            f"Each record has only {replicas_left} instead of {topology.n}.{risk} Add {missing_nodes}."
-        )
+        shortage = f"Each record has only {replicas_left} instead of {topology.n}."
+        parts.append(f"{shortage}{risk} Add {missing_nodes}.")
     elif next_impact:
         parts.append(f"If {next_node} fails, {next_impact}.")
     elif nodes == len(members):

@@ -278,7 +278,7 @@ def _background_latency(scrape: Scrape) -> float | None:
 
 def _members(scrape: Scrape) -> Samples:
     ring = scrape.node.turns.node.ring
-    members = [each for each in ring.topology.members if each.region == ring.region]
+    members = [member for member in ring.topology.members if member.region == ring.region]
     states = [member.state or "staying" for member in members]
     return (((state,), states.count(state)) for state in ("staying", "leaving", "lost"))
 

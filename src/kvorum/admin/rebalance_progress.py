@@ -141,28 +141,30 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
         answer.member: answer.partitions_coming - answer.partitions_filled
         for answer in answers.values()
     }
-    leaving = [each for each in topology.members if each.state == "leaving"]
-    unreachable = [each.id for each in topology.members if each.name not in answers]
+    leaving = [member for member in topology.members if member.state == "leaving"]
+    unreachable = [member.id for member in topology.members if member.name not in answers]
     gone = _gone(topology, unreachable)
     unreachable_regions = unheard_regions(topology, statuses)
     is_new = _is_new(topology, statuses)
-    is_leave_blocked = any(each.name in answers and each.id not in gone for each in leaving)
+    is_leave_blocked = any(member.name in answers and member.id not in gone for member in leaving)
     return Moves(
-        tuple(each.name for each in topology.members if not owned[each.id] and not each.state),
-        tuple(each.name for each in leaving),
         tuple(
-            each.name
-            for each in topology.members
-            if is_leave_blocked and each.id in unreachable and not each.state
+            member.name for member in topology.members if not owned[member.id] and not member.state
+        ),
+        tuple(member.name for member in leaving),
+        tuple(
+            member.name
+            for member in topology.members
+            if is_leave_blocked and member.id in unreachable and not member.state
         ),
         sum(answer.partitions_coming for answer in answers.values()),
         sum(answer.partitions_filled for answer in answers.values()),
         0
         if is_new
         else sum(
-            lacking(answers[each.name]) if each.name in answers else owned[each.id]
-            for each in topology.members
-            if each.region not in unreachable_regions
+            lacking(answers[member.name]) if member.name in answers else owned[member.id]
+            for member in topology.members
+            if member.region not in unreachable_regions
         ),
         sum(len(entry.keepers) for entry in topology.partitions),
         round(seconds_to_move(remaining, statuses)),

@@ -50,9 +50,11 @@ def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
         return regions
     return [
         msgspec.structs.replace(
-            one, unheard=(), text=declared_lost[one.name] or "continues without the lost region"
+            region,
+            unheard=(),
+            text=declared_lost[region.name] or "continues without the lost region",
         )
-        for one in regions
+        for region in regions
     ]
 
 

@@ -130,7 +130,9 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         out.note(Styled(margin.text, YELLOW))
     _show_regions(topology, statuses)
     cut_off = beyond_cuts(topology, statuses)
-    problems = {name: problems_of(one, cut_off.get(name, ())) for name, one in statuses.items()}
+    problems = {
+        name: problems_of(answer, cut_off.get(name, ())) for name, answer in statuses.items()
+    }
     _show_nodes(topology, statuses, states, problems)
     out.line(
         f"cluster {topology.cluster_id.hex()}, topology epoch {topology.epoch}, n={topology.n}"
@@ -188,7 +190,7 @@ def _tables_text(tables: list[TableDescription]) -> str:
     """Describe the sizes of the largest tables."""
     known = [table for table in tables if table.records]
     known.sort(key=lambda table: table.record_bytes or 0, reverse=True)
-    parts = [f"{one.name} ({', '.join(size_cells(one))})" for one in known[:TABLES_SHOWN]]
+    parts = [f"{table.name} ({', '.join(size_cells(table))})" for table in known[:TABLES_SHOWN]]
     if len(known) > len(parts):
         parts.append(f"{len(known) - len(parts)} more (see `kvorum table list`)")
     if not parts and all(table.records is None for table in tables):
