@@ -1,4 +1,7 @@
-"""Mistakes in the logs of atomic tables; ``tests/simulation/test_checkers.py`` convicts them."""
+"""Deliberate mistakes in Raft and the change feed, which the checkers must catch.
+
+``tests/simulation/test_checkers.py`` runs them.
+"""
 
 from dataclasses import replace
 
@@ -17,7 +20,7 @@ from tests.support.plans import draw_atomic, draw_atomic_away, draw_home
 
 
 def draw_atomic_in_a_new_cluster(seed: int) -> Plan:
-    """Draw an atomic plan whose nodes start together, and whose clients choose their nodes."""
+    """Generate an atomic plan whose nodes start together and whose clients choose their nodes."""
     return replace(draw_atomic(seed), started_by_hand=False, only_given=False)
 
 

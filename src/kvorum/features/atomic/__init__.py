@@ -1,1 +1,1 @@
-"""Tables with one value for each key, changed by one writer after another."""
+"""Atomic tables: linearizable tables with one value per key, replicated with Raft."""

@@ -1,17 +1,18 @@
-"""Tells programs the changes of atomic tables, which stand in the logs of the partitions.
+"""The change feed: serves the changes of atomic tables from the Raft logs to consumers.
 
-A program asks any node, and names the last row that it knows of each log. That node reads its own
-logs, and asks an owner of each other partition. Rows are numbered alike at all owners, and only
-decided ones are told, so the next question may go to another node. Nothing is kept for a program
-here.
+A consumer sends its *position*, which is the last index that it has seen in each partition's log,
+to any node. That node reads its own logs, and queries one owner of each other partition. An index
+means the same on all owners, and only committed entries are returned, so the consumer can send its
+next request to a different node. Nodes keep no state for a consumer between requests.
 
-Rows stay on disk for a day after they have left the log (``features/atomic/raft/log.py``). If no owner has the next
-rows any more, the program is refused: it never gets changes with a gap.
+Entries stay on disk for a day after they are compacted (``raft/retention.py``). If no owner has the
+next entries any more, the request is refused, so a consumer never receives changes with a gap.
 
-**Other histories.** The place of a program may be from before a restore, or of a cluster that was
-made anew. It lies below the first rows then, so the changes behind it are gone. If a clock was far
-ahead, it may also lie beyond the end. An owner cannot tell this from being late itself, so the
-leader is asked whether the log has ever come so far.
+**Positions from another history.** A position may date from before a restore, or come from a
+cluster that was recreated since. It then lies before the first entries of the logs, and is refused
+like an expired position. If a clock was far ahead, it may instead lie beyond the end of a log. An
+owner cannot distinguish that case from its own replication lag, so the leader is asked whether the
+log has ever reached the position.
 """
 
 from typing import Final
@@ -62,13 +63,17 @@ from kvorum.wire.messages.changes import (
     ChangesQuery,
 )
 
-LOOK_INTERVAL: Final = 100_000  # between two looks at all logs, while anybody waits
-PATIENCE: Final = 1_000_000  # for the answers of other owners
-LONGEST: Final = 5_000_000  # that a program waits at one node; it then asks again
+# The interval at which the logs are polled while a consumer is waiting.
+LOOK_INTERVAL: Final = 100_000
+PATIENCE: Final = 1_000_000  # How long to wait for the responses of other owners.
+# The longest time for which a request waits for changes. The consumer then sends a new one.
+LONGEST: Final = 5_000_000
 OPEN_MAX: Final = 10_000
-ANSWER_BYTES: Final = 256 << 10  # of changes in one answer, about
-READ_BYTES: Final = 1 << 20  # of rows read for one answer, about; most may be of other tables
-LAST_ROW: Final = 1 << 62  # No log comes so far.
+ANSWER_BYTES: Final = 256 << 10  # The approximate limit on the size of the changes in one response.
+# The approximate limit on the size of the entries that are read for one response. Most of them may
+# belong to other tables.
+READ_BYTES: Final = 1 << 20
+LAST_ROW: Final = 1 << 62  # An index that no log ever reaches.
 ANEW: Final = (
     f"To begin anew with the oldest change: kvorum delete {PLACE_KEY} --table consumers, or start "
     "once with --anew (in Python anew=True)"
@@ -79,7 +84,7 @@ OTHER_HISTORY: Final = (
 
 
 class _Reader:
-    """A program that waits for changes."""
+    """A consumer's request that is waiting for changes."""
 
     __slots__ = (
         "ahead", "asked_at", "awaited", "changes", "client", "details", "gone", "is_checked",
@@ -92,31 +97,35 @@ class _Reader:
         self.position = query.position
         self.until = until
         self.changes: list[Change] = []
-        self.details: list[tuple[int, bytes]] = []  # one for each change
-        # Partitions whose log no owner has read to its end yet.
+        # The log index and the previous record for each item of ``changes``.
+        self.details: list[tuple[int, bytes]] = []
+        # The partitions whose log has not been read to its end yet.
         self.unread = dict.fromkeys(range(len(query.position)))
-        self.awaited: dict[int, None] = {}  # members that have not answered
+        self.awaited: dict[int, None] = {}  # The members whose response is outstanding.
         self.asked_at = 0
-        self.gone: dict[int, dict[int, None]] = {}  # by partition: owners that lack the rows
-        self.ahead = NO_ANSWER  # a partition whose leader is asked whether it knows the place
-        self.is_checked = False  # one was asked
+        # The owners that no longer have the next entries, by partition.
+        self.gone: dict[int, dict[int, None]] = {}
+        # The partition whose leader is being asked to verify the position, or ``NO_ANSWER``.
+        self.ahead = NO_ANSWER
+        # Whether a leader has been asked. This happens at most once for each request.
+        self.is_checked = False
 
 
 class _Check(ClientPort):
-    """The question to a leader whether its log has ever come to a place."""
+    """Receives a leader's response to the query whether its log has reached a position."""
 
     __slots__ = ("_feeds", "_reader", "_row")
 
     def __init__(self, feeds: "Feeds", reader: int, row: int) -> None:
         super().__init__()
-        self.forwards = True  # It is not a client's request, so metrics do not count it.
+        self.forwards = True  # This is not a client's request, so the metrics must not count it.
         self._feeds = feeds
         self._reader = reader
         self._row = row
 
     def send(self, frame: bytes) -> None:
         payload = frame[LENGTH_BYTES:]
-        is_known = True  # unless a leader says no
+        is_known = True  # The position counts as valid unless the leader reports a shorter log.
         if payload[0] == GET_OK:
             _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
             value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
@@ -125,19 +134,20 @@ class _Check(ClientPort):
 
 
 class Feeds:
-    """The programs that follow atomic tables at one node."""
+    """Serves the change feed requests that one node in the primary region receives."""
 
     __slots__ = ("_core", "_last_number", "_looks", "_readers", "_seats")
 
     def __init__(self, core: Core, seats: RaftGroups) -> None:
         self._core = core
         self._seats = seats
-        self._readers: dict[int, _Reader] = {}  # by this node's number of the question
+        # The waiting requests, by a request number that this node assigns.
+        self._readers: dict[int, _Reader] = {}
         self._last_number = 0
         self._looks = False
 
     def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
-        """Take the question of a program, and answer it as soon as there is a change."""
+        """Accept a consumer's request, and respond as soon as there is a change."""
         core = self._core
         table = core.tables.live(query.table_id)
         partitions = core.ring.partitions
@@ -159,7 +169,7 @@ class Feeds:
             core.timers.at(core.env.now + LOOK_INTERVAL, self._look)
 
     def _ask_owners(self, number: int, reader: _Reader) -> None:
-        """Ask an owner of each partition for what is new."""
+        """Query one owner of each partition for new changes."""
         core = self._core
         wanted: dict[int, list[int]] = {}
         for partition, row in enumerate(reader.position):
@@ -180,7 +190,10 @@ class Feeds:
             self._judge(number, reader)
 
     def _owner_for(self, partition: int, reader: _Reader) -> int:
-        """Return an owner in reach that may have the rows, this node if possible; 0: none."""
+        """Return a reachable owner that may have the next entries, or 0 if there is none.
+
+        This node is preferred.
+        """
         core = self._core
         gone = reader.gone.get(partition, {})
         if self._seats.primary_region.owned[partition] >= 0 and core.me not in gone:
@@ -191,13 +204,14 @@ class Feeds:
         return 0
 
     def on_answer(self, member: int, answer: ChangesAnswer) -> None:
-        """Take what another owner has."""
+        """Handle another owner's response."""
         reader = self._readers.get(answer.request)
         if reader is not None and member in reader.awaited:
             del reader.awaited[member]
             self._take(answer.request, reader, member, answer)
 
     def _take(self, number: int, reader: _Reader, member: int, answer: ChangesAnswer) -> None:
+        """Merge one owner's changes and positions into a waiting request."""
         position = reader.position = reader.position[:]
         for partition, row in enumerate(answer.position):
             if row == GONE:
@@ -217,7 +231,7 @@ class Feeds:
             self._judge(number, reader)
 
     def _check(self, number: int, reader: _Reader) -> None:
-        """Ask the leader for the row behind a place; a log that ends before it says where."""
+        """Ask the leader for the entry after the position. A shorter log reports where it ends."""
         row = min(reader.position[reader.ahead], LAST_ROW)
         low, high = (log_key(reader.ahead, each) for each in (row + 1, row + 2))
         asked = get_frame(0, SLICE, reader.query.table_id, low, high, 0, DEFAULT)
@@ -226,7 +240,7 @@ class Feeds:
         )
 
     def on_checked(self, number: int, is_known: bool) -> None:
-        """Refuse a program whose place the leader does not know; let others wait on."""
+        """Refuse the request if the leader's log has never reached its position."""
         reader = self._readers.get(number)
         if reader is None:
             return
@@ -238,7 +252,7 @@ class Feeds:
             self._judge(number, reader)
 
     def _judge(self, number: int, reader: _Reader) -> None:
-        """Answer the program if there is something to tell, or its time is over."""
+        """Respond to the consumer if there are changes, an error, or the wait has ended."""
         core = self._core
         for partition, gone in reader.gone.items():
             if all(owner in gone for owner in core.ring.owners(partition)):
@@ -258,7 +272,7 @@ class Feeds:
                 )
                 self._finish(number, refused(reader.query.request, QuorumNotMet(text)))
         elif reader.ahead != NO_ANSWER and not is_overdue:
-            return  # until the leader has said whether it knows the place
+            return  # Wait until the leader has verified the position.
         elif reader.changes or is_late:
             answer = ChangesAnswer(
                 reader.query.request,
@@ -275,7 +289,7 @@ class Feeds:
             reader.client.send(frame)
 
     def _look(self) -> None:
-        """Ask again for the programs that wait."""
+        """Query the owners again for every waiting request."""
         now = self._core.env.now
         for number, reader in list(self._readers.items()):
             if reader.client.closed:
@@ -290,17 +304,17 @@ class Feeds:
             self._core.timers.at(now + LOOK_INTERVAL, self._look)
 
     def end(self) -> None:
-        """Answer everybody: the node stops."""
+        """Refuse all waiting requests, because the node is stopping."""
         for number, reader in list(self._readers.items()):
             problem = QuorumNotMet("this node is stopping")
             self._finish(number, refused(reader.query.request, problem))
 
-    # Whole rows that a leader lacks.
+    # Reading old entries that the leader lacks.
 
     def on_old_rows(self, client: ClientPort, payload: bytes, key: bytes, place: int) -> None:
-        """Answer the get of a slice of a log with the rows of one owner, who may not be the leader.
+        """Serve a scan of a log from one particular owner, which need not be the leader.
 
-        ``place`` is that of the owner on the partition's list, from 1 on.
+        ``owner_rank`` is the owner's position in the partition's list of owners, starting at 1.
         """
         core = self._core
         _, flags, key_length, number, _, _, _, table_id = unpack_get(payload, 0)
@@ -324,10 +338,10 @@ class Feeds:
             client.in_flight += 1
             core.forwarder.forward(client, number, payload, [owner])
 
-    # At an owner.
+    # Reading the local logs.
 
     def read(self, request: int, table_id: bytes, position: list[int]) -> ChangesAnswer:
-        """Return the decided changes of a table behind a position, as this node has them."""
+        """Return a table's committed changes after a position, from this node's logs."""
         changes: list[Change] = []
         details: list[tuple[int, bytes]] = []
         ahead: list[int] = []
@@ -339,11 +353,13 @@ class Feeds:
                 continue
             seat = self._seats.find(partition)
             if seat is not None and not seat.is_readable:
-                continue  # Another owner may answer.
+                continue  # Another owner may be able to read its log.
             if seat is None or not seat.last_index:
                 found[partition] = GONE if row > 0 else 0
             elif row <= 0 and seat.is_new:
-                found[partition] = 0  # A log with other numbers may yet take the place of this one.
+                # Nothing is committed yet, so a log with different indexes may still replace this
+                # one.
+                found[partition] = 0
             elif row == NOW:
                 found[partition] = seat.applied_index
             elif (
@@ -360,11 +376,12 @@ class Feeds:
                 while row < seat.applied_index and room > 0 and unread > 0:
                     encoded = seat.entry_at(row + 1)
                     if not encoded:
-                        row = row if row > first else GONE  # It is damaged here.
+                        row = row if row > first else GONE  # The entry is damaged on this node.
                         break
                     row += 1
                     unread -= len(encoded)
-                    old_copy = previous_record_of(encoded)  # It belongs to the row's first record.
+                    # The previous record belongs to the entry's first change only.
+                    old_copy = previous_record_of(encoded)
                     for key, copy in changes_of(encoded):
                         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
                             time, expired = term_and_time(encoded)[1], encoded[1] & EXPIRED != 0

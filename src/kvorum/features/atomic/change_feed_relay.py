@@ -1,8 +1,9 @@
-"""Programs that follow atomic tables from other regions than home.
+"""Relays change feed requests from other regions to the primary region.
 
-There are no logs in their region. So the node that they ask passes each question on to one at home,
-which waits for a change in its place, and answers it like a program (``change_feed.py``). Only changes
-cross the distance then, and one question for each of them.
+Only the primary region has Raft logs. A node in another region therefore forwards each request to
+one node in the primary region, which waits for changes and responds as it would to a consumer
+(``change_feed.py``). The polling thus stays within the primary region, and only one request and its
+response cross between the regions.
 """
 
 from typing import Final
@@ -17,11 +18,12 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 
-LOOK_INTERVAL: Final = 100_000  # between two looks at whether those asked still answer
+# The interval between checks that the nodes which were queried are still reachable.
+LOOK_INTERVAL: Final = 100_000
 
 
 class FarProgram(ClientPort):
-    """A node of another region, as one at home sees it: it asks for one of its programs."""
+    """The channel to a node in another region that has relayed a consumer's request."""
 
     __slots__ = ("_env", "_member")
 
@@ -35,7 +37,7 @@ class FarProgram(ClientPort):
 
 
 class _Relayed:
-    """The question of a program that a node at home is asked in its place."""
+    """A consumer's request that is being relayed to the primary region."""
 
     __slots__ = ("asked", "began_at", "client", "query", "until")
 
@@ -44,31 +46,32 @@ class _Relayed:
         self.query = query
         self.began_at = now
         self.until = now + min(query.wait_ms * 1000, LONGEST)
-        self.asked = 0  # the member; 0: nobody yet
+        self.asked = 0  # The member that the request was sent to, or 0 if it has not been sent.
 
 
 class Relay:
-    """The questions that one node has passed on, and that have no answer yet."""
+    """The change feed requests that this node has relayed and that have no response yet."""
 
     __slots__ = ("_core", "_home", "_last_number", "_looks", "_open")
 
     def __init__(self, core: Core, home: PrimaryRegion) -> None:
         self._core = core
         self._home = home
-        self._open: dict[int, _Relayed] = {}  # by this node's number, which is below 0
+        # The requests, by a negative request number that this node assigns.
+        self._open: dict[int, _Relayed] = {}
         self._last_number = 0
         self._looks = False
 
     def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
-        """Take the question of a program."""
+        """Accept a consumer's request, and relay it."""
         if len(self._open) >= OPEN_MAX:
             raise Overloaded(f"{OPEN_MAX} programs wait here for changes: the limit")
-        self._last_number -= 1  # Feeds count up.
+        self._last_number -= 1  # ``ChangeFeeds`` uses the positive numbers.
         self._open[self._last_number] = _Relayed(client, query, self._core.env.now)
         self._look()
 
     def _look(self) -> None:
-        """Ask for the programs for which nobody is asked, or nobody any more."""
+        """Send the requests that have no reachable target, and fail the overdue ones."""
         env = self._core.env
         for number, one in list(self._open.items()):
             if one.client.closed:
@@ -101,14 +104,14 @@ class Relay:
             )
 
     def on_answer(self, member: int, answer: ChangesAnswer) -> None:
-        """Pass on what has changed."""
+        """Forward the primary region's response to the consumer."""
         one = self._open.get(answer.request)
         if one is not None and one.asked == member:
             told = ChangesAnswer(one.query.request, answer.position, answer.changes)
             self._finish(answer.request, encode(told))
 
     def on_refused(self, member: int, refusal: ControlRefused) -> None:
-        """Pass on why a program is told nothing."""
+        """Forward the primary region's refusal to the consumer."""
         one = self._open.get(refusal.request)
         if one is not None and one.asked == member:
             told = ControlRefused(one.query.request, refusal.code, refusal.text)
@@ -120,7 +123,7 @@ class Relay:
             one.client.send(frame)
 
     def end(self) -> None:
-        """Answer everybody: the node stops."""
+        """Refuse all waiting requests, because the node is stopping."""
         for number, one in list(self._open.items()):
             problem = QuorumNotMet("this node is stopping")
             self._finish(number, refused(one.query.request, problem))

@@ -1,12 +1,14 @@
-"""Joins what serves atomic tables: the logs, their followers, and the requests of clients.
+"""Connects atomic tables to a node: the Raft groups, client requests and change feeds.
 
-Begin with ``features/atomic/raft/log.py``, which has the words: row, term, decided, applied, base.
+Start reading at ``raft/__init__.py``, which maps the Raft paper to the modules.
 
-- **A dropped table:** its records go as those of others; the log keeps its changes for a day.
-- **A restore** writes through the logs. A key counts on from the index that it had, and programs
-  that follow a table learn that their place is of another history (``change_feed.py``).
-- **A clock that was set** names only the first row of a new log. Leaders are judged by the steady
-  clock, and rows are counted.
+- **When a table is dropped,** its records are removed like those of any table. Its changes stay in
+  the Raft logs for a day.
+- **A restore** writes through the Raft logs. The record index of each key continues from its value
+  in the backup, and change feed consumers are told that their position belongs to another history
+  (``change_feed.py``).
+- **A wrong wall clock** does not affect Raft, except that it determines the first index of a new
+  log. Timeouts use the monotonic clock, and later indexes are consecutive.
 """
 
 from collections.abc import Callable, Mapping
@@ -27,7 +29,7 @@ from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote, LogWake
 
 
 class AtomicTables(Feature):
-    """The part of a node that serves atomic tables."""
+    """The node feature that serves atomic tables."""
 
     __slots__ = ("_replica", "_ring", "feeds", "relay", "requests", "seats")
 
@@ -39,7 +41,9 @@ class AtomicTables(Feature):
         self.feeds = self.requests.feeds
         self.relay = Relay(core, self.seats.primary_region)
         if not (self.seats.primary_region.is_here or self.seats.primary_region.is_moving_here):
-            self.seats.on_primary_region_changed()  # A crash may have come before the logs were dropped.
+            # The node may have crashed after its region lost the primary role, but before it
+            # dropped its logs.
+            self.seats.on_primary_region_changed()
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {ChangesQuery: RequestHandler(self._follow, readers)}
@@ -71,7 +75,8 @@ class AtomicTables(Feature):
     def on_topology(self, changed: list[int]) -> None:
         if self.seats.primary_region.on_topology():
             self.seats.on_primary_region_changed()
-        # The learners are those of another region, whose partitions move by themselves.
+        # While the primary region changes, a move within the other region also changes the
+        # learners, so all affected partitions count.
         self.seats.on_topology(
             self._ring.affected if self.seats.primary_region.is_moving else changed
         )
@@ -107,12 +112,16 @@ class AtomicTables(Feature):
         status.logs_behind = self.seats.logs_behind
 
     def _follow(self, client: ClientPort, query: ChangesQuery) -> None:
-        """Take the question of a program that follows a table."""
+        """Handle a consumer's change feed request."""
         follow = self.feeds.on_query if self.seats.primary_region.is_here else self.relay.on_query
         follow(client, query)
 
     def _read(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:
-        """Take a member's question: for its own programs at home, else for one far from there."""
+        """Handle a change feed request from another node.
+
+        A request without a wait time comes from a node in the primary region that polls this node's
+        logs. A request with a wait time was relayed from another region.
+        """
         if not query.wait_ms:
             return self.feeds.read(query.request, query.table_id, query.position)
         program = FarProgram(self.seats.env, member)
@@ -127,6 +136,7 @@ class AtomicTables(Feature):
         self.relay.on_answer(member, answer)
 
     def _on_rows(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
+        """Check the epoch of an AppendEntries request, and pass it to its Raft group."""
         oldest = self.seats.primary_region.oldest_epoch(partition)
         if oldest > epoch:
             return OTHER_EPOCH, oldest.to_bytes(4, "little")

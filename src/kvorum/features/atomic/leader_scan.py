@@ -1,11 +1,12 @@
-"""Reads the next records of an atomic table between two engine keys, at the partition's leader.
+"""Scans an atomic table between two engine keys, on the leader of the partition.
 
-So a query or a scan shows every change that was answered before it. The answer may have rows that
-are not decided yet, and waits until they are, like that to any get.
+Because the leader serves it, a query or scan reflects every write that was acknowledged before it
+began. The result may include uncommitted entries, so the response waits until they are committed,
+as it does for a get.
 
-The engine keys may also be those of rows in the partition's change log. So DynamoDB's streams read
-what is new at once, with the values that were there before. A leader that came late to the
-partition lacks old rows, and then another owner can be asked for them.
+The engine keys may also be those of entries in the partition's Raft log. DynamoDB streams use this
+to read new changes without delay, together with the previous values. A leader that joined the
+partition recently lacks old entries, and another owner can then be asked for them.
 """
 
 from typing import Final
@@ -33,18 +34,22 @@ from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
 
 NO_DOT: Final = bytes(16)
-LOG_ROWS: Final = 256  # read for one answer, most of them perhaps of other tables
-LOG_BYTES: Final = 256 << 10  # of these rows, and the one that goes beyond
+# The most log entries that are read for one response. Most may belong to other tables.
+LOG_ROWS: Final = 256
+# Reading stops after the entry with which this many bytes are exceeded.
+LOG_BYTES: Final = 256 << 10
 
 
 class SliceRead(msgspec.Struct, array_like=True, gc=False):
-    """The answer: all records of the table from one engine key to another, which is excluded."""
+    """All records of a table from the engine key ``start`` up to, but excluding, ``end``."""
 
     start: bytes
     end: bytes
-    # Engine keys with their values, or with whole rows of the log, in the order of reading.
+    # Engine keys in scan order, each with its value or, in a scan of a log, its log entry.
     rows: list[tuple[bytes, bytes]]
-    time: int = 0  # of the last row of the log that was looked at, of whatever table
+    # In a scan of a log, the time of the last entry that was examined, whichever table it belongs
+    # to.
+    time: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -52,7 +57,7 @@ decode_slice_read: Final = msgspec.msgpack.Decoder(SliceRead).decode
 
 
 def place_of_slice(ring: Ring, start: bytes, end: bytes) -> bytes:
-    """Return an engine key of the partition that a slice is in; empty if there is no such slice."""
+    """Return an engine key in the partition to scan, or ``b""`` if the bounds are invalid."""
     if start[:1] == SPACE_LOG and len(start) == len(end) == LOG_KEY_BYTES and start < end:
         partition, _ = parse_log_key(start)
         return ring.partition_range(partition)[0] if partition < ring.partitions else b""
@@ -61,7 +66,7 @@ def place_of_slice(ring: Ring, start: bytes, end: bytes) -> bytes:
 
 
 def read_slice(core: Core, lead: RaftLeader, payload: bytes) -> bytes:
-    """Return a record whose value is the encoded ``SliceRead`` that a get asks for."""
+    """Serve a scan request. Return a record whose value is the encoded ``LeaderScanResult``."""
     seat, newest = lead.log, lead.unapplied_records
     _, _, key_length, _, reverse, _, _, table_id = unpack_get(payload, 0)
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
@@ -69,7 +74,8 @@ def read_slice(core: Core, lead: RaftLeader, payload: bytes) -> bytes:
     if start[:1] == SPACE_LOG:
         return read_log(core, seat, table_id, start, end, seat.last_index)
     end = min(end, core.ring.partition_range(seat.partition)[1])
-    if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:  # the records of one key
+    # The scan covers the sort keys of one partition key.
+    if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
         found = core.replica.chunks.read(start, end, reverse != 0, False)
     else:
         found = core.replica.chunks.read_table(table_id, start, end)
@@ -92,10 +98,10 @@ def read_slice(core: Core, lead: RaftLeader, payload: bytes) -> bytes:
 def read_log(
     core: Core, seat: RaftLog, table_id: bytes, start: bytes, end: bytes, last: int
 ) -> bytes:
-    """Return a record whose value is a ``SliceRead`` of the log's rows, up to row ``last``.
+    """Scan a log up to ``last_index``. Return a record whose value is a ``LeaderScanResult``.
 
-    It begins later than asked for if the rows there are gone or damaged, and at the end of the log
-    if that is before.
+    The result starts later than requested if the first entries are deleted or damaged. If the log
+    ends before ``start``, the result starts at the end of the log.
     """
     behind = log_key(seat.partition, last + 1)
     found = core.store.scan(start, min(end, behind), LOG_ROWS, False, LOG_BYTES)
@@ -105,7 +111,7 @@ def read_log(
     time = 0
     for key, row in found:
         if key != log_key(seat.partition, number):
-            break  # One in between is damaged.
+            break  # An entry is missing because it is damaged.
         number += 1
         time = term_and_time(row)[1]
         records = records_of(row)

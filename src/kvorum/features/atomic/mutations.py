@@ -1,20 +1,23 @@
-"""What puts and deletes do to a key of an atomic table: from the present value to the next one.
+"""Computes the next value of a key in an atomic table from its current value and a write.
 
-A leader computes each change on the newest row of the key, in one step. So a condition that holds
-here holds when the change takes effect.
+The leader computes each change in one step from the key's newest record, including uncommitted
+entries. A condition that holds here therefore still holds when the change takes effect.
 
-**Functions.** APIs above bring their own changes: a put of a change whose content type is a name
-in ``FUNCTIONS`` calls that function, with its value as the argument. Every node has to know it. The
-row also has the value that the function was given. If the put is repeated, whoever leads then calls
-the function again to find the answer. So its result may depend on its arguments alone.
+**Functions.** Higher-level APIs can define their own changes. If a put has the ``CHANGE`` flag and
+its content type is a name in ``FUNCTIONS``, the leader calls that function with the put's value as
+the argument. Every node must know the function. The log entry also stores the previous value, so
+that whichever node is the leader can call the function again to rebuild the response to a retried
+put. The result of a function must therefore depend only on its arguments.
 
-**Indexes.** Each record has an *index*, by which programs refuse who held a lock earlier. It only
-grows with the changes of a key: it is the number of the row that has written the record. A backup
-may come from a cluster with higher rows, though. Then a restored key, deleted or not, counts on
-from the index that it had, and so do later changes in its log, until the rows have come so far.
+**Record indexes.** Each record has an *index*, which applications use as a fencing token to reject
+former holders of a lock. It increases with every change of a key, and normally equals the log index
+of the entry that wrote the record. However, a backup may come from a cluster with higher log
+indexes. A restored key, even a deleted one, then continues from the record index that it had. So do
+all later changes in the same log, until the log index has caught up.
 
-**Conditions.** A put with a context succeeds if the key still has the very value that the context
-was read with, or if it had none and has none. The context ``ABSENT`` stands for none.
+**Conditions.** A put with a context succeeds if the key still has the version that the context was
+read from, or if the key had no value then and has none now. The context ``ABSENT`` requires that
+the key has no value.
 """
 
 from collections.abc import Callable
@@ -48,58 +51,60 @@ from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 
 
 class Changed(NamedTuple):
-    """The result of a function."""
+    """The result of a function in ``FUNCTIONS``."""
 
-    value: bytes | None  # None: a delete
-    answer: bytes = b""  # to the client
-    expiry: int = 0  # when the value expires, in microseconds since 1970; 0: never
+    value: bytes | None  # The new value, or None to delete the key.
+    answer: bytes = b""  # The data that is returned to the client.
+    expiry: int = 0  # When the value expires, in microseconds since 1970, or 0 if it never does.
 
 
-# Takes the present value, None if there is none, and the argument. Raises ``NotWritten`` with
-# ``CONFLICT`` to write nothing.
+# A function receives the current value (None if there is none) and the put's argument. To write
+# nothing, it raises ``NotWritten`` with the code ``CONFLICT``.
 Function = Callable[[bytes | None, bytes], Changed]
 FUNCTIONS: Final[dict[bytes, Function]] = {}
-FUNCTION_VALUE_TYPE: Final = b"application/json"  # of all that functions write
+# The content type of every value that a function writes.
+FUNCTION_VALUE_TYPE: Final = b"application/json"
 
 NUMBER_BYTES_MAX: Final = 64
-INDEX_MAX: Final = 1 << 53  # JavaScript counts no further; a higher one is of no cluster
+# The limit of exact integers in JavaScript. No cluster produces a higher record index.
+INDEX_MAX: Final = 1 << 53
 _exact: Final = Context(prec=NUMBER_BYTES_MAX, traps=[Inexact, InvalidOperation])
 
 
 def is_alive(record: bytes) -> bool:
-    """Return whether an applied record has a value; it is empty if there is none."""
+    """Return whether a record holds a value, rather than being empty or a tombstone."""
     return record != b"" and not record[1] & HAS_TOMBSTONE
 
 
 def index_of(data: bytes, at: int = 0) -> int:
-    """Return the index of the record at ``at``: the number of its row, or more."""
+    """Return the record index of the record that starts at offset ``at``."""
     return u64(data, at + HEAD_BYTES + DOT_BYTES)
 
 
 def row_of(record: bytes) -> int:
-    """Return the number of the row that has written the record, which its dot has."""
+    """Return the log index of the entry that wrote a record, which is part of its dot."""
     return int.from_bytes(record[HEAD_BYTES + 8 : HEAD_BYTES + DOT_BYTES], "big")
 
 
 def next_index(record: bytes, least: int) -> int:
-    """Return the index of what is written in place of a record; ``least`` is the log's next."""
+    """Return the record index for the successor of ``record``, which is at least ``minimum``."""
     return max(least, index_of(record) + 1) if record else least
 
 
 def expires_by(record: bytes, wall: int) -> bool:
-    """Return whether the value of a record has expired at this time."""
+    """Return whether a record holds a value that has expired at the wall time ``wall``."""
     return (
         is_alive(record) and record[1] & EXPIRES != 0 and Value(record[HEAD_BYTES:]).expiry <= wall
     )
 
 
 def context_of(key: bytes, record: bytes) -> bytes:
-    """Return the context that names the present value, or that there is none."""
+    """Return the context that identifies the record's current version, or its absence."""
     return context_of_record(key, NO_RECORD, index_of(record) if is_alive(record) else 0)
 
 
 def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
-    """Raise ``NotWritten`` unless the put may change what is there."""
+    """Raise ``NotWritten`` if the put's context does not match the current record."""
     context = put.payload[put.sort_end : put.value_at]
     if not context or context == context_of(key, record):
         return
@@ -123,16 +128,17 @@ def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
 def next_value(
     put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int, most: int
 ) -> bytes:
-    """Return the encoded value that a put writes in place of what ``record`` has.
+    """Return the encoded value that a put writes over ``record``, or ``b""`` to write nothing.
 
-    Empty if there is nothing to write. ``expiry`` is 0 for a value that stays.
+    ``expiry`` is 0 for a value that never expires.
     """
     if put.flags & WHOLE_RECORD:
         return _restored(put, record, dot, index)
     if put.flags & CHANGE:
         return _sum(put, record, dot, index, expiry)
     if put.is_delete or (put.is_touch and not is_alive(record)):
-        # Also where there is nothing to delete: an earlier copy of the put may come later.
+        # Write a tombstone even if there is nothing to delete, so that the log has the put's id.
+        # Otherwise a delayed duplicate of the put could take effect later.
         return pack_value(dot, index, 0, put.put_id, True, b"", b"")
     if put.is_touch:
         held = Value(record[HEAD_BYTES:])
@@ -144,14 +150,14 @@ def next_value(
 
 
 def function_of(put: PutRequest) -> Function | None:
-    """Return the function that a put calls, if it calls any."""
+    """Return the function that a put calls, or None if it calls none."""
     return FUNCTIONS.get(put.content_type) if put.flags & CHANGE else None
 
 
 def call(
     function: Function, put: PutRequest, record: bytes, dot: bytes, index: int
 ) -> tuple[bytes, bytes]:
-    """Return the encoded value that a function writes, and a record that holds its answer."""
+    """Call a function. Return the encoded value to write, and a record with the response."""
     held = Value(record[HEAD_BYTES:]).data if is_alive(record) else None
     value, answer, expiry = function(held, put.payload[put.type_end :])
     kind = b"" if value is None else FUNCTION_VALUE_TYPE
@@ -160,10 +166,10 @@ def call(
 
 
 def _restored(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
-    """Return the value of a record out of a backup; empty if the key has one already.
+    """Return the encoded value for a record from a backup, or ``b""`` to write nothing.
 
-    Its old row means nothing in this log, so what is there counts as newer. A delete matters only
-    for its index.
+    The record's old log index means nothing in this log, so an existing value always counts as
+    newer. A tombstone is restored only if it raises the key's record index.
     """
     try:
         check_record(put.value)
@@ -185,7 +191,7 @@ def _restored(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
 
 
 def _sum(put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int) -> bytes:
-    """Return the number that is there plus another one, as a decimal text."""
+    """Add the put's amount to the current number, and return the sum as an encoded value."""
     held = Value(record[HEAD_BYTES:]) if is_alive(record) else None
     amount, least, most = _numbers(put.payload[put.type_end :])
     present = Decimal(0)
@@ -204,13 +210,13 @@ def _sum(put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int) ->
     if most is not None and total > most:
         raise NotWritten(CONFLICT, f"{text.decode()} is more than {most:f}; nothing was written")
     if held is not None and not expiry:
-        expiry = held.expiry  # A sum lives as long as what was added to.
+        expiry = held.expiry  # The sum keeps the expiry time of the previous value.
     kind = held.content_type if held is not None else put.content_type
     return pack_value(dot, index, expiry, put.put_id, False, kind, text)
 
 
 def _numbers(encoded: bytes) -> tuple[Decimal, Decimal | None, Decimal | None]:
-    """Return the amount to be added, and the least and the highest sum."""
+    """Parse the argument of an addition into the amount, the minimum and the maximum."""
     parts = encoded.split(b" ")
     if len(parts) != 3:
         raise NotWritten(BAD_REQUEST, "an atomic table adds numbers alone: table.add(key, 1)")
@@ -224,7 +230,7 @@ def _numbers(encoded: bytes) -> tuple[Decimal, Decimal | None, Decimal | None]:
 
 
 def _number(text: bytes) -> Decimal:
-    """Return the number that a text stands for. Raises ``ValueError`` or ``DecimalException``."""
+    """Parse a decimal number. Raises ``ValueError`` or ``DecimalException``."""
     number = _exact.create_decimal(text.decode("ascii")) if len(text) <= NUMBER_BYTES_MAX else None
     if number is None or not number.is_finite() or abs(number.adjusted()) > NUMBER_BYTES_MAX:
         raise ValueError("no number of usual length")

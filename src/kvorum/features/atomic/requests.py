@@ -1,14 +1,15 @@
-"""The requests of clients for atomic tables: the leader of the key's partition serves them.
+"""Routes and serves client requests for atomic tables (Raft paper, section 8).
 
-Any other node passes a request on: to the leader that it hears, if it is an owner, and else to an
-owner. An owner that hears no leader claims the lead, and keeps the request until it leads or hears
-of another leader.
+The leader of the key's partition serves each request. Another owner forwards the request to the
+leader, and a node that is not an owner forwards it to an owner. An owner that has no contact with a
+leader starts an election, and holds the request until it wins or learns of another leader.
 
-A put can be sent to several nodes, one after another, as its row has its id. Owners remember the
-ids, so whoever leads knows a put that was written before, and answers it by its row.
+A put can safely be sent to several nodes in turn, because its log entry contains its put id. All
+owners remember these ids, so any leader recognizes a put that was already written, and rebuilds the
+response from its entry.
 
-A request that this node does not forward gets its response in ``finish``, which never refuses a
-put that is or was in the log.
+A request that this node does not forward gets its response in ``finish``, which never refuses a put
+that is or was in the log.
 """
 
 from collections import deque
@@ -100,11 +101,12 @@ ATOMIC_ANSWER: Final = Resolution.ATOMIC << RESOLUTION_SHIFT
 FORGOTTEN: Final = "this put may have been written before, and nobody knows any more; read the key"
 NO_TIME_LEFT: Final = "no majority of the owners has answered in time"
 NO_LEADER: Final = "the leader of the key's partition did not take the request in time"
-RETRY_PAUSE_US: Final = 20_000  # before a request that the leader did not take is routed again
+# The pause before a request that the leader did not accept is routed again.
+RETRY_PAUSE_US: Final = 20_000
 
 
 class AtomicRequest(PendingRequest):
-    """One request of a client, until it has its answer."""
+    """One client request for an atomic table, from its admission until its response."""
 
     __slots__ = (
         "client", "key", "may_be_written", "number", "partition", "payload", "put", "record",
@@ -126,13 +128,13 @@ class AtomicRequest(PendingRequest):
         self.client = client
         self.number = number
         self.table_id = table_id
-        self.key = key  # the engine key
+        self.key = key  # The engine key.
         self.partition = requests.seats.ring.partition_of_engine_key(key)
         self.payload = payload
-        self.put = put  # None: it is a get
+        self.put = put  # None for a get.
         self.started_at = requests.env.now
-        self.record = b""  # what is there, or was written
-        self.refusal = ""  # why what is there does not let the put be written
+        self.record = b""  # The record that was read or written.
+        self.refusal = ""  # The error message if the put's condition failed.
         # The put is or was in this node's log. This is never reset: an entry that a new leader has
         # removed here can survive on another owner, and be committed later.
         self.may_be_written = False
@@ -141,7 +143,7 @@ class AtomicRequest(PendingRequest):
         self.requests.answer(self, lead)
 
     def on_leadership_lost(self) -> None:
-        """Ask the next leader, who knows whether the row was decided."""
+        """Route the request to the next leader, which knows whether its entry was committed."""
         self.requests.route(self)
 
     def on_not_taken(self) -> None:
@@ -150,7 +152,7 @@ class AtomicRequest(PendingRequest):
 
 
 class AtomicRequests(TableKind):
-    """The requests for atomic tables that have no answer yet, on one node."""
+    """This node's in-flight requests for atomic tables."""
 
     __slots__ = (
         "_core", "_forwarder", "_requests", "_retries", "_table", "_waiting", "config", "env",
@@ -162,19 +164,21 @@ class AtomicRequests(TableKind):
         self.env = core.env
         self.config = core.config
         self._forwarder = core.forwarder
-        self._requests = core.requests  # those for other tables, which have the same limits
+        # The requests for other tables, whose limits also apply here.
+        self._requests = core.requests
         self._table = core.registry.live
         self.seats = RaftGroups(core, self)
         self.feeds = Feeds(core, self.seats)
-        self._waiting: dict[int, list[AtomicRequest]] = {}  # by partition: for a leader
-        # Requests that the leader did not take, each with the time at which it is routed again.
+        # The requests that are waiting for a leader, by partition.
+        self._waiting: dict[int, list[AtomicRequest]] = {}
+        # Requests that the leader did not accept, each with the time at which it is routed again.
         self._retries: deque[tuple[int, AtomicRequest]] = deque()
         self.in_flight = 0
 
-    # From clients.
+    # Admission.
 
     def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
-        """Take a get or put of a client, or of a node that forwards it."""
+        """Admit a get or put from a client, or from a node that has forwarded it."""
         request = self._get(client, payload) if put is None else self._put(client, put)
         if request is None:
             return
@@ -242,10 +246,10 @@ class AtomicRequests(TableKind):
         key = self._requests.locator.engine_key(put.table_id, put.partition_key, sort_key)
         return AtomicRequest(self, client, put.number, put.table_id, key, put.payload, put)
 
-    # Where a request goes.
+    # Routing.
 
     def route(self, request: AtomicRequest) -> None:
-        """Serve a request, pass it on, or keep it until there is a leader."""
+        """Serve a request, forward it, or hold it until there is a leader."""
         number, seats = request.partition, self.seats
         lead = seats.leaders.get(number)
         if lead is not None:
@@ -263,7 +267,8 @@ class AtomicRequests(TableKind):
             self._fail(request, NOT_OWNER, "this node does not own the key's partition")
         elif not seats.primary_region.is_here:
             order = seats.primary_region.route(number)
-            if order:  # Who has sent it on may not know yet where home is.
+            # A node that forwarded the request here may not know the current primary region yet.
+            if order:
                 self._forward(request, flags & FORWARDED != 0, order)
             else:
                 self._waiting.setdefault(number, []).append(request)
@@ -276,7 +281,7 @@ class AtomicRequests(TableKind):
         if self._forwarder.is_full(len(payload)):
             self._fail(request, OVERLOADED, TOO_MANY_IN_FLIGHT)
             return
-        self.in_flight -= 1  # The forwarder counts it now.
+        self.in_flight -= 1  # The forwarder counts the request from now on.
         # An owner takes part in the next election, so it can wait for the result.
         is_owner = self.seats.primary_region.owned[request.partition] >= 0
         self._forwarder.forward(
@@ -299,7 +304,7 @@ class AtomicRequests(TableKind):
         self.seats.campaign_if_leaderless(seat)
 
     def on_leader(self, seat: RaftLog) -> None:
-        """Go on with the requests that have waited for a leader."""
+        """Resume the requests that were waiting for a leader."""
         for request in self._waiting.pop(seat.partition, ()):
             if seat.partition in self.seats.leaders:
                 self.route(request)
@@ -307,15 +312,15 @@ class AtomicRequests(TableKind):
                 self._forward(request, True, [seat.leader_id])
 
     def on_led_elsewhere(self, seat: RaftLog, member: int) -> None:
-        """Pass requests on to an owner that hears a leader, which this node does not."""
+        """Forward waiting requests to an owner that can reach the leader, if this node cannot."""
         if self.seats.reachable_leader(seat) == NO_LEADER_ID:
             for request in self._waiting.pop(seat.partition, ()):
                 self._forward(request, False, [member])
 
-    # At the leader.
+    # Serving requests on the leader.
 
     def _serve(self, request: AtomicRequest, lead: RaftLeader) -> None:
-        """Find the answer in the newest row of the key, and have it wait for its decision."""
+        """Execute a request on the key's newest record, and queue the response until commit."""
         put = request.put
         request.refusal = ""
         try:
@@ -340,7 +345,8 @@ class AtomicRequests(TableKind):
                 request.refusal = refusal.text
                 record = request.record = self._newest(request.key, lead)
                 assert put is not None
-                if put.again & AGAIN:  # The row has the answer to all copies of the put.
+                # Log the refusal, so that every duplicate of the put gets the same response.
+                if put.again & AGAIN:
                     copy = pack_copy(NO_OWN, put.partition_key, record)
                     there = [(request.key, copy)] if record else []
                     lead.append(put.put_id, there, REFUSED)
@@ -349,9 +355,9 @@ class AtomicRequests(TableKind):
                 self._fail(request, refusal.code, refusal.text)
 
     def _newest(self, key: bytes, lead: RaftLeader, put: PutRequest | None = None) -> bytes:
-        """Return the record in the key's last row, decided or not; empty if there is none.
+        """Return the key's newest record, committed or not, or ``b""`` if there is none.
 
-        A damaged record counts as none for a ``put`` that replaces whatever is there.
+        A damaged record counts as absent for a ``put`` that overwrites it unconditionally.
         """
         copy = lead.unapplied_records.get(key)
         if copy is None:
@@ -365,11 +371,11 @@ class AtomicRequests(TableKind):
         return record_of(copy)
 
     def may_reap(self, key: bytes, record: bytes) -> bool:
-        """Return whether a reap round may remove a record that has ended.
+        """Return whether a tombstone or an expired record may be removed from the store.
 
-        It may once the row of the delete has left the log here, as rows can be
-        sent again; other regions have none. A value that has expired is deleted by the leader
-        first.
+        A tombstone must stay until its entry is compacted on this node, because entries can be sent
+        and applied again. That does not apply in other regions, which have no logs. An expired
+        value is never removed directly: the leader first deletes it through the log.
         """
         if is_alive(record):
             self.on_expired(key, self._core.records.get(key) or b"")
@@ -382,20 +388,21 @@ class AtomicRequests(TableKind):
         )
 
     def is_deleted(self, record: bytes) -> bool:
-        return not is_alive(record)  # Its clock is an index.
+        # The record's clock is a record index, so it cannot be compared with a time.
+        return not is_alive(record)
 
     def repair(self, key: bytes) -> None:
-        """Write a damaged record anew from the log."""
+        """Restore a damaged record from the Raft log."""
         self.seats.repair(key)
 
     def on_expired(self, key: bytes, copy: bytes) -> None:
-        """Delete a value that has expired, if this node leads its partition."""
+        """Delete an expired value, if this node is the leader of its partition."""
         lead = self.seats.leaders.get(self._core.ring.partition_of_engine_key(key))
         if lead is not None and copy and self._core.store.writable:
             self._delete_expired(key, partition_key_of(copy), lead)
 
     def _delete_expired(self, key: bytes, partition_key: bytes, lead: RaftLeader) -> None:
-        """Delete the value if it has expired. Clients see that only once the delete is decided."""
+        """Append a delete if the value has expired. Clients see it only after it is committed."""
         record = self._newest(key, lead)
         if record and expires_by(record, self.env.wall):
             row = lead.log.last_index + 1
@@ -404,7 +411,7 @@ class AtomicRequests(TableKind):
             self._append(lead, key, partition_key, lww_record(gone), NO_PUT_ID, EXPIRED, record)
 
     def _is_answered(self, request: AtomicRequest, put: PutRequest, lead: RaftLeader) -> bool:
-        """Answer a put that was written before, or may have been; return False for any other."""
+        """Handle a put that was or may have been written before. Return False for a new put."""
         seat = lead.log
         number = seat.index_by_put_id.get(put.put_id)
         if number is not None:
@@ -430,7 +437,7 @@ class AtomicRequests(TableKind):
         return False
 
     def _answer_again(self, request: AtomicRequest, put: PutRequest, row: bytes) -> None:
-        """Find the answer to a put whose row was written before."""
+        """Rebuild the response to a retried put from its log entry."""
         records = records_of(row)
         if records and records[0][0] != request.key:
             raise NotWritten(BAD_REQUEST, PUT_ID_REUSED)
@@ -451,15 +458,15 @@ class AtomicRequests(TableKind):
     def _write(
         self, request: AtomicRequest, put: PutRequest, record: bytes, lead: RaftLeader
     ) -> None:
-        """Compute the change that a put makes, and write it into the log."""
+        """Compute the change that a put makes, and append it to the log."""
         table = self._table(put.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
         if not self._core.store.writable or self.seats.primary_region.missing_majority(
             request.partition
         ):
-            # Another owner may have room, or reach a majority. This one claims nothing before it
-            # does, too.
+            # Another owner may have disk space, or may reach a majority. This node starts no
+            # election until it is writable and reaches a majority again.
             self.seats.step_down(lead.log)
             self.route(request)
             return
@@ -487,7 +494,10 @@ class AtomicRequests(TableKind):
         lead.wait_for_commit(request, value != b"")
 
     def _check_restored(self, value: bytes, index: int, lead: RaftLeader) -> None:
-        """Refuse a restored record whose index is above its row if an owner expects its row."""
+        """Refuse a restored record with a raised record index if a follower cannot accept it.
+
+        Early releases require the record index to equal the log index.
+        """
         members = [each.member for each in lead.followers]
         if Value(value).clock > index and not self.seats.support_any_start_index(members):
             raise NotWritten(
@@ -518,10 +528,10 @@ class AtomicRequests(TableKind):
         length = request.payload[2] | request.payload[3] << 8
         return request.payload[GET_HEAD_BYTES : GET_HEAD_BYTES + length]
 
-    # Answers.
+    # Responses.
 
     def answer(self, request: AtomicRequest, lead: RaftLeader) -> None:
-        """Answer a request: the last row that it depends on is decided."""
+        """Respond to a request after the last entry that it depends on has been committed."""
         put, number, me = request.put, request.number, self.seats.me
         holders = lead.replicas_with(request.log_index)
         counters = self.env.counters
@@ -539,12 +549,12 @@ class AtomicRequests(TableKind):
             return
         acks = lead.replicas.acks(holders, 0, LEVEL_DISK)
         if put.is_touch and not is_alive(request.record):
-            acks = b""  # There was nothing to touch.
+            acks = b""  # The key has no value to touch.
         context = context_of(request.key, request.record)
         self.finish(request, put_ok_frame(number, me, lead.replicas.n // 2 + 1, acks, context))
 
     def _found(self, request: AtomicRequest, lead: RaftLeader, holders: int) -> bytes:
-        """Return the answer to a get of what the request has found."""
+        """Return a get response that contains the request's record."""
         record = request.record
         flags = ATOMIC_ANSWER | FOUND if record else ATOMIC_ANSWER
         names = lead.replicas.encoded_ids(holders)
@@ -577,10 +587,10 @@ class AtomicRequests(TableKind):
         self.in_flight -= 1
         request.client.answer(frame)
 
-    # Time.
+    # Timeouts and retries.
 
     def sweep(self) -> bool:
-        """End overdue requests, and go on with the others; return whether there are any."""
+        """Fail overdue requests and retry the others. Return whether any work remains."""
         limit = self.env.now - self.config.request_timeout_ms * 1000
         patience = self.env.now - AWAITED_FOR
         for lead in list(self.seats.active_leaders.values()):
@@ -593,7 +603,8 @@ class AtomicRequests(TableKind):
                         request.started_at <= patience
                         and self.seats.primary_region.missing_majority(lead.log.partition)
                     ):
-                        self.seats.step_down(lead.log)  # What rests waits for a leader now.
+                        # Stepping down makes the pending requests wait for a new leader.
+                        self.seats.step_down(lead.log)
                     break
                 resting.popleft()
                 self._give_up(request, NO_TIME_LEFT)
@@ -609,12 +620,13 @@ class AtomicRequests(TableKind):
         return busy or self.in_flight > 0
 
     def _look_after(self, number: int, waiting: list[AtomicRequest], limit: int) -> None:
-        """End requests that wait for a leader in vain; claim the lead for the others."""
+        """Fail requests that have waited too long for a leader, and campaign for the others."""
         home = self.seats.primary_region
         if not home.is_here:
             self._look_home(number, waiting, home)
             return
-        if home.owned[number] < 0:  # It has moved on, or home has come to this region.
+        # The partition has moved away, or this region has just become the primary region.
+        if home.owned[number] < 0:
             for request in self._waiting.pop(number):
                 self.route(request)
             return
@@ -630,7 +642,7 @@ class AtomicRequests(TableKind):
             self._waiting.pop(number, None)
 
     def _look_home(self, number: int, waiting: list[AtomicRequest], home: PrimaryRegion) -> None:
-        """Pass requests on once home answers; end those that have waited for that in vain."""
+        """Forward waiting requests if the primary region is reachable, or fail overdue ones."""
         patience = self.env.now - AWAITED_FOR
         while waiting and (home.route(number) or waiting[0].started_at <= patience):
             request = waiting.pop(0)
@@ -642,9 +654,10 @@ class AtomicRequests(TableKind):
             self._waiting.pop(number, None)
 
     def _give_up(self, request: AtomicRequest, text: str) -> None:
-        """End a request that no majority of the owners can serve."""
+        """Fail a request because a majority of the owners is unavailable."""
         if request.put is not None:
-            text += "; nothing was written"  # ``finish`` removes this where it is not certain.
+            # ``finish`` removes this assurance if the put may have been written.
+            text += "; nothing was written"
         self._fail(request, QUORUM_NOT_MET, text)
 
     def _fail(self, request: AtomicRequest, code: int, text: str) -> None:
@@ -653,12 +666,12 @@ class AtomicRequests(TableKind):
 
 
 def _replaces_all(put: PutRequest) -> bool:
-    """Return whether the outcome of a put does not depend on what is there."""
+    """Return whether a put overwrites the key regardless of its current record."""
     return not (put.flags & (CHANGE | WHOLE_RECORD) or put.is_touch or put.context_length)
 
 
 def _dot(term: int, row: int) -> bytes:
-    """Return the dot of the value that a row writes."""
+    """Return the dot of the value that the entry with this term and index writes."""
     made = BytesWriter()
     write_u64_be(made, term)
     write_u64_be(made, row)

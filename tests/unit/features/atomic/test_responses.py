@@ -1,4 +1,4 @@
-"""What is told and counted when requests for atomic tables are answered."""
+"""The contents and metrics of responses to requests for atomic tables."""
 
 import pytest
 

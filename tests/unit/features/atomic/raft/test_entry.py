@@ -1,4 +1,4 @@
-"""Rows of change logs: their bytes, and what a node refuses."""
+"""The encoding and validation of Raft log entries."""
 
 import pytest
 
@@ -18,7 +18,7 @@ KEY = b"\x01" + bytes(range(32))
 VALUE = pack_value(b"d" * 16, 7, 0, b"p" * 16, False, b"", b"ben")
 COPY = pack_copy(NO_OWN, b"12A", lww_record(VALUE))
 ROW = encode_entry(0x50002, 1_000, b"p" * 16, [(KEY, COPY)])
-# What is on disks and between nodes of every release that has these rows.
+# The encoding on disk and on the wire, which must be the same in every release.
 KEPT = "010001000200050000000000e803000000000000" + "70" * 16 + "21005a000000" + KEY.hex()
 
 

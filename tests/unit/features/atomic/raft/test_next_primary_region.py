@@ -1,4 +1,4 @@
-"""A log on its way to the region that becomes home."""
+"""Raft logs while the primary role moves to another region."""
 
 import msgspec
 import pytest
@@ -25,13 +25,14 @@ from kvorum.wire.messages.raft import LogVote
 from tests.support.fakes.recording import OneNode
 from tests.support.members import next_epoch, some_topology
 
-NUMBER = 0  # of the partition
-FOUNDED = some_topology(6, 3, regions=("eu", "us"))  # a, c and e are in eu, which is home
+NUMBER = 0
+# Nodes a, c and e are in eu, which is the primary region.
+FOUNDED = some_topology(6, 3, regions=("eu", "us"))
 EU, US = (1, 3, 5), (2, 4, 6)
 
 
 def becoming(*, joint: bool = False) -> Topology:
-    """us becomes home."""
+    """Return a topology in which us is becoming the primary region."""
     begun = with_next_home(next_epoch(FOUNDED, voters=EU, next_member=7), 1, "us")
     change = HomeChange(begun.epoch, "us", joint)
     return msgspec.structs.replace(begun, home_change=change)
@@ -46,7 +47,7 @@ def node(member: int, topology: Topology) -> tuple[OneNode, RaftLog]:
 
 
 def take(one: OneNode, before: int, term: int, flags: int, rows: list[bytes]) -> int:
-    """Let the node take rows of a leader at home."""
+    """Deliver an AppendEntries request from a leader in the primary region."""
     seats = one.node.feature(AtomicTables).seats
     body = encode_append_entries(make_generation(1, 1), before, term, 1 << 40, 0, flags, rows)
     return seats.on_append_entries(NUMBER, seats.epoch_of(NUMBER), body)
@@ -113,7 +114,7 @@ def test_a_former_home_drops_its_logs_even_if_it_crashes_before(
 
 
 def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_before() -> None:
-    """Even where some rows had come there, since nobody knows which were decided last."""
+    """Replicated entries are discarded too, because the last committed entry is unknown."""
     one, _ = node(2, becoming())
     term = make_generation(1, 1)
     take(one, 70, 0, LOG_START, [encode_entry(term, one.env.wall, FIRST_ENTRY_ID)])
@@ -123,7 +124,7 @@ def test_if_home_is_lost_another_region_begins_logs_anew_above_all_rows_of_befor
         for each in topology.members
     ]
     one.learn(recovered(topology, 4, lost), teller=4)
-    one.sync()  # Only what is on the disk gives a region up.
+    one.sync()  # The node treats a region as lost only once that topology is on its disk.
     seats = one.node.feature(AtomicTables).seats
     assert seats.primary_region.is_here
     seat = seats.open(NUMBER)

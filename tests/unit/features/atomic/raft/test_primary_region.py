@@ -1,4 +1,4 @@
-"""Atomic tables seen from another region than home: what is asked there, and if nobody answers."""
+"""Atomic tables outside the primary region: forwarding, and errors when it is unreachable."""
 
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.atomic.feature import AtomicTables
@@ -12,12 +12,13 @@ from tests.support.fakes.recording import OneNode, RecordingPort
 from tests.support.members import some_topology
 
 SEATS = TableSettings("seats", b"seats-id", 2, 2, resolution=Resolution.ATOMIC)
-TOPOLOGY = some_topology(6, 3, regions=("eu", "us"))  # a, c and e are in eu, which is home
+# Nodes a, c and e are in eu, which is the primary region.
+TOPOLOGY = some_topology(6, 3, regions=("eu", "us"))
 HOME = (1, 3, 5)
 
 
 def in_us() -> OneNode:
-    """Member b, which has met all others, and knows an atomic table."""
+    """Return node b, which is connected to all other nodes and knows an atomic table."""
     one = OneNode(2, topology=TOPOLOGY).connect()
     one.node.tables.learn([SEATS])
     return one

@@ -1,4 +1,4 @@
-"""The logs of atomic tables at one node: what is decided, who may lead, and what moves."""
+"""Raft on a single node: commits, elections, damaged logs, compaction and rebalancing."""
 
 import pytest
 
@@ -35,7 +35,7 @@ from tests.support.fakes.recording import WALL, OneNode, RecordingPort, a_record
 from tests.support.members import some_topology, with_entry
 
 SEATS = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
-NUMBER = 0  # of the partition
+NUMBER = 0
 HOUR = 3_600_000_000
 
 
@@ -46,7 +46,7 @@ def follower(owners: int = 3) -> tuple[OneNode, RaftLog]:
 
 
 def take_rows(one: OneNode, flags: int, rows: int) -> None:
-    """Let the node take so many first rows of node 2's log, of which none is decided."""
+    """Deliver the first ``count`` entries of node 2's log, all of them uncommitted."""
     term = make_generation(1, 2)
     body = encode_append_entries(term, 0, 0, 0, 0, flags, [encode_entry(term, one.env.wall)] * rows)
     one.node.feature(AtomicTables).seats.on_append_entries(
@@ -55,7 +55,7 @@ def take_rows(one: OneNode, flags: int, rows: int) -> None:
 
 
 def win(one: OneNode, seat: RaftLog) -> None:
-    """Let the node lead the log with the vote of node 2."""
+    """Make the node the leader with the vote of node 2."""
     one.node.feature(AtomicTables).seats.campaign(seat)
     one.sync()
     vote = LogVote(NUMBER, one.ring.partition_epoch(NUMBER), seat.term, True, seat.term)
@@ -64,7 +64,7 @@ def win(one: OneNode, seat: RaftLog) -> None:
 
 
 def put(one: OneNode, value: bytes, flags: int = 0, counter: int = 0) -> bytes:
-    """Put a value into the atomic table of a node without others; return the answer."""
+    """Put a value into the atomic table of a single-node cluster, and return the response."""
     one.put(table=SEATS.id, sloppy=DEFAULT, value=value, flags=flags, counter=counter)
     while not (answers := one.client.take()):
         one.sync()
@@ -75,8 +75,8 @@ def put(one: OneNode, value: bytes, flags: int = 0, counter: int = 0) -> bytes:
 def test_rows_of_earlier_leaders_are_decided_only_with_one_of_the_present_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A majority may have one, and an owner with a later row of another leader lead next."""
-    monkeypatch.setattr(lead, "APPEND_BYTES_MAX", 1)  # Each row is sent alone.
+    """An entry of an earlier term can be overwritten even if a majority has it (figure 8)."""
+    monkeypatch.setattr(lead, "APPEND_BYTES_MAX", 1)  # Send each entry in its own request.
     one, seat = follower()
     take_rows(one, IN_SYNC, 1)
     one.disconnect(3)
@@ -115,7 +115,7 @@ def test_a_blank_seat_votes_for_a_first_leader_once_its_copy_is_complete() -> No
 
 
 def win_with_all(one: OneNode, seat: RaftLog) -> None:
-    """Let all other owners vote for the node; their disks have forgotten something."""
+    """Start an election in which all other owners grant their vote as non-voting replicas."""
     one.node.feature(AtomicTables).seats.campaign(seat)
     one.sync()
     epoch = one.ring.partition_epoch(NUMBER)
@@ -125,7 +125,7 @@ def win_with_all(one: OneNode, seat: RaftLog) -> None:
 
 @pytest.mark.parametrize(("owners", "has_gap"), [(2, False), (3, True)])
 def test_a_log_has_a_gap_only_if_a_majority_has_forgotten(owners: int, has_gap: bool) -> None:
-    """One of two owners has every row that was decided."""
+    """With two owners, the one that has kept its data has every committed entry."""
     one, seat = follower(owners)
     take_first_rows(one, 2, WALL, rows=2, decided=WALL + 1)
     win_with_all(one, seat)
@@ -238,7 +238,7 @@ def test_a_damaged_record_can_be_put_anew() -> None:
 
 
 def test_a_put_whose_row_is_gone_is_unknown_when_it_comes_again() -> None:
-    """Its client would else take it for one that came too late, and so was never written."""
+    """With an error code, the client would conclude that the put was never written."""
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann", counter=7)
@@ -276,7 +276,8 @@ def test_a_next_owner_is_not_ready_without_the_log_that_an_owner_has() -> None:
     assert seats.is_ready(number)
     one.node.on_control(owner, LogTerms([(number, 7 << 16 | owner)]))
     assert not seats.is_ready(number)
-    seats.on_connected(owner)  # It may have a new disk now, and tells what it has.
+    # The owner may have a new disk now, so its earlier report no longer counts.
+    seats.on_connected(owner)
     assert seats.is_ready(number)
 
 
@@ -314,7 +315,7 @@ def test_no_turn_looks_after_all_of_many_logs(monkeypatch: pytest.MonkeyPatch) -
 def test_old_changes_stay_while_all_partitions_together_have_room(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Programs that follow a table find them even if one partition has nearly all."""
+    """Consumers can read old changes even if one partition uses nearly all of the space."""
     monkeypatch.setattr("kvorum.features.atomic.raft.retention.RETAINED_BYTES_MAX", 40_000)
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
@@ -334,7 +335,7 @@ def test_old_changes_stay_while_all_partitions_together_have_room(
 
 
 def take_first_rows(one: OneNode, leader: int, origin: int, rows: int = 1, decided: int = 0) -> int:
-    """Let the node take so many rows of a new log, which its leader has begun behind ``origin``."""
+    """Deliver the first entries of a new log that its leader has started after ``origin``."""
     term = make_generation(leader, leader)
     made = [encode_entry(term, one.env.wall, FIRST_ENTRY_ID)] + [
         encode_entry(term, one.env.wall)
@@ -422,7 +423,7 @@ def test_a_program_follows_the_log_that_is_decided_in_place_of_another(
 
 
 def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> None:
-    """Its own rows are higher, by the clock of a leader that nobody has followed."""
+    """The follower has higher indexes from a leader that committed nothing."""
     one, _ = follower()
     take_first_rows(one, 2, WALL)
     term = make_generation(3, 3)
@@ -436,12 +437,12 @@ def test_a_follower_asks_for_the_first_row_of_a_log_that_it_does_not_know() -> N
 
 @pytest.mark.parametrize("gone", [False, True], ids=["held", "released"])
 def test_a_restored_lock_counts_on_from_its_index(gone: bool) -> None:
-    """It may be of a cluster whose rows are higher. Who guards what it protects relies on it."""
+    """The backup may come from a cluster with higher indexes, and fencing tokens must grow."""
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     old = one.env.wall + HOUR
     record = lww_record(pack_value(bytes(16), old, 0, NO_PUT_ID, gone, b"", b"ann"))
-    for _ in range(2):  # A restore may begin again.
+    for _ in range(2):  # A restore may be repeated.
         put(one, record, flags=TOMBSTONE | WHOLE_RECORD)
     assert decode_stored(put(one, b"ben"), b"").index == old + 2
     put(one, b"", flags=TOMBSTONE)
@@ -463,7 +464,7 @@ def test_a_restored_lock_counts_on_from_its_index(gone: bool) -> None:
 
 
 def test_no_log_is_loaded_while_the_engine_is_away() -> None:
-    """What it does not show would count as never written, and its votes as never given."""
+    """Otherwise, unreadable entries and votes would be treated as if they never existed."""
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann")
@@ -482,7 +483,7 @@ def test_no_log_is_loaded_while_the_engine_is_away() -> None:
 def test_a_log_whose_rows_cannot_be_read_neither_votes_nor_takes_any(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else an owner would forget what it has acknowledged, because its engine was away."""
+    """Otherwise, an engine outage would make an owner forget entries that it acknowledged."""
     one = OneNode(count=1, n=1)
     one.node.tables.learn([SEATS])
     put(one, b"ann")
