@@ -75,11 +75,13 @@ ANSWER_BYTES: Final = 256 << 10  # The approximate limit on the size of the chan
 READ_BYTES: Final = 1 << 20
 LAST_ROW: Final = 1 << 62  # An index that no log ever reaches.
 ANEW: Final = (
-    f"To begin anew with the oldest change: kvorum delete {PLACE_KEY} --table consumers, or start "
-    "once with --anew (in Python anew=True)"
+    "To restart from the oldest available change, start the consumer once with --anew (in "
+    f"Python, anew=True), or delete its saved position with: kvorum delete {PLACE_KEY} --table "
+    "consumers"
 )
 OTHER_HISTORY: Final = (
-    "this place is of another cluster, or from before a restore, so the changes behind it are gone"
+    "the change feed cannot continue from this position, because it comes from another cluster "
+    "or from before a restore"
 )
 
 
@@ -152,12 +154,15 @@ class Feeds:
         table = core.tables.live(query.table_id)
         partitions = core.ring.partitions
         if table.resolution != Resolution.ATOMIC:
-            text = f"{table.name} is no atomic table, and only those keep their changes"
+            text = f"table {table.name} has no change feed, because it is not an atomic table"
             raise BadRequest(text)
         if len(query.position) not in (1, partitions):
             raise BadRequest(f"{OTHER_HISTORY}. {ANEW}")
         if len(self._readers) >= OPEN_MAX:
-            raise Overloaded(f"{OPEN_MAX} programs wait here for changes: the limit")
+            raise Overloaded(
+                f"this node has reached its limit of {OPEN_MAX} waiting change feed requests; "
+                "try again later"
+            )
         if len(query.position) < partitions:
             query.position = query.position * partitions
         until = core.env.now + min(query.wait_ms * 1000, LONGEST)
@@ -257,8 +262,8 @@ class Feeds:
         for partition, gone in reader.gone.items():
             if all(owner in gone for owner in core.ring.owners(partition)):
                 text = (
-                    "the changes behind this place are gone: they are kept for a day, and a new or "
-                    f"restored cluster has none of an earlier one. {ANEW}"
+                    "the changes after this position are no longer available. Changes are kept "
+                    f"for a day, and a new or restored cluster has none from before. {ANEW}"
                 )
                 self._finish(number, refused(reader.query.request, BadRequest(text)))
                 return
@@ -267,8 +272,8 @@ class Feeds:
         if min(reader.position) < 0 or reader.gone:
             if is_overdue:
                 text = (
-                    "no owner answers that may have the next changes of some partitions, so the "
-                    "table cannot be followed"
+                    "the change feed is unavailable, because no owner that may have the next "
+                    "changes of some partitions is responding; try again later"
                 )
                 self._finish(number, refused(reader.query.request, QuorumNotMet(text)))
         elif reader.ahead != NO_ANSWER and not is_overdue:
@@ -327,12 +332,19 @@ class Feeds:
             try:
                 record = read_log(core, seat, table_id, start, end, seat.applied_index)
             except EngineFailed as error:
-                client.send(refused_frame(number, OVERLOADED, str(error) or "the engine is away"))
+                client.send(
+                    refused_frame(
+                        number, OVERLOADED, str(error) or "the storage engine is unavailable"
+                    )
+                )
                 return
             value = record[HEAD_BYTES:]
             client.send(get_ok_frame(number, FOUND, core.me, b"", b"", 1, value))
         elif owner in (NO_LEADER_ID, core.me) or flags & FORWARDED or not core.env.reaches(owner):
-            text = f"owner {place} of the partition is out of reach, or has no log of it"
+            text = (
+                f"owner {place} of the partition is unreachable, or does not have the "
+                "partition's Raft log"
+            )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:
             client.in_flight += 1

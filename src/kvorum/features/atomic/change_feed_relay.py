@@ -65,7 +65,10 @@ class Relay:
     def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
         """Accept a consumer's request, and relay it."""
         if len(self._open) >= OPEN_MAX:
-            raise Overloaded(f"{OPEN_MAX} programs wait here for changes: the limit")
+            raise Overloaded(
+                f"this node has reached its limit of {OPEN_MAX} waiting change feed requests; "
+                "try again later"
+            )
         self._last_number -= 1  # ``ChangeFeeds`` uses the positive numbers.
         self._open[self._last_number] = _Relayed(client, query, self._core.env.now)
         self._look()
@@ -79,7 +82,10 @@ class Relay:
             elif one.asked not in self._home.reachable_members():
                 self._ask_home(number, one)
             elif env.now >= one.until + PATIENCE:
-                problem = QuorumNotMet(f"no node of {self._home.name} has answered in time")
+                problem = QuorumNotMet(
+                    "the change feed is unavailable, because the primary region "
+                    f"{self._home.name} did not respond in time; try again later"
+                )
                 self._finish(number, refused(one.query.request, problem))
         if self._open and not self._looks:
             self._looks = True

@@ -80,7 +80,10 @@ def read_slice(core: Core, lead: RaftLeader, payload: bytes) -> bytes:
     else:
         found = core.replica.chunks.read_table(table_id, start, end)
     if found.damaged:
-        raise NotWritten(OVERLOADED, "a copy here is damaged, and is being repaired; try again")
+        raise NotWritten(
+            OVERLOADED,
+            "a record in this range is damaged on the leader and is being repaired; try again",
+        )
     copies = found.stored_records
     newer = [key for key in newest if found.start <= key < found.end]
     if newer:

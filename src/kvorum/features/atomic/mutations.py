@@ -111,7 +111,7 @@ def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
     name = put.partition_key.decode("utf-8", "replace")
     if context == ABSENT:
         if is_alive(record):
-            raise NotWritten(CONFLICT, f"{name} has a value already; nothing was written")
+            raise NotWritten(CONFLICT, f"key {name} already has a value; nothing was written")
         return
     try:
         check_context(key, context)
@@ -120,9 +120,14 @@ def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
     known = context_clock(context)
     if is_alive(record):
         if index_of(record) != known:
-            raise NotWritten(CONFLICT, f"{name} has another value by now; nothing was written")
+            raise NotWritten(
+                CONFLICT, f"key {name} has changed since it was read; nothing was written"
+            )
     elif known:
-        raise NotWritten(CONFLICT, f"{name} has no value any more; nothing was written")
+        raise NotWritten(
+            CONFLICT,
+            f"key {name} was deleted or has expired since it was read; nothing was written",
+        )
 
 
 def next_value(
@@ -145,7 +150,9 @@ def next_value(
         return pack_value(dot, index, expiry, put.put_id, False, held.content_type, held.data)
     value = put.payload[put.type_end :]
     if len(value) > most:
-        raise NotWritten(TOO_LARGE, f"the value has {len(value)} bytes; the table takes {most}")
+        raise NotWritten(
+            TOO_LARGE, f"the value has {len(value)} bytes, but the table allows at most {most}"
+        )
     return pack_value(dot, index, expiry, put.put_id, False, put.content_type, value)
 
 
@@ -199,16 +206,27 @@ def _sum(put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int) ->
         try:
             present = _number(held.data)
         except (DecimalException, ValueError) as error:
-            raise NotWritten(CONFLICT, "the value is no number; nothing was written") from error
+            raise NotWritten(
+                CONFLICT,
+                "cannot add to this key, because its value is not a number; nothing was written",
+            ) from error
     try:
         total = _exact.add(present, amount)
         text = f"{total:f}".encode()
     except DecimalException as error:
         raise NotWritten(BAD_REQUEST, "the sum has too many digits; nothing was written") from error
     if least is not None and total < least:
-        raise NotWritten(CONFLICT, f"{text.decode()} is less than {least:f}; nothing was written")
+        raise NotWritten(
+            CONFLICT,
+            f"the result {text.decode()} would be less than the minimum {least:f}; nothing "
+            "was written",
+        )
     if most is not None and total > most:
-        raise NotWritten(CONFLICT, f"{text.decode()} is more than {most:f}; nothing was written")
+        raise NotWritten(
+            CONFLICT,
+            f"the result {text.decode()} would be more than the maximum {most:f}; nothing was "
+            "written",
+        )
     if held is not None and not expiry:
         expiry = held.expiry  # The sum keeps the expiry time of the previous value.
     kind = held.content_type if held is not None else put.content_type
@@ -219,7 +237,9 @@ def _numbers(encoded: bytes) -> tuple[Decimal, Decimal | None, Decimal | None]:
     """Parse the argument of an addition into the amount, the minimum and the maximum."""
     parts = encoded.split(b" ")
     if len(parts) != 3:
-        raise NotWritten(BAD_REQUEST, "an atomic table adds numbers alone: table.add(key, 1)")
+        raise NotWritten(
+            BAD_REQUEST, "an atomic table can only add numbers, for example table.add(key, 1)"
+        )
     try:
         amount, least, most = (_number(part) if part else None for part in parts)
     except (DecimalException, ValueError) as error:
@@ -233,5 +253,5 @@ def _number(text: bytes) -> Decimal:
     """Parse a decimal number. Raises ``ValueError`` or ``DecimalException``."""
     number = _exact.create_decimal(text.decode("ascii")) if len(text) <= NUMBER_BYTES_MAX else None
     if number is None or not number.is_finite() or abs(number.adjusted()) > NUMBER_BYTES_MAX:
-        raise ValueError("no number of usual length")
+        raise ValueError("the number is too long or not finite")
     return number

@@ -98,9 +98,12 @@ REFUSED_BEFORE: Final = (
     "the key has changed or expired, or another condition of the write failed; nothing was written"
 )
 ATOMIC_ANSWER: Final = Resolution.ATOMIC << RESOLUTION_SHIFT
-FORGOTTEN: Final = "this put may have been written before, and nobody knows any more; read the key"
-NO_TIME_LEFT: Final = "no majority of the owners has answered in time"
-NO_LEADER: Final = "the leader of the key's partition did not take the request in time"
+FORGOTTEN: Final = (
+    "this put may already have been written, but the cluster can no longer tell; read the "
+    "key to find out"
+)
+NO_TIME_LEFT: Final = "a majority of the key's owners did not respond in time"
+NO_LEADER: Final = "the leader of the key's partition did not accept the request in time"
 # The pause before a request that the leader did not accept is routed again.
 RETRY_PAUSE_US: Final = 20_000
 
@@ -200,7 +203,9 @@ class AtomicRequests(TableKind):
             start = payload[GET_HEAD_BYTES:key_end]
             key = place_of_slice(self.seats.ring, start, payload[key_end:])
             if not key:
-                refuse(self._core, client, payload, BAD_REQUEST, "the slice is malformed")
+                refuse(
+                    self._core, client, payload, BAD_REQUEST, "the bounds of the scan are invalid"
+                )
             elif start[:1] == SPACE_LOG and r:
                 self.feeds.on_old_rows(client, payload, key, r)
             else:
@@ -215,7 +220,10 @@ class AtomicRequests(TableKind):
             refuse(self._core, client, payload, code, text)
             return None
         if r > 1:
-            text = f"r={r}: an atomic table always reads the last value; leave r out"
+            text = (
+                f"r={r} is not allowed, because an atomic table always reads the latest "
+                "value; omit r"
+            )
             refuse(self._core, client, payload, BAD_REQUEST, text)
             return None
         locator = self._requests.locator
@@ -234,8 +242,8 @@ class AtomicRequests(TableKind):
             code, text = bad_put(self.config, self.seats.ring.n, put)
         elif put.w or put.durability != DEFAULT or put.sloppy != DEFAULT:
             text = (
-                "an atomic table always writes to the disks of a majority of the owners; leave w, "
-                "durability and sloppy out"
+                "an atomic table always writes to the disks of a majority of the owners; omit "
+                "w, durability and sloppy"
             )
         else:
             text = dynamodb_storage_refusal(self._table(put.table_id), put)
@@ -328,7 +336,9 @@ class AtomicRequests(TableKind):
                 try:
                     request.record = read_slice(self._core, lead, request.payload)
                 except EngineFailed as error:
-                    raise NotWritten(OVERLOADED, str(error) or "the engine is away") from None
+                    raise NotWritten(
+                        OVERLOADED, str(error) or "the storage engine is unavailable"
+                    ) from None
                 lead.wait_for_commit(request, False)
                 return
             record = self._newest(request.key, lead, put)
@@ -366,7 +376,7 @@ class AtomicRequests(TableKind):
             return b""
         if not copy:
             raise NotWritten(
-                OVERLOADED, "the copy here is damaged, and is being repaired; try again"
+                OVERLOADED, "the record is damaged on the leader and is being repaired; try again"
             )
         return record_of(copy)
 
@@ -502,8 +512,8 @@ class AtomicRequests(TableKind):
         if Value(value).clock > index and not self.seats.support_any_start_index(members):
             raise NotWritten(
                 OVERLOADED,
-                "an owner runs an older kvorum, which cannot take this record of an atomic table: "
-                "upgrade all nodes before the restore",
+                "an owner runs an older version of kvorum, which cannot store this record of an "
+                "atomic table; upgrade all nodes before the restore",
             )
 
     def _append(
@@ -634,7 +644,14 @@ class AtomicRequests(TableKind):
         patience = self.env.now - AWAITED_FOR if missing else limit
         while waiting and waiting[0].started_at <= patience:
             request = waiting.pop(0)
-            text = f"no majority of the owners is in reach: {missing} missing" if missing else ""
+            text = (
+                (
+                    "a majority of the key's owners is required, but these owners are "
+                    f"unreachable: {missing}"
+                )
+                if missing
+                else ""
+            )
             self._give_up(request, text or NO_TIME_LEFT)
         if waiting:
             self.seats.campaign_if_leaderless(self.seats.open(number))
