@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvorum.dynamodb.api_call import Call, Steps
 from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
-from kvorum.features.atomic.leader_scan import SliceRead
+from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 
 OWN, OTHER = b"own", b"other"
@@ -42,7 +42,7 @@ class Nodes:
             self.read += len(found)
             reached = found[-1] + b"\0" if len(found) == SLICE else end
             rows = [(key, b"") for key in found if self.records[key] == table]
-            return msgspec.msgpack.encode(SliceRead(start, reached, rows))
+            return msgspec.msgpack.encode(LeaderScanResult(start, reached, rows))
 
         return answer
 
@@ -57,7 +57,7 @@ class Nodes:
 def walk(nodes: Nodes, low: bytes, high: bytes, most: int) -> list[bytes]:
     found: list[bytes] = []
 
-    def take(read: SliceRead) -> Steps[bool]:
+    def take(read: LeaderScanResult) -> Steps[bool]:
         yield
         found.extend(key for key, _ in read.rows)
         return len(found) >= most

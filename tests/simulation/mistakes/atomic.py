@@ -5,7 +5,7 @@
 
 from dataclasses import replace
 
-from kvorum.features.atomic.change_feed import Feeds
+from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.atomic.raft import leader as lead
 from kvorum.features.atomic.raft.entry import Records
 from kvorum.features.atomic.raft.groups import RaftGroups
@@ -25,32 +25,32 @@ def draw_atomic_in_a_new_cluster(seed: int) -> Plan:
 
 
 @convicted_of("split log", 315, draw_atomic_in_a_new_cluster)
-def acks_rows_before_they_are_on_disk(patch: Patch) -> None:
-    begin, honest = lead._AppendResponseHandler.__init__, RaftLeader.append
+def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
+    original_init, original = lead._AppendResponseHandler.__init__, RaftLeader.append
 
-    def send(
+    def init(
         self: lead._AppendResponseHandler,
         leader: RaftLeader,
         follower: lead.FollowerProgress,
-        upto: int,
+        last_index: int,
     ) -> None:
-        begin(self, leader, follower, upto)
+        original_init(self, leader, follower, last_index)
         self.wants_disk = False
 
     def append(self: RaftLeader, put_id: bytes, records: Records, flags: int = 0) -> None:
-        honest(self, put_id, records, flags)
+        original(self, put_id, records, flags)
         self.on_synced(self.log.last_index)
 
-    patch.setattr(lead._AppendResponseHandler, "__init__", send)
+    patch.setattr(lead._AppendResponseHandler, "__init__", init)
     patch.setattr(RaftLeader, "append", append)
 
 
 @convicted_of("not atomic", draw=draw_atomic)
-def answers_before_the_row_is_decided(patch: Patch) -> None:
-    honest = RaftLeader.wait_for_commit
+def responds_before_the_entry_is_committed(patch: Patch) -> None:
+    original = RaftLeader.wait_for_commit
 
     def rest(self: RaftLeader, request: PendingRequest, written: bool) -> None:
-        honest(self, request, written)
+        original(self, request, written)
         if request in self.pending:
             self.pending.remove(request)
             request.on_committed(self)
@@ -59,59 +59,65 @@ def answers_before_the_row_is_decided(patch: Patch) -> None:
 
 
 @convicted_of("not atomic", draw=draw_atomic)
-def forgets_which_puts_were_written(patch: Patch) -> None:
-    patch.setattr(AtomicRequests, "_is_answered", lambda self, request, put, lead: False)
+def ignores_duplicate_put_ids(patch: Patch) -> None:
+    patch.setattr(AtomicRequests, "_handle_duplicate", lambda self, request, put, leader: False)
 
 
 @convicted_of("not atomic", 9, draw_atomic)
-def refuses_what_others_may_have(patch: Patch) -> None:
-    honest = AtomicRequests._give_up
+def refuses_a_put_that_may_be_committed(patch: Patch) -> None:
+    original = AtomicRequests._give_up
 
     def give_up(self: AtomicRequests, request: AtomicRequest, text: str) -> None:
         request.may_be_written = False
-        honest(self, request, text)
+        original(self, request, text)
 
     patch.setattr(AtomicRequests, "_give_up", give_up)
 
 
 @convicted_of("feed", 86, draw_atomic)
-def tells_changes_before_they_are_decided(patch: Patch) -> None:
-    honest = Feeds.read
+def feeds_uncommitted_changes(patch: Patch) -> None:
+    original = ChangeFeeds.read
 
-    def read(self: Feeds, request: int, table_id: bytes, position: list[int]) -> ChangesAnswer:
-        applied = {seat: seat.applied_index for seat in self._seats._logs.values()}
-        for seat in applied:
-            seat.applied_index = seat.last_index
-        answer = honest(self, request, table_id, position)
-        for seat, row in applied.items():
-            seat.applied_index = row
+    def read(
+        self: ChangeFeeds, request: int, table_id: bytes, position: list[int]
+    ) -> ChangesAnswer:
+        applied = {log: log.applied_index for log in self._groups._logs.values()}
+        for log in applied:
+            log.applied_index = log.last_index
+        answer = original(self, request, table_id, position)
+        for log, index in applied.items():
+            log.applied_index = index
         return answer
 
-    patch.setattr(Feeds, "read", read)
+    patch.setattr(ChangeFeeds, "read", read)
 
 
 @convicted_of("feed", draw=draw_atomic)
-def takes_a_high_first_row_for_a_loss(patch: Patch) -> None:
+def treats_a_high_start_index_as_lost_entries(patch: Patch) -> None:
     patch.setattr(RaftLog, "has_full_history", False)
 
 
 @convicted_of("feed", 6, draw_atomic_away)
-def takes_a_log_that_cannot_be_read_for_an_empty_one(patch: Patch) -> None:
-    honest = RaftLog.load_entries
+def treats_an_unreadable_log_as_empty(patch: Patch) -> None:
+    original = RaftLog.load_entries
 
     def read_rows(self: RaftLog) -> None:
-        honest(self)
+        original(self)
         self.is_readable = True
 
     patch.setattr(RaftLog, "load_entries", read_rows)
 
 
 @convicted_of("feed", draw=draw_atomic)
-def takes_a_late_owner_for_another_history(patch: Patch) -> None:
-    patch.setattr(Feeds, "_check", lambda self, number, reader: self.on_checked(number, False))
+def treats_a_lagging_owner_as_another_history(patch: Patch) -> None:
+    patch.setattr(
+        ChangeFeeds,
+        "_verify_position",
+        lambda self, number, reader: self.on_position_verified(number, False),
+    )
 
 
 @convicted_of("feed", 2, draw_home)
-def makes_a_region_home_that_lacks_the_logs(patch: Patch) -> None:
+def promotes_a_region_that_lacks_the_logs(patch: Patch) -> None:
     patch.setattr(primary_region_change, "has_logs", lambda topology, word: True)
     patch.setattr(RaftGroups, "is_ready", lambda self, number: True)

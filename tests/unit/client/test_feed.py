@@ -110,14 +110,14 @@ def test_cycle_collector_sends_no_request_and_the_next_feed_saves(cluster, jobs)
 
 
 def test_responses_of_older_nodes_repeat_changes_but_skip_none(jobs, monkeypatch):
-    read = feeds.Feeds.read
+    read = feeds.ChangeFeeds.read
 
     def read_without_details(*arguments):
         answer = read(*arguments)
         answer.details, answer.unread = [], []
         return answer
 
-    monkeypatch.setattr(feeds.Feeds, "read", read_without_details)
+    monkeypatch.setattr(feeds.ChangeFeeds, "read", read_without_details)
     fill(jobs)
     with jobs.changes("worker") as feed:
         list(islice(feed, 3))

@@ -83,7 +83,7 @@ def test_leader_that_loses_the_partition_does_not_refuse_a_write_in_its_log() ->
     cluster[1].put(table=table, sloppy=DEFAULT)
     wait_for_response(cluster, 1)
     leader = cluster[cluster[1].client.stored().coordinator]
-    seats = leader.node.feature(AtomicTables).seats
+    seats = leader.node.feature(AtomicTables).groups
     ((partition, lead),) = seats.leaders.items()
     leader.put(table=table, sloppy=DEFAULT, flags=FORWARDED)
     seats.primary_region.owned = [-1] * leader.ring.partitions

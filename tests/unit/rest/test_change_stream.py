@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from kvorum.features.atomic.change_feed import LOOK_INTERVAL, READ_BYTES
+from kvorum.features.atomic.change_feed import POLL_INTERVAL_US, READ_BYTES
 from kvorum.rest.change_stream import encode_position
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import Answer
@@ -23,7 +23,7 @@ def seats() -> tuple[HttpNode, Client]:
 
 def put(http: HttpNode, client: Client, key: str, value: bytes, table: str = "seats") -> None:
     client.send(request("PUT", f"/tables/{table}/keys/{key}", value))
-    http.one.advance(LOOK_INTERVAL)
+    http.one.advance(POLL_INTERVAL_US)
     (reply,) = client.take_now()
     assert reply.status == 204
 
@@ -75,7 +75,7 @@ def test_a_change_is_told_as_soon_as_it_is_there() -> None:
     http.one.advance(12 * SECOND)
     assert not waiting.take_now()
     put(http, client, "12A", b"ann")
-    http.one.advance(LOOK_INTERVAL)
+    http.one.advance(POLL_INTERVAL_US)
     (reply,) = waiting.take_now()
     assert events_of(reply)[0][0]["key"] == {"text": "12A"}
 

@@ -42,7 +42,7 @@ from kvorum.dynamodb.store.consumed_capacity import READ_BYTES, consumed, read_u
 from kvorum.dynamodb.store.index_maintenance import KEPT_MAX, LEFT_AFTER, digest_of, place_of
 from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
 from kvorum.dynamodb.tables.backfill import index_of
-from kvorum.features.atomic.leader_scan import SliceRead, decode_slice_read
+from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.users import Level
 from kvorum.protocol.requests.range_chunks import end_of_key
@@ -221,7 +221,9 @@ def _check_projected(
             )
 
 
-def _take(call: Call, page: _Reader, read: SliceRead, partition_key: bytes = b"") -> Steps[bool]:
+def _take(
+    call: Call, page: _Reader, read: LeaderScanResult, partition_key: bytes = b""
+) -> Steps[bool]:
     """Have a page look at the items of a slice; return whether it is full.
 
     An index leads to its items by entries. Claims that were left behind are released where the
@@ -321,7 +323,7 @@ def query(call: Call) -> Steps[bytes]:
     while low < high and not page.is_full:
         (found,) = yield from call.ask([call.slice(source, low, high, reverse)])
         assert found is not None
-        read = decode_slice_read(found)
+        read = decode_scan_result(found)
         low, high = (low, read.start) if reverse else (read.end, high)
         yield from _take(call, page, read, partition_key)
         if low < high and not page.is_full:
@@ -460,7 +462,7 @@ def _scan_after(
 def _read_ring(call: Call, page: _Reader, low: bytes, high: bytes) -> Steps[None]:
     """Read the items between two engine keys, in the order of the ring."""
 
-    def take(read: SliceRead) -> Steps[bool]:
+    def take(read: LeaderScanResult) -> Steps[bool]:
         return (yield from _take(call, page, read))
 
     source = page.table.id if page.index is None else page.index.id

@@ -105,7 +105,7 @@ def transact_write_items(call: Call) -> Steps[bytes]:
     failures = [each.answer if isinstance(each.answer, Failure) else None for each in opened]
     wanted = ABORTED if any(failures) else COMMITTED + contents
     node = call.connection.turns.node
-    seats = node.feature(AtomicTables).seats
+    seats = node.feature(AtomicTables).groups
     if not any(failures) and not seats.support_any_start_index(list(node.ring.member_ids)):
         wanted = yield from _earlier_form(call, request)  # Some members are of an older version.
     if (yield from _conclude(call, opened, table, decision, wanted)):

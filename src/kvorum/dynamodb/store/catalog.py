@@ -26,7 +26,7 @@ from kvorum.dynamodb.store.lineage import (
 )
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import decode_slice_read
+from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.model.users import MONITOR, Level
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.server.node_driver import Turns
@@ -396,7 +396,7 @@ class Catalog:
         Empty while some node is of an earlier release, which knows neither the order of changes
         nor the sequence numbers and iterators that come with it.
         """
-        ring, seats = self._node.ring, self._node.feature(AtomicTables).seats
+        ring, seats = self._node.ring, self._node.feature(AtomicTables).groups
         return ring.cluster_id.hex() if seats.support_any_start_index([*ring.member_ids]) else ""
 
     @property
@@ -505,7 +505,7 @@ class Catalog:
         while start < end and len(records) < count:
             (found,) = yield from call.ask([call.slice(settings.id, start, end, False)])
             assert found is not None
-            read = decode_slice_read(found)
+            read = decode_scan_result(found)
             records += [msgspec.json.decode(value, type=TableRecord) for _, value in read.rows]
             start = read.end
         return records[:count]

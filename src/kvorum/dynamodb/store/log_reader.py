@@ -7,7 +7,7 @@ from kvorum.dynamodb.api_call import Call, Question, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import SliceRead, decode_slice_read
+from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.wire.client_frames import DEFAULT, SLICE, get_frame
 
@@ -29,13 +29,13 @@ class RowReader:
         self._table = table
         self.at_once = at_once  # logs that should be asked for together
 
-    def read(self, asked: Sequence[Span]) -> Steps[list[SliceRead]]:
+    def read(self, asked: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
         """Return the next rows of spans of logs."""
         answers = yield from self._call.ask([log_question(self._table, *span) for span in asked])
         found = [answer for answer in answers if answer is not None]
         is_small = sum(map(len, found)) < ANSWER_BYTES_MAX
         self.at_once = min(2 * self.at_once, LOGS_AT_ONCE) if is_small else FEW_LOGS
-        reads = [decode_slice_read(answer) for answer in found]
+        reads = [decode_scan_result(answer) for answer in found]
         lacking = [place for place, read in enumerate(reads) if start_of(read) > asked[place][1]]
         if lacking:
             others = yield from self._read_from_owners([asked[place] for place in lacking])
@@ -43,12 +43,12 @@ class RowReader:
                 reads[place] = read
         return reads
 
-    def _read_from_owners(self, asked: Sequence[Span]) -> Steps[list[SliceRead]]:
+    def _read_from_owners(self, asked: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
         """Return for each span the rows of the owner that has most: a leader may lack old ones.
 
         Raises ``Failure`` if an owner that may have more rows does not answer.
         """
-        home = self._call.connection.turns.node.feature(AtomicTables).seats.primary_region
+        home = self._call.connection.turns.node.feature(AtomicTables).groups.primary_region
         owners = [range(1, 1 + len(home.owners(partition))) for partition, _, _ in asked]
         questions = [
             log_question(self._table, *span, owner)
@@ -59,7 +59,7 @@ class RowReader:
         best = []
         for (_, row, _), own in zip(asked, owners, strict=True):
             found = [next(answers) for _ in own]
-            reads = [decode_slice_read(each) for each in found if isinstance(each, bytes)]
+            reads = [decode_scan_result(each) for each in found if isinstance(each, bytes)]
             # Others have yet to come so far. To go on from where they are would tell changes again.
             reads = [read for read in reads if end_of(read) > row]
             read = min(reads, key=start_of, default=None)
@@ -73,12 +73,12 @@ class RowReader:
         return best
 
 
-def start_of(read: SliceRead) -> int:
+def start_of(read: LeaderScanResult) -> int:
     """Return the first row of what was read."""
     return parse_log_key(read.start)[1]
 
 
-def end_of(read: SliceRead) -> int:
+def end_of(read: LeaderScanResult) -> int:
     """Return the row behind what was read."""
     return parse_log_key(read.end)[1]
 
@@ -102,5 +102,5 @@ def log_ends(call: Call, partitions: Sequence[int] = ()) -> Steps[list[int]]:
         questions = [log_question(table, each, LAST_ROW - 1, LAST_ROW) for each in asked]
         for answer in (yield from call.ask(questions)):
             assert answer is not None
-            ends.append(parse_log_key(decode_slice_read(answer).end)[1])
+            ends.append(parse_log_key(decode_scan_result(answer).end)[1])
     return ends

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.dynamodb.api_call import Call, Steps
-from kvorum.features.atomic.leader_scan import SliceRead, decode_slice_read
+from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
 
 PARTITIONS_AT_ONCE: Final = 32  # that are asked for together at most
@@ -22,7 +22,9 @@ class _Part:
     def __init__(self, start: bytes, end: bytes) -> None:
         self.start = start
         self.end = end
-        self.read: SliceRead | None = None  # its next slice, which waits for the parts before it
+        self.read: LeaderScanResult | None = (
+            None  # its next slice, which waits for the parts before it
+        )
 
 
 def place_on_ring(part: int, parts: int) -> bytes:
@@ -32,7 +34,11 @@ def place_on_ring(part: int, parts: int) -> bytes:
 
 
 def walk_ring(
-    call: Call, table: bytes, low: bytes, high: bytes, take: Callable[[SliceRead], Steps[bool]]
+    call: Call,
+    table: bytes,
+    low: bytes,
+    high: bytes,
+    take: Callable[[LeaderScanResult], Steps[bool]],
 ) -> Steps[None]:
     """Give ``take`` all slices of a table between two engine keys, until it returns True.
 
@@ -84,7 +90,7 @@ def _read(call: Call, table: bytes, parts: list[_Part]) -> Steps[int]:
     for part, answer in zip(parts, answers, strict=True):
         assert answer is not None
         size += len(answer)
-        part.read = decode_slice_read(answer)
+        part.read = decode_scan_result(answer)
     for part in parts[1:]:
         read = part.read
         if read is not None and not read.rows and read.end < part.end:

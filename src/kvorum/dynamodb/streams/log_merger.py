@@ -25,7 +25,7 @@ from kvorum.dynamodb.store.log_reader import (
     start_of,
 )
 from kvorum.dynamodb.streams.records import Locked, Row, locked_in
-from kvorum.features.atomic.leader_scan import LOG_ROWS, SliceRead
+from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES, LeaderScanResult
 from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
 
 FOREVER: Final = 1 << 63
@@ -77,7 +77,7 @@ class Log:
         """Whether nothing can follow."""
         return not self.rows and self.row >= self.end
 
-    def take_in(self, read: SliceRead, end: int) -> list[Row]:
+    def take_in(self, read: LeaderScanResult, end: int) -> list[Row]:
         """Take what was read next, of the rows up to ``end``.
 
         Times do not go back, whatever the leaders' clocks did.
@@ -93,7 +93,7 @@ class Log:
         self.looks += 1
         reached, self.row = self.row, end_of(read)
         self.has_more = reached < self.row < self.bound
-        self.is_short = self.row < end and self.row - start_of(read) < LOG_ROWS
+        self.is_short = self.row < end and self.row - start_of(read) < LOG_SCAN_ENTRIES
         return rows
 
     def drop_behind(self, time: int) -> None:
@@ -216,7 +216,7 @@ class LogReader:
                 log.bound = min(log.end, end)
                 log.has_more = log.row < log.bound
 
-    def _check(self, log: Log, read: SliceRead) -> None:
+    def _check(self, log: Log, read: LeaderScanResult) -> None:
         """Raise ``Failure`` if rows are gone that come next."""
         if start_of(read) > log.row > log.first:
             self.has_gap = True
@@ -260,7 +260,7 @@ class LogReader:
                 log.row = spans[log] = max(log.first, min(row, log.end))
         while asked := [log for log in self.logs if log.row < spans[log]][: self.rows.at_once]:
             middles = [
-                log.row if spans[log] - log.row <= LOG_ROWS else (log.row + spans[log]) // 2
+                log.row if spans[log] - log.row <= LOG_SCAN_ENTRIES else (log.row + spans[log]) // 2
                 for log in asked
             ]
             reads = yield from self.rows.read(

@@ -30,7 +30,7 @@ from kvorum.dynamodb.store.locks import Lock, lock_of, unlocked
 from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
 from kvorum.dynamodb.store.writes import Write, write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
-from kvorum.features.atomic.leader_scan import SliceRead
+from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.users import Level
 
 SHARE: Final = 2_000_000  # Microseconds that one step takes.
@@ -237,7 +237,7 @@ def _visit_items(call: Call, record: TableRecord, start: str, duration: int) -> 
     position = bytes.fromhex(start) or place_on_ring(0, 1)
     has_time = True
 
-    def take(read: SliceRead) -> Steps[bool]:
+    def take(read: LeaderScanResult) -> Steps[bool]:
         nonlocal position, has_time
         values = [value for _, value in read.rows]
         found = yield from call.apart(

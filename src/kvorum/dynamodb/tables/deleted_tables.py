@@ -14,7 +14,7 @@ from kvorum.dynamodb.store.catalog import CATALOG, StreamRecord, Table, TableRec
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.streams.shard_order import forget_orders
 from kvorum.dynamodb.tables.stream_specification import KEPT_SECONDS, readable_streams
-from kvorum.features.atomic.leader_scan import decode_slice_read
+from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.protocol.requests.range_chunks import end_of_key
 
 DELETED: Final = b"deleted"  # the partition key of all these descriptions, beside those of tables
@@ -97,7 +97,7 @@ def records_of(call: Call, name: str | None) -> Steps[list[TableRecord]]:
     while start < end:
         (found,) = yield from call.ask([call.slice(settings.id, start, end, False)])
         assert found is not None
-        read = decode_slice_read(found)
+        read = decode_scan_result(found)
         found_here = [_decode(value).record for _, value in read.rows]
         records += [record for record in found_here if _is_here(call, record)]
         start = read.end

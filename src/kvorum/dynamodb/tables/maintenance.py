@@ -79,7 +79,7 @@ class Maintenance:
         if lineage is None or self._turns.env.now < self._poll_at:
             return False
         # Outside the primary region, polls would cross regions forever, mostly to find nothing.
-        is_primary = self._turns.node.feature(AtomicTables).seats.primary_region.is_here
+        is_primary = self._turns.node.feature(AtomicTables).groups.primary_region.is_here
         return is_primary or bool(self._progress) or lineage != self._lineage
 
     def _round(self, call: Call) -> Steps[bytes]:

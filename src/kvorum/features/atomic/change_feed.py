@@ -18,7 +18,7 @@ log has ever reached the position.
 from typing import Final
 
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, BadRequest, Overloaded, QuorumNotMet
-from kvorum.features.atomic.leader_scan import decode_slice_read, read_log
+from kvorum.features.atomic.leader_scan import decode_scan_result, scan_log
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
@@ -64,17 +64,19 @@ from kvorum.wire.messages.changes import (
 )
 
 # The interval at which the logs are polled while a consumer is waiting.
-LOOK_INTERVAL: Final = 100_000
-PATIENCE: Final = 1_000_000  # How long to wait for the responses of other owners.
+POLL_INTERVAL_US: Final = 100_000
+OWNER_TIMEOUT_US: Final = 1_000_000  # How long to wait for the responses of other owners.
 # The longest time for which a request waits for changes. The consumer then sends a new one.
-LONGEST: Final = 5_000_000
-OPEN_MAX: Final = 10_000
-ANSWER_BYTES: Final = 256 << 10  # The approximate limit on the size of the changes in one response.
+WAIT_MAX_US: Final = 5_000_000
+WAITING_REQUESTS_MAX: Final = 10_000
+RESPONSE_BYTES: Final = (
+    256 << 10
+)  # The approximate limit on the size of the changes in one response.
 # The approximate limit on the size of the entries that are read for one response. Most of them may
 # belong to other tables.
 READ_BYTES: Final = 1 << 20
-LAST_ROW: Final = 1 << 62  # An index that no log ever reaches.
-ANEW: Final = (
+UNREACHABLE_INDEX: Final = 1 << 62  # An index that no log ever reaches.
+RESTART_ADVICE: Final = (
     "To restart from the oldest available change, start the consumer once with --anew (in "
     f"Python, anew=True), or delete its saved position with: kvorum delete {PLACE_KEY} --table "
     "consumers"
@@ -85,45 +87,55 @@ OTHER_HISTORY: Final = (
 )
 
 
-class _Reader:
+class _FeedRequest:
     """A consumer's request that is waiting for changes."""
 
     __slots__ = (
-        "ahead", "asked_at", "awaited", "changes", "client", "details", "gone", "is_checked",
-        "position", "query", "unread", "until",
+        "awaited",
+        "changes",
+        "client",
+        "deadline",
+        "details",
+        "has_asked_leader",
+        "owners_without_entries",
+        "position",
+        "queried_at",
+        "query",
+        "unread",
+        "verifying_partition",
     )  # fmt: skip
 
-    def __init__(self, client: ClientPort, query: ChangesQuery, until: int) -> None:
+    def __init__(self, client: ClientPort, query: ChangesQuery, deadline: int) -> None:
         self.client = client
         self.query = query
         self.position = query.position
-        self.until = until
+        self.deadline = deadline
         self.changes: list[Change] = []
         # The log index and the previous record for each item of ``changes``.
         self.details: list[tuple[int, bytes]] = []
         # The partitions whose log has not been read to its end yet.
         self.unread = dict.fromkeys(range(len(query.position)))
         self.awaited: dict[int, None] = {}  # The members whose response is outstanding.
-        self.asked_at = 0
+        self.queried_at = 0
         # The owners that no longer have the next entries, by partition.
-        self.gone: dict[int, dict[int, None]] = {}
+        self.owners_without_entries: dict[int, dict[int, None]] = {}
         # The partition whose leader is being asked to verify the position, or ``NO_ANSWER``.
-        self.ahead = NO_ANSWER
+        self.verifying_partition = NO_ANSWER
         # Whether a leader has been asked. This happens at most once for each request.
-        self.is_checked = False
+        self.has_asked_leader = False
 
 
-class _Check(ClientPort):
+class _PositionCheck(ClientPort):
     """Receives a leader's response to the query whether its log has reached a position."""
 
-    __slots__ = ("_feeds", "_reader", "_row")
+    __slots__ = ("_feeds", "_index", "_request_number")
 
-    def __init__(self, feeds: "Feeds", reader: int, row: int) -> None:
+    def __init__(self, feeds: "ChangeFeeds", waiter: int, index: int) -> None:
         super().__init__()
         self.forwards = True  # This is not a client's request, so the metrics must not count it.
         self._feeds = feeds
-        self._reader = reader
-        self._row = row
+        self._request_number = waiter
+        self._index = index
 
     def send(self, frame: bytes) -> None:
         payload = frame[LENGTH_BYTES:]
@@ -131,22 +143,22 @@ class _Check(ClientPort):
         if payload[0] == GET_OK:
             _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
             value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
-            is_known = parse_log_key(decode_slice_read(value.data).start)[1] > self._row
-        self._feeds.on_checked(self._reader, is_known)
+            is_known = parse_log_key(decode_scan_result(value.data).start)[1] > self._index
+        self._feeds.on_position_verified(self._request_number, is_known)
 
 
-class Feeds:
+class ChangeFeeds:
     """Serves the change feed requests that one node in the primary region receives."""
 
-    __slots__ = ("_core", "_last_number", "_looks", "_readers", "_seats")
+    __slots__ = ("_core", "_groups", "_is_polling", "_last_number", "_waiters")
 
-    def __init__(self, core: Core, seats: RaftGroups) -> None:
+    def __init__(self, core: Core, groups: RaftGroups) -> None:
         self._core = core
-        self._seats = seats
+        self._groups = groups
         # The waiting requests, by a request number that this node assigns.
-        self._readers: dict[int, _Reader] = {}
+        self._waiters: dict[int, _FeedRequest] = {}
         self._last_number = 0
-        self._looks = False
+        self._is_polling = False
 
     def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
         """Accept a consumer's request, and respond as soon as there is a change."""
@@ -157,180 +169,186 @@ class Feeds:
             text = f"table {table.name} has no change feed, because it is not an atomic table"
             raise BadRequest(text)
         if len(query.position) not in (1, partitions):
-            raise BadRequest(f"{OTHER_HISTORY}. {ANEW}")
-        if len(self._readers) >= OPEN_MAX:
+            raise BadRequest(f"{OTHER_HISTORY}. {RESTART_ADVICE}")
+        if len(self._waiters) >= WAITING_REQUESTS_MAX:
             raise Overloaded(
-                f"this node has reached its limit of {OPEN_MAX} waiting change feed requests; "
+                f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed requests; "
                 "try again later"
             )
         if len(query.position) < partitions:
             query.position = query.position * partitions
-        until = core.env.now + min(query.wait_ms * 1000, LONGEST)
+        deadline = core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
         self._last_number += 1
-        self._readers[self._last_number] = reader = _Reader(client, query, until)
-        self._ask_owners(self._last_number, reader)
-        if not self._looks:
-            self._looks = True
-            core.timers.at(core.env.now + LOOK_INTERVAL, self._look)
+        self._waiters[self._last_number] = waiter = _FeedRequest(client, query, deadline)
+        self._query_owners(self._last_number, waiter)
+        if not self._is_polling:
+            self._is_polling = True
+            core.timers.at(core.env.now + POLL_INTERVAL_US, self._poll)
 
-    def _ask_owners(self, number: int, reader: _Reader) -> None:
+    def _query_owners(self, number: int, waiter: _FeedRequest) -> None:
         """Query one owner of each partition for new changes."""
         core = self._core
-        wanted: dict[int, list[int]] = {}
-        for partition, row in enumerate(reader.position):
-            owner = self._owner_for(partition, reader)
+        positions_by_owner: dict[int, list[int]] = {}
+        for partition, index in enumerate(waiter.position):
+            owner = self._owner_for(partition, waiter)
             if owner:
-                nothing = [NO_ANSWER] * len(reader.position)
-                wanted.setdefault(owner, nothing)[partition] = row
-        reader.asked_at = core.env.now
-        own = wanted.pop(core.me, None)
-        reader.awaited = {
+                empty_position = [NO_ANSWER] * len(waiter.position)
+                positions_by_owner.setdefault(owner, empty_position)[partition] = index
+        waiter.queried_at = core.env.now
+        local_position = positions_by_owner.pop(core.me, None)
+        waiter.awaited = {
             member: None
-            for member, position in wanted.items()
-            if core.env.send(member, ChangesQuery(number, reader.query.table_id, position))
+            for member, position in positions_by_owner.items()
+            if core.env.send(member, ChangesQuery(number, waiter.query.table_id, position))
         }
-        if own is not None:
-            self._take(number, reader, core.me, self.read(number, reader.query.table_id, own))
-        elif not reader.awaited:
-            self._judge(number, reader)
+        if local_position is not None:
+            self._merge_response(
+                number, waiter, core.me, self.read(number, waiter.query.table_id, local_position)
+            )
+        elif not waiter.awaited:
+            self._respond_if_ready(number, waiter)
 
-    def _owner_for(self, partition: int, reader: _Reader) -> int:
+    def _owner_for(self, partition: int, waiter: _FeedRequest) -> int:
         """Return a reachable owner that may have the next entries, or 0 if there is none.
 
         This node is preferred.
         """
         core = self._core
-        gone = reader.gone.get(partition, {})
-        if self._seats.primary_region.owned[partition] >= 0 and core.me not in gone:
+        gone = waiter.owners_without_entries.get(partition, {})
+        if self._groups.primary_region.owned[partition] >= 0 and core.me not in gone:
             return core.me
         for owner in core.ring.owners(partition):
             if owner != core.me and owner not in gone and core.env.reaches(owner):
                 return owner
         return 0
 
-    def on_answer(self, member: int, answer: ChangesAnswer) -> None:
+    def on_response(self, member: int, response: ChangesAnswer) -> None:
         """Handle another owner's response."""
-        reader = self._readers.get(answer.request)
-        if reader is not None and member in reader.awaited:
-            del reader.awaited[member]
-            self._take(answer.request, reader, member, answer)
+        waiter = self._waiters.get(response.request)
+        if waiter is not None and member in waiter.awaited:
+            del waiter.awaited[member]
+            self._merge_response(response.request, waiter, member, response)
 
-    def _take(self, number: int, reader: _Reader, member: int, answer: ChangesAnswer) -> None:
+    def _merge_response(
+        self, number: int, waiter: _FeedRequest, member: int, response: ChangesAnswer
+    ) -> None:
         """Merge one owner's changes and positions into a waiting request."""
-        position = reader.position = reader.position[:]
-        for partition, row in enumerate(answer.position):
-            if row == GONE:
-                reader.gone.setdefault(partition, {})[member] = None
-            elif row != NO_ANSWER:
-                reader.gone.pop(partition, None)
-                position[partition] = row
-                reader.unread.pop(partition, None)
-        reader.unread.update(dict.fromkeys(answer.unread))
-        reader.changes += answer.changes
-        reader.details += answer.all_details()
-        if answer.ahead and not reader.is_checked:
-            reader.is_checked = True
-            reader.ahead = answer.ahead[0]
-            self._check(number, reader)
-        if not reader.awaited and number in self._readers:
-            self._judge(number, reader)
+        position = waiter.position = waiter.position[:]
+        for partition, index in enumerate(response.position):
+            if index == GONE:
+                waiter.owners_without_entries.setdefault(partition, {})[member] = None
+            elif index != NO_ANSWER:
+                waiter.owners_without_entries.pop(partition, None)
+                position[partition] = index
+                waiter.unread.pop(partition, None)
+        waiter.unread.update(dict.fromkeys(response.unread))
+        waiter.changes += response.changes
+        waiter.details += response.all_details()
+        if response.ahead and not waiter.has_asked_leader:
+            waiter.has_asked_leader = True
+            waiter.verifying_partition = response.ahead[0]
+            self._verify_position(number, waiter)
+        if not waiter.awaited and number in self._waiters:
+            self._respond_if_ready(number, waiter)
 
-    def _check(self, number: int, reader: _Reader) -> None:
+    def _verify_position(self, number: int, waiter: _FeedRequest) -> None:
         """Ask the leader for the entry after the position. A shorter log reports where it ends."""
-        row = min(reader.position[reader.ahead], LAST_ROW)
-        low, high = (log_key(reader.ahead, each) for each in (row + 1, row + 2))
-        asked = get_frame(0, SLICE, reader.query.table_id, low, high, 0, DEFAULT)
+        index = min(waiter.position[waiter.verifying_partition], UNREACHABLE_INDEX)
+        low, high = (log_key(waiter.verifying_partition, bound) for bound in (index + 1, index + 2))
+        frame = get_frame(0, SLICE, waiter.query.table_id, low, high, 0, DEFAULT)
         self._core.kinds[Resolution.ATOMIC].on_request(
-            _Check(self, number, row), asked[LENGTH_BYTES:]
+            _PositionCheck(self, number, index), frame[LENGTH_BYTES:]
         )
 
-    def on_checked(self, number: int, is_known: bool) -> None:
+    def on_position_verified(self, number: int, is_known: bool) -> None:
         """Refuse the request if the leader's log has never reached its position."""
-        reader = self._readers.get(number)
-        if reader is None:
+        waiter = self._waiters.get(number)
+        if waiter is None:
             return
-        reader.ahead = NO_ANSWER
+        waiter.verifying_partition = NO_ANSWER
         if not is_known:
-            problem = BadRequest(f"{OTHER_HISTORY}. {ANEW}")
-            self._finish(number, refused(reader.query.request, problem))
-        elif not reader.awaited:
-            self._judge(number, reader)
+            error_response = BadRequest(f"{OTHER_HISTORY}. {RESTART_ADVICE}")
+            self._finish(number, refused(waiter.query.request, error_response))
+        elif not waiter.awaited:
+            self._respond_if_ready(number, waiter)
 
-    def _judge(self, number: int, reader: _Reader) -> None:
+    def _respond_if_ready(self, number: int, waiter: _FeedRequest) -> None:
         """Respond to the consumer if there are changes, an error, or the wait has ended."""
         core = self._core
-        for partition, gone in reader.gone.items():
+        for partition, gone in waiter.owners_without_entries.items():
             if all(owner in gone for owner in core.ring.owners(partition)):
                 text = (
                     "the changes after this position are no longer available. Changes are kept "
-                    f"for a day, and a new or restored cluster has none from before. {ANEW}"
+                    f"for a day, and a new or restored cluster has none from before. {RESTART_ADVICE}"
                 )
-                self._finish(number, refused(reader.query.request, BadRequest(text)))
+                self._finish(number, refused(waiter.query.request, BadRequest(text)))
                 return
-        is_late = core.env.now >= reader.until
-        is_overdue = core.env.now >= reader.until + PATIENCE
-        if min(reader.position) < 0 or reader.gone:
+        is_late = core.env.now >= waiter.deadline
+        is_overdue = core.env.now >= waiter.deadline + OWNER_TIMEOUT_US
+        if min(waiter.position) < 0 or waiter.owners_without_entries:
             if is_overdue:
                 text = (
                     "the change feed is unavailable, because no owner that may have the next "
                     "changes of some partitions is responding; try again later"
                 )
-                self._finish(number, refused(reader.query.request, QuorumNotMet(text)))
-        elif reader.ahead != NO_ANSWER and not is_overdue:
+                self._finish(number, refused(waiter.query.request, QuorumNotMet(text)))
+        elif waiter.verifying_partition != NO_ANSWER and not is_overdue:
             return  # Wait until the leader has verified the position.
-        elif reader.changes or is_late:
-            answer = ChangesAnswer(
-                reader.query.request,
-                reader.position,
-                reader.changes,
-                details=reader.details,
-                unread=list(reader.unread),
+        elif waiter.changes or is_late:
+            response = ChangesAnswer(
+                waiter.query.request,
+                waiter.position,
+                waiter.changes,
+                details=waiter.details,
+                unread=list(waiter.unread),
             )
-            self._finish(number, encode(answer))
+            self._finish(number, encode(response))
 
     def _finish(self, number: int, frame: bytes) -> None:
-        reader = self._readers.pop(number)
-        if not reader.client.closed:
-            reader.client.send(frame)
+        waiter = self._waiters.pop(number)
+        if not waiter.client.closed:
+            waiter.client.send(frame)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Query the owners again for every waiting request."""
         now = self._core.env.now
-        for number, reader in list(self._readers.items()):
-            if reader.client.closed:
-                del self._readers[number]
-            elif not reader.awaited:
-                self._ask_owners(number, reader)
-            elif now - reader.asked_at >= PATIENCE:
-                reader.awaited = {}
-                self._judge(number, reader)
-        self._looks = bool(self._readers)
-        if self._looks:
-            self._core.timers.at(now + LOOK_INTERVAL, self._look)
+        for number, waiter in list(self._waiters.items()):
+            if waiter.client.closed:
+                del self._waiters[number]
+            elif not waiter.awaited:
+                self._query_owners(number, waiter)
+            elif now - waiter.queried_at >= OWNER_TIMEOUT_US:
+                waiter.awaited = {}
+                self._respond_if_ready(number, waiter)
+        self._is_polling = bool(self._waiters)
+        if self._is_polling:
+            self._core.timers.at(now + POLL_INTERVAL_US, self._poll)
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Refuse all waiting requests, because the node is stopping."""
-        for number, reader in list(self._readers.items()):
-            problem = QuorumNotMet("this node is stopping")
-            self._finish(number, refused(reader.query.request, problem))
+        for number, waiter in list(self._waiters.items()):
+            error_response = QuorumNotMet("this node is stopping")
+            self._finish(number, refused(waiter.query.request, error_response))
 
     # Reading old entries that the leader lacks.
 
-    def on_old_rows(self, client: ClientPort, payload: bytes, key: bytes, place: int) -> None:
+    def on_owner_log_scan(
+        self, client: ClientPort, payload: bytes, key: bytes, owner_rank: int
+    ) -> None:
         """Serve a scan of a log from one particular owner, which need not be the leader.
 
         ``owner_rank`` is the owner's position in the partition's list of owners, starting at 1.
         """
         core = self._core
         _, flags, key_length, number, _, _, _, table_id = unpack_get(payload, 0)
-        owners = self._seats.primary_region.owners(core.ring.partition_of_engine_key(key))
-        owner = owners[place - 1] if place <= len(owners) else NO_LEADER_ID
-        seat = self._seats.find(core.ring.partition_of_engine_key(key))
-        if owner == core.me and seat is not None and seat.is_readable:
+        owners = self._groups.primary_region.owners(core.ring.partition_of_engine_key(key))
+        owner = owners[owner_rank - 1] if owner_rank <= len(owners) else NO_LEADER_ID
+        log = self._groups.find(core.ring.partition_of_engine_key(key))
+        if owner == core.me and log is not None and log.is_readable:
             at = GET_HEAD_BYTES + key_length
             start, end = payload[GET_HEAD_BYTES:at], payload[at:]
             try:
-                record = read_log(core, seat, table_id, start, end, seat.applied_index)
+                record = scan_log(core, log, table_id, start, end, log.applied_index)
             except EngineFailed as error:
                 client.send(
                     refused_frame(
@@ -342,7 +360,7 @@ class Feeds:
             client.send(get_ok_frame(number, FOUND, core.me, b"", b"", 1, value))
         elif owner in (NO_LEADER_ID, core.me) or flags & FORWARDED or not core.env.reaches(owner):
             text = (
-                f"owner {place} of the partition is unreachable, or does not have the "
+                f"owner {owner_rank} of the partition is unreachable, or does not have the "
                 "partition's Raft log"
             )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
@@ -357,52 +375,54 @@ class Feeds:
         changes: list[Change] = []
         details: list[tuple[int, bytes]] = []
         ahead: list[int] = []
-        cut_short: list[int] = []
-        room, unread = ANSWER_BYTES, READ_BYTES
-        found = [NO_ANSWER] * len(position)
-        for partition, row in enumerate(position[: self._core.ring.partitions]):
-            if row == NO_ANSWER or self._seats.primary_region.owned[partition] < 0:
+        unfinished: list[int] = []
+        response_bytes_left, read_bytes_left = RESPONSE_BYTES, READ_BYTES
+        new_position = [NO_ANSWER] * len(position)
+        for partition, index in enumerate(position[: self._core.ring.partitions]):
+            if index == NO_ANSWER or self._groups.primary_region.owned[partition] < 0:
                 continue
-            seat = self._seats.find(partition)
-            if seat is not None and not seat.is_readable:
+            log = self._groups.find(partition)
+            if log is not None and not log.is_readable:
                 continue  # Another owner may be able to read its log.
-            if seat is None or not seat.last_index:
-                found[partition] = GONE if row > 0 else 0
-            elif row <= 0 and seat.is_new:
+            if log is None or not log.last_index:
+                new_position[partition] = GONE if index > 0 else 0
+            elif index <= 0 and log.is_new:
                 # Nothing is committed yet, so a log with different indexes may still replace this
                 # one.
-                found[partition] = 0
-            elif row == NOW:
-                found[partition] = seat.applied_index
+                new_position[partition] = 0
+            elif index == NOW:
+                new_position[partition] = log.applied_index
             elif (
-                row != OLDEST
-                and row + 1 < seat.first_stored_index
-                and not (row == 0 and seat.has_full_history)
+                index != OLDEST
+                and index + 1 < log.first_stored_index
+                and not (index == 0 and log.has_full_history)
             ):
-                found[partition] = GONE
-            elif row > seat.applied_index:
-                found[partition] = row
+                new_position[partition] = GONE
+            elif index > log.applied_index:
+                new_position[partition] = index
                 ahead.append(partition)
             else:
-                row = first = max(row, seat.first_stored_index - 1)
-                while row < seat.applied_index and room > 0 and unread > 0:
-                    encoded = seat.entry_at(row + 1)
-                    if not encoded:
-                        row = row if row > first else GONE  # The entry is damaged on this node.
+                index = first = max(index, log.first_stored_index - 1)
+                while index < log.applied_index and response_bytes_left > 0 and read_bytes_left > 0:
+                    entry = log.entry_at(index + 1)
+                    if not entry:
+                        index = (
+                            index if index > first else GONE
+                        )  # The entry is damaged on this node.
                         break
-                    row += 1
-                    unread -= len(encoded)
+                    index += 1
+                    read_bytes_left -= len(entry)
                     # The previous record belongs to the entry's first change only.
-                    old_copy = previous_record_of(encoded)
-                    for key, copy in changes_of(encoded):
+                    previous = previous_record_of(entry)
+                    for key, stored in changes_of(entry):
                         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
-                            time, expired = term_and_time(encoded)[1], encoded[1] & EXPIRED != 0
-                            index = index_of(copy, record_offset(copy))
-                            changes.append((partition, index, time, expired, key, copy))
-                            details.append((row, old_copy))
-                            room -= len(key) + len(copy) + len(old_copy)
-                        old_copy = b""
-                found[partition] = row
-                if row < seat.applied_index:
-                    cut_short.append(partition)
-        return ChangesAnswer(request, found, changes, ahead, details, cut_short)
+                            time, expired = term_and_time(entry)[1], entry[1] & EXPIRED != 0
+                            record_index = index_of(stored, record_offset(stored))
+                            changes.append((partition, record_index, time, expired, key, stored))
+                            details.append((index, previous))
+                            response_bytes_left -= len(key) + len(stored) + len(previous)
+                        previous = b""
+                new_position[partition] = index
+                if index < log.applied_index:
+                    unfinished.append(partition)
+        return ChangesAnswer(request, new_position, changes, ahead, details, unfinished)

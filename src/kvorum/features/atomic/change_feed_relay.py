@@ -9,7 +9,7 @@ response cross between the regions.
 from typing import Final
 
 from kvorum.errors import Overloaded, QuorumNotMet
-from kvorum.features.atomic.change_feed import LONGEST, OPEN_MAX, PATIENCE
+from kvorum.features.atomic.change_feed import OWNER_TIMEOUT_US, WAIT_MAX_US, WAITING_REQUESTS_MAX
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, Environment, refused
@@ -19,10 +19,10 @@ from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 
 # The interval between checks that the nodes which were queried are still reachable.
-LOOK_INTERVAL: Final = 100_000
+CHECK_INTERVAL_US: Final = 100_000
 
 
-class FarProgram(ClientPort):
+class RemoteConsumer(ClientPort):
     """The channel to a node in another region that has relayed a consumer's request."""
 
     __slots__ = ("_env", "_member")
@@ -36,100 +36,101 @@ class FarProgram(ClientPort):
         self._env.send(self._member, decode_answer(frame[LENGTH_BYTES:]))
 
 
-class _Relayed:
+class _RelayedRequest:
     """A consumer's request that is being relayed to the primary region."""
 
-    __slots__ = ("asked", "began_at", "client", "query", "until")
+    __slots__ = ("client", "deadline", "query", "started_at", "target")
 
     def __init__(self, client: ClientPort, query: ChangesQuery, now: int) -> None:
         self.client = client
         self.query = query
-        self.began_at = now
-        self.until = now + min(query.wait_ms * 1000, LONGEST)
-        self.asked = 0  # The member that the request was sent to, or 0 if it has not been sent.
+        self.started_at = now
+        self.deadline = now + min(query.wait_ms * 1000, WAIT_MAX_US)
+        self.target = 0  # The member that the request was sent to, or 0 if it has not been sent.
 
 
-class Relay:
+class ChangeFeedRelay:
     """The change feed requests that this node has relayed and that have no response yet."""
 
-    __slots__ = ("_core", "_home", "_last_number", "_looks", "_open")
+    __slots__ = ("_core", "_is_timer_set", "_last_number", "_primary_region", "_requests")
 
-    def __init__(self, core: Core, home: PrimaryRegion) -> None:
+    def __init__(self, core: Core, primary_region: PrimaryRegion) -> None:
         self._core = core
-        self._home = home
+        self._primary_region = primary_region
         # The requests, by a negative request number that this node assigns.
-        self._open: dict[int, _Relayed] = {}
+        self._requests: dict[int, _RelayedRequest] = {}
         self._last_number = 0
-        self._looks = False
+        self._is_timer_set = False
 
     def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
         """Accept a consumer's request, and relay it."""
-        if len(self._open) >= OPEN_MAX:
+        if len(self._requests) >= WAITING_REQUESTS_MAX:
             raise Overloaded(
-                f"this node has reached its limit of {OPEN_MAX} waiting change feed requests; "
+                f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed requests; "
                 "try again later"
             )
         self._last_number -= 1  # ``ChangeFeeds`` uses the positive numbers.
-        self._open[self._last_number] = _Relayed(client, query, self._core.env.now)
-        self._look()
+        self._requests[self._last_number] = _RelayedRequest(client, query, self._core.env.now)
+        self._check_requests()
 
-    def _look(self) -> None:
+    def _check_requests(self) -> None:
         """Send the requests that have no reachable target, and fail the overdue ones."""
         env = self._core.env
-        for number, one in list(self._open.items()):
-            if one.client.closed:
-                del self._open[number]
-            elif one.asked not in self._home.reachable_members():
-                self._ask_home(number, one)
-            elif env.now >= one.until + PATIENCE:
-                problem = QuorumNotMet(
+        for number, relayed in list(self._requests.items()):
+            if relayed.client.closed:
+                del self._requests[number]
+            elif relayed.target not in self._primary_region.reachable_members():
+                self._send_to_primary_region(number, relayed)
+            elif env.now >= relayed.deadline + OWNER_TIMEOUT_US:
+                error = QuorumNotMet(
                     "the change feed is unavailable, because the primary region "
-                    f"{self._home.name} did not respond in time; try again later"
+                    f"{self._primary_region.name} did not respond in time; try again later"
                 )
-                self._finish(number, refused(one.query.request, problem))
-        if self._open and not self._looks:
-            self._looks = True
-            self._core.timers.at(env.now + LOOK_INTERVAL, self._on_timer)
+                self._finish(number, refused(relayed.query.request, error))
+        if self._requests and not self._is_timer_set:
+            self._is_timer_set = True
+            self._core.timers.at(env.now + CHECK_INTERVAL_US, self._on_timer)
 
     def _on_timer(self) -> None:
-        self._looks = False
-        self._look()
+        self._is_timer_set = False
+        self._check_requests()
 
-    def _ask_home(self, number: int, one: _Relayed) -> None:
-        env, query = self._core.env, one.query
-        wait_ms = max(1, (one.until - env.now) // 1000)
-        asked = ChangesQuery(number, query.table_id, query.position, wait_ms)
-        for member in self._home.reachable_members():
-            if env.send(member, asked):
-                one.asked = member
+    def _send_to_primary_region(self, number: int, relayed: _RelayedRequest) -> None:
+        env, query = self._core.env, relayed.query
+        wait_ms = max(1, (relayed.deadline - env.now) // 1000)
+        remote_query = ChangesQuery(number, query.table_id, query.position, wait_ms)
+        for member in self._primary_region.reachable_members():
+            if env.send(member, remote_query):
+                relayed.target = member
                 return
-        one.asked = 0
-        if env.now >= one.began_at + PATIENCE:
+        relayed.target = 0
+        if env.now >= relayed.started_at + OWNER_TIMEOUT_US:
             self._finish(
-                number, refused(query.request, QuorumNotMet(self._home.unreachable_message))
+                number,
+                refused(query.request, QuorumNotMet(self._primary_region.unreachable_message)),
             )
 
-    def on_answer(self, member: int, answer: ChangesAnswer) -> None:
+    def on_response(self, member: int, response: ChangesAnswer) -> None:
         """Forward the primary region's response to the consumer."""
-        one = self._open.get(answer.request)
-        if one is not None and one.asked == member:
-            told = ChangesAnswer(one.query.request, answer.position, answer.changes)
-            self._finish(answer.request, encode(told))
+        relayed = self._requests.get(response.request)
+        if relayed is not None and relayed.target == member:
+            forwarded = ChangesAnswer(relayed.query.request, response.position, response.changes)
+            self._finish(response.request, encode(forwarded))
 
     def on_refused(self, member: int, refusal: ControlRefused) -> None:
         """Forward the primary region's refusal to the consumer."""
-        one = self._open.get(refusal.request)
-        if one is not None and one.asked == member:
-            told = ControlRefused(one.query.request, refusal.code, refusal.text)
-            self._finish(refusal.request, encode(told))
+        relayed = self._requests.get(refusal.request)
+        if relayed is not None and relayed.target == member:
+            forwarded = ControlRefused(relayed.query.request, refusal.code, refusal.text)
+            self._finish(refusal.request, encode(forwarded))
 
     def _finish(self, number: int, frame: bytes) -> None:
-        one = self._open.pop(number)
-        if not one.client.closed:
-            one.client.send(frame)
+        relayed = self._requests.pop(number)
+        if not relayed.client.closed:
+            relayed.client.send(frame)
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Refuse all waiting requests, because the node is stopping."""
-        for number, one in list(self._open.items()):
-            problem = QuorumNotMet("this node is stopping")
-            self._finish(number, refused(one.query.request, problem))
+        for number, relayed in list(self._requests.items()):
+            error = QuorumNotMet("this node is stopping")
+            self._finish(number, refused(relayed.query.request, error))

@@ -14,7 +14,7 @@ Start reading at ``raft/__init__.py``, which maps the Raft paper to the modules.
 from collections.abc import Callable, Mapping
 
 from kvorum.errors import Refused
-from kvorum.features.atomic.change_feed_relay import FarProgram, Relay
+from kvorum.features.atomic.change_feed_relay import ChangeFeedRelay, RemoteConsumer
 from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.quorum import Resolution
@@ -31,92 +31,92 @@ from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote, LogWake
 class AtomicTables(Feature):
     """The node feature that serves atomic tables."""
 
-    __slots__ = ("_replica", "_ring", "feeds", "relay", "requests", "seats")
+    __slots__ = ("_replica", "_ring", "feeds", "groups", "relay", "requests")
 
     def __init__(self, core: Core) -> None:
         self._replica = core.replica
         self._ring = core.ring
         self.requests = AtomicRequests(core)
-        self.seats = self.requests.seats
+        self.groups = self.requests.groups
         self.feeds = self.requests.feeds
-        self.relay = Relay(core, self.seats.primary_region)
-        if not (self.seats.primary_region.is_here or self.seats.primary_region.is_moving_here):
+        self.relay = ChangeFeedRelay(core, self.groups.primary_region)
+        if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # The node may have crashed after its region lost the primary role, but before it
             # dropped its logs.
-            self.seats.on_primary_region_changed()
+            self.groups.on_primary_region_changed()
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {ChangesQuery: RequestHandler(self._follow, readers)}
+        return {ChangesQuery: RequestHandler(self._on_consumer_query, readers)}
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        take = self.seats.on_message
+        take = self.groups.on_message
         return {
             LogClaim: take,
             LogVote: take,
             LogWake: take,
             LogTerms: take,
-            ChangesQuery: self._read,
-            ChangesAnswer: self._on_answer,
+            ChangesQuery: self._on_member_query,
+            ChangesAnswer: self._on_changes_response,
             ControlRefused: self.relay.on_refused,
         }
 
     def batch_handlers(self) -> Mapping[int, BatchHandler]:
-        return {OP_LOG: self._on_rows}
+        return {OP_LOG: self._on_append_entries}
 
     def kinds(self) -> Mapping[int, TableKind]:
         return {Resolution.ATOMIC: self.requests}
 
     def on_connected(self, member: int) -> None:
-        self.seats.on_connected(member)
+        self.groups.on_connected(member)
 
     def on_disconnected(self, member: int) -> None:
-        self.seats.on_disconnected(member)
+        self.groups.on_disconnected(member)
 
     def on_topology(self, changed: list[int]) -> None:
-        if self.seats.primary_region.on_topology():
-            self.seats.on_primary_region_changed()
+        if self.groups.primary_region.on_topology():
+            self.groups.on_primary_region_changed()
         # While the primary region changes, a move within the other region also changes the
         # learners, so all affected partitions count.
-        self.seats.on_topology(
-            self._ring.affected if self.seats.primary_region.is_moving else changed
+        self.groups.on_topology(
+            self._ring.affected if self.groups.primary_region.is_moving else changed
         )
 
     def on_partition_left(self, partition: int) -> None:
-        self.seats.drop(partition)
+        self.groups.drop(partition)
 
     def on_data_lost(self, partitions: list[int] | None) -> None:
-        self.seats.on_data_lost(partitions)
+        self.groups.on_data_lost(partitions)
 
     def is_ready(self, partition: int) -> bool:
-        return self.seats.is_ready(partition)
+        return self.groups.is_ready(partition)
 
     def drain_writes(self) -> Callable[[], bool]:
-        return LogDrain(self.seats).is_done
+        return LogDrain(self.groups).is_done
 
     def on_sweep(self) -> bool:
         return self.requests.sweep()
 
     def on_probe_interval(self) -> None:
-        self.seats.check_logs()
+        self.groups.check_logs()
 
     def on_stop(self) -> None:
-        self.feeds.end()
-        self.relay.end()
+        self.feeds.stop()
+        self.relay.stop()
 
     @property
     def has_pending_requests(self) -> bool:
         return self.requests.in_flight > 0
 
     def describe(self, status: StatusAnswer) -> None:
-        status.partitions_led = len(self.seats.leaders)
-        status.logs_behind = self.seats.logs_behind
+        status.partitions_led = len(self.groups.leaders)
+        status.logs_behind = self.groups.logs_behind
 
-    def _follow(self, client: ClientPort, query: ChangesQuery) -> None:
+    def _on_consumer_query(self, client: ClientPort, query: ChangesQuery) -> None:
         """Handle a consumer's change feed request."""
-        follow = self.feeds.on_query if self.seats.primary_region.is_here else self.relay.on_query
-        follow(client, query)
+        handler = self.feeds.on_query if self.groups.primary_region.is_here else self.relay.on_query
+        handler(client, query)
 
-    def _read(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:
+    def _on_member_query(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:
         """Handle a change feed request from another node.
 
         A request without a wait time comes from a node in the primary region that polls this node's
@@ -124,24 +124,24 @@ class AtomicTables(Feature):
         """
         if not query.wait_ms:
             return self.feeds.read(query.request, query.table_id, query.position)
-        program = FarProgram(self.seats.env, member)
+        consumer = RemoteConsumer(self.groups.env, member)
         try:
-            self.feeds.on_query(program, query)
+            self.feeds.on_query(consumer, query)
         except Refused as error:
-            program.refuse(query.request, error)
+            consumer.refuse(query.request, error)
         return None
 
-    def _on_answer(self, member: int, answer: ChangesAnswer) -> None:
-        self.feeds.on_answer(member, answer)
-        self.relay.on_answer(member, answer)
+    def _on_changes_response(self, member: int, response: ChangesAnswer) -> None:
+        self.feeds.on_response(member, response)
+        self.relay.on_response(member, response)
 
-    def _on_rows(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
+    def _on_append_entries(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
         """Check the epoch of an AppendEntries request, and pass it to its Raft group."""
-        oldest = self.seats.primary_region.oldest_epoch(partition)
+        oldest = self.groups.primary_region.oldest_epoch(partition)
         if oldest > epoch:
             return OTHER_EPOCH, oldest.to_bytes(4, "little")
-        if epoch > self.seats.epoch_of(partition):
+        if epoch > self.groups.epoch_of(partition):
             self._replica.saw_newer_topology = True
             return LATER, b""
-        status = self.seats.on_append_entries(partition, epoch, body)
-        return status, self.seats.response_payload
+        status = self.groups.on_append_entries(partition, epoch, body)
+        return status, self.groups.response_payload

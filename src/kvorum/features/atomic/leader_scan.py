@@ -35,12 +35,12 @@ from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
 
 NO_DOT: Final = bytes(16)
 # The most log entries that are read for one response. Most may belong to other tables.
-LOG_ROWS: Final = 256
+LOG_SCAN_ENTRIES: Final = 256
 # Reading stops after the entry with which this many bytes are exceeded.
-LOG_BYTES: Final = 256 << 10
+LOG_SCAN_BYTES: Final = 256 << 10
 
 
-class SliceRead(msgspec.Struct, array_like=True, gc=False):
+class LeaderScanResult(msgspec.Struct, array_like=True, gc=False):
     """All records of a table from the engine key ``start`` up to, but excluding, ``end``."""
 
     start: bytes
@@ -53,75 +53,77 @@ class SliceRead(msgspec.Struct, array_like=True, gc=False):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-decode_slice_read: Final = msgspec.msgpack.Decoder(SliceRead).decode
+decode_scan_result: Final = msgspec.msgpack.Decoder(LeaderScanResult).decode
 
 
-def place_of_slice(ring: Ring, start: bytes, end: bytes) -> bytes:
+def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
     """Return an engine key in the partition to scan, or ``b""`` if the bounds are invalid."""
     if start[:1] == SPACE_LOG and len(start) == len(end) == LOG_KEY_BYTES and start < end:
         partition, _ = parse_log_key(start)
         return ring.partition_range(partition)[0] if partition < ring.partitions else b""
-    is_known = start[:1] == SPACE_RECORDS and len(start) > 2 and end > SPACE_RECORDS and start < end
-    return start if is_known else b""
+    is_valid = start[:1] == SPACE_RECORDS and len(start) > 2 and end > SPACE_RECORDS and start < end
+    return start if is_valid else b""
 
 
-def read_slice(core: Core, lead: RaftLeader, payload: bytes) -> bytes:
+def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
     """Serve a scan request. Return a record whose value is the encoded ``LeaderScanResult``."""
-    seat, newest = lead.log, lead.unapplied_records
+    log, unapplied = leader.log, leader.unapplied_records
     _, _, key_length, _, reverse, _, _, table_id = unpack_get(payload, 0)
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
     end = payload[GET_HEAD_BYTES + key_length :]
     if start[:1] == SPACE_LOG:
-        return read_log(core, seat, table_id, start, end, seat.last_index)
-    end = min(end, core.ring.partition_range(seat.partition)[1])
+        return scan_log(core, log, table_id, start, end, log.last_index)
+    end = min(end, core.ring.partition_range(log.partition)[1])
     # The scan covers the sort keys of one partition key.
     if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
-        found = core.replica.chunks.read(start, end, reverse != 0, False)
+        chunk = core.replica.chunks.read(start, end, reverse != 0, False)
     else:
-        found = core.replica.chunks.read_table(table_id, start, end)
-    if found.damaged:
+        chunk = core.replica.chunks.read_table(table_id, start, end)
+    if chunk.damaged:
         raise NotWritten(
             OVERLOADED,
             "a record in this range is damaged on the leader and is being repaired; try again",
         )
-    copies = found.stored_records
-    newer = [key for key in newest if found.start <= key < found.end]
+    stored_records = chunk.stored_records
+    newer = [key for key in unapplied if chunk.start <= key < chunk.end]
     if newer:
-        copies = copies | {key: newest[key] for key in newer}
-        copies = {key: copies[key] for key in sorted(copies, reverse=reverse != 0)}
+        stored_records = stored_records | {key: unapplied[key] for key in newer}
+        stored_records = {
+            key: stored_records[key] for key in sorted(stored_records, reverse=reverse != 0)
+        }
     rows: list[tuple[bytes, bytes]] = []
-    for key, copy in copies.items():
+    for key, stored in stored_records.items():
         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
-            record = record_of(copy)
+            record = record_of(stored)
             if is_alive(record) and not expires_by(record, core.env.wall):
                 rows.append((key, Value(record[HEAD_BYTES:]).data))
-    return _packed(SliceRead(found.start, found.end, rows))
+    return _as_record(LeaderScanResult(chunk.start, chunk.end, rows))
 
 
-def read_log(
-    core: Core, seat: RaftLog, table_id: bytes, start: bytes, end: bytes, last: int
+def scan_log(
+    core: Core, log: RaftLog, table_id: bytes, start: bytes, end: bytes, last_index: int
 ) -> bytes:
     """Scan a log up to ``last_index``. Return a record whose value is a ``LeaderScanResult``.
 
     The result starts later than requested if the first entries are deleted or damaged. If the log
     ends before ``start``, the result starts at the end of the log.
     """
-    behind = log_key(seat.partition, last + 1)
-    found = core.store.scan(start, min(end, behind), LOG_ROWS, False, LOG_BYTES)
-    first = min(found[0][0] if found else end, behind)
-    number = parse_log_key(first)[1]
+    end_of_log = log_key(log.partition, last_index + 1)
+    scanned = core.store.scan(start, min(end, end_of_log), LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
+    first = min(scanned[0][0] if scanned else end, end_of_log)
+    index = parse_log_key(first)[1]
     rows: list[tuple[bytes, bytes]] = []
     time = 0
-    for key, row in found:
-        if key != log_key(seat.partition, number):
+    for key, entry in scanned:
+        if key != log_key(log.partition, index):
             break  # An entry is missing because it is damaged.
-        number += 1
-        time = term_and_time(row)[1]
-        records = records_of(row)
+        index += 1
+        time = term_and_time(entry)[1]
+        records = records_of(entry)
         if records and records[0][0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
-            rows.append((key, row))
-    return _packed(SliceRead(first, log_key(seat.partition, number), rows, time))
+            rows.append((key, entry))
+    return _as_record(LeaderScanResult(first, log_key(log.partition, index), rows, time))
 
 
-def _packed(read: SliceRead) -> bytes:
-    return lww_record(pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", _encode(read)))
+def _as_record(result: LeaderScanResult) -> bytes:
+    return lww_record(pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", _encode(result)))

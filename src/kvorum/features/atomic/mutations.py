@@ -81,14 +81,14 @@ def index_of(data: bytes, at: int = 0) -> int:
     return u64(data, at + HEAD_BYTES + DOT_BYTES)
 
 
-def row_of(record: bytes) -> int:
+def log_index_of(record: bytes) -> int:
     """Return the log index of the entry that wrote a record, which is part of its dot."""
     return int.from_bytes(record[HEAD_BYTES + 8 : HEAD_BYTES + DOT_BYTES], "big")
 
 
-def next_index(record: bytes, least: int) -> int:
+def next_record_index(record: bytes, minimum: int) -> int:
     """Return the record index for the successor of ``record``, which is at least ``minimum``."""
-    return max(least, index_of(record) + 1) if record else least
+    return max(minimum, index_of(record) + 1) if record else minimum
 
 
 def expires_by(record: bytes, wall: int) -> bool:
@@ -117,13 +117,13 @@ def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
         check_context(key, context)
     except ContextInvalid as error:
         raise NotWritten(BAD_CONTEXT, str(error)) from error
-    known = context_clock(context)
+    expected_index = context_clock(context)
     if is_alive(record):
-        if index_of(record) != known:
+        if index_of(record) != expected_index:
             raise NotWritten(
                 CONFLICT, f"key {name} has changed since it was read; nothing was written"
             )
-    elif known:
+    elif expected_index:
         raise NotWritten(
             CONFLICT,
             f"key {name} was deleted or has expired since it was read; nothing was written",
@@ -131,14 +131,14 @@ def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
 
 
 def next_value(
-    put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int, most: int
+    put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int, bytes_max: int
 ) -> bytes:
     """Return the encoded value that a put writes over ``record``, or ``b""`` to write nothing.
 
     ``expiry`` is 0 for a value that never expires.
     """
     if put.flags & WHOLE_RECORD:
-        return _restored(put, record, dot, index)
+        return _restored_value(put, record, dot, index)
     if put.flags & CHANGE:
         return _sum(put, record, dot, index, expiry)
     if put.is_delete or (put.is_touch and not is_alive(record)):
@@ -146,12 +146,12 @@ def next_value(
         # Otherwise a delayed duplicate of the put could take effect later.
         return pack_value(dot, index, 0, put.put_id, True, b"", b"")
     if put.is_touch:
-        held = Value(record[HEAD_BYTES:])
-        return pack_value(dot, index, expiry, put.put_id, False, held.content_type, held.data)
+        current = Value(record[HEAD_BYTES:])
+        return pack_value(dot, index, expiry, put.put_id, False, current.content_type, current.data)
     value = put.payload[put.type_end :]
-    if len(value) > most:
+    if len(value) > bytes_max:
         raise NotWritten(
-            TOO_LARGE, f"the value has {len(value)} bytes, but the table allows at most {most}"
+            TOO_LARGE, f"the value has {len(value)} bytes, but the table allows at most {bytes_max}"
         )
     return pack_value(dot, index, expiry, put.put_id, False, put.content_type, value)
 
@@ -165,14 +165,14 @@ def call(
     function: Function, put: PutRequest, record: bytes, dot: bytes, index: int
 ) -> tuple[bytes, bytes]:
     """Call a function. Return the encoded value to write, and a record with the response."""
-    held = Value(record[HEAD_BYTES:]).data if is_alive(record) else None
-    value, answer, expiry = function(held, put.payload[put.type_end :])
-    kind = b"" if value is None else FUNCTION_VALUE_TYPE
-    encoded = pack_value(dot, index, expiry, put.put_id, value is None, kind, value or b"")
-    return encoded, lww_record(pack_value(dot, index, 0, put.put_id, False, b"", answer))
+    current = Value(record[HEAD_BYTES:]).data if is_alive(record) else None
+    value, response, expiry = function(current, put.payload[put.type_end :])
+    content_type = b"" if value is None else FUNCTION_VALUE_TYPE
+    encoded = pack_value(dot, index, expiry, put.put_id, value is None, content_type, value or b"")
+    return encoded, lww_record(pack_value(dot, index, 0, put.put_id, False, b"", response))
 
 
-def _restored(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
+def _restored_value(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
     """Return the encoded value for a record from a backup, or ``b""`` to write nothing.
 
     The record's old log index means nothing in this log, so an existing value always counts as
@@ -183,12 +183,12 @@ def _restored(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
     except RecordInvalid as error:
         raise NotWritten(BAD_REQUEST, str(error)) from error
     value = Value(split_values(put.value)[0])
-    above = value.clock + 1 if value.clock < INDEX_MAX else 0
-    if is_alive(record) or (value.tombstone and above <= index):
+    index_after_backup = value.clock + 1 if value.clock < INDEX_MAX else 0
+    if is_alive(record) or (value.tombstone and index_after_backup <= index):
         return b""
     return pack_value(
         dot,
-        max(index, above),
+        max(index, index_after_backup),
         value.expiry,
         put.put_id,
         value.tombstone,
@@ -199,41 +199,41 @@ def _restored(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
 
 def _sum(put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int) -> bytes:
     """Add the put's amount to the current number, and return the sum as an encoded value."""
-    held = Value(record[HEAD_BYTES:]) if is_alive(record) else None
-    amount, least, most = _numbers(put.payload[put.type_end :])
-    present = Decimal(0)
-    if held is not None:
+    current = Value(record[HEAD_BYTES:]) if is_alive(record) else None
+    amount, minimum, maximum = _parse_addition(put.payload[put.type_end :])
+    current_number = Decimal(0)
+    if current is not None:
         try:
-            present = _number(held.data)
+            current_number = _parse_number(current.data)
         except (DecimalException, ValueError) as error:
             raise NotWritten(
                 CONFLICT,
                 "cannot add to this key, because its value is not a number; nothing was written",
             ) from error
     try:
-        total = _exact.add(present, amount)
+        total = _exact.add(current_number, amount)
         text = f"{total:f}".encode()
     except DecimalException as error:
         raise NotWritten(BAD_REQUEST, "the sum has too many digits; nothing was written") from error
-    if least is not None and total < least:
+    if minimum is not None and total < minimum:
         raise NotWritten(
             CONFLICT,
-            f"the result {text.decode()} would be less than the minimum {least:f}; nothing "
+            f"the result {text.decode()} would be less than the minimum {minimum:f}; nothing "
             "was written",
         )
-    if most is not None and total > most:
+    if maximum is not None and total > maximum:
         raise NotWritten(
             CONFLICT,
-            f"the result {text.decode()} would be more than the maximum {most:f}; nothing was "
+            f"the result {text.decode()} would be more than the maximum {maximum:f}; nothing was "
             "written",
         )
-    if held is not None and not expiry:
-        expiry = held.expiry  # The sum keeps the expiry time of the previous value.
-    kind = held.content_type if held is not None else put.content_type
-    return pack_value(dot, index, expiry, put.put_id, False, kind, text)
+    if current is not None and not expiry:
+        expiry = current.expiry  # The sum keeps the expiry time of the previous value.
+    content_type = current.content_type if current is not None else put.content_type
+    return pack_value(dot, index, expiry, put.put_id, False, content_type, text)
 
 
-def _numbers(encoded: bytes) -> tuple[Decimal, Decimal | None, Decimal | None]:
+def _parse_addition(encoded: bytes) -> tuple[Decimal, Decimal | None, Decimal | None]:
     """Parse the argument of an addition into the amount, the minimum and the maximum."""
     parts = encoded.split(b" ")
     if len(parts) != 3:
@@ -241,15 +241,15 @@ def _numbers(encoded: bytes) -> tuple[Decimal, Decimal | None, Decimal | None]:
             BAD_REQUEST, "an atomic table can only add numbers, for example table.add(key, 1)"
         )
     try:
-        amount, least, most = (_number(part) if part else None for part in parts)
+        amount, minimum, maximum = (_parse_number(part) if part else None for part in parts)
     except (DecimalException, ValueError) as error:
         raise NotWritten(BAD_REQUEST, "only decimal numbers can be added") from error
     if amount is None:
         raise NotWritten(BAD_REQUEST, "only decimal numbers can be added")
-    return amount, least, most
+    return amount, minimum, maximum
 
 
-def _number(text: bytes) -> Decimal:
+def _parse_number(text: bytes) -> Decimal:
     """Parse a decimal number. Raises ``ValueError`` or ``DecimalException``."""
     number = _exact.create_decimal(text.decode("ascii")) if len(text) <= NUMBER_BYTES_MAX else None
     if number is None or not number.is_finite() or abs(number.adjusted()) > NUMBER_BYTES_MAX:

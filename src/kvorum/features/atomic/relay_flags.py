@@ -9,7 +9,7 @@ def is_relayed(payload: bytes) -> bool:
     return payload[1 if payload[0] == GET else AGAIN_IN_PUT] & RELAYED != 0
 
 
-def marked(payload: bytes, to_leader: bool) -> bytes:
+def with_relay_flags(payload: bytes, to_leader: bool) -> bytes:
     """Return a request with the flags for forwarding it to the leader or to another owner."""
     frame = bytearray(payload)
     at = 1 if payload[0] == GET else AGAIN_IN_PUT

@@ -18,9 +18,9 @@ from typing import Final
 from librt.strings import BytesWriter
 
 from kvorum.errors import BAD_REQUEST, CONFLICT, NOT_OWNER, OUT_OF_TIME, OVERLOADED, QUORUM_NOT_MET
-from kvorum.features.atomic.change_feed import Feeds
+from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.atomic.dynamodb_storage import dynamodb_storage_refusal
-from kvorum.features.atomic.leader_scan import place_of_slice, read_slice
+from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
     call,
     check_condition,
@@ -28,9 +28,9 @@ from kvorum.features.atomic.mutations import (
     expires_by,
     function_of,
     is_alive,
-    next_index,
+    log_index_of,
+    next_record_index,
     next_value,
-    row_of,
 )
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
@@ -44,7 +44,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
-from kvorum.features.atomic.relay_flags import is_relayed, marked
+from kvorum.features.atomic.relay_flags import is_relayed, with_relay_flags
 from kvorum.model.binary import write_u64_be
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.quorum import Resolution
@@ -94,16 +94,16 @@ from kvorum.wire.client_frames import (
 from kvorum.wire.framing import GET, LENGTH_BYTES, UNKNOWN
 from kvorum.wire.framing import REFUSED as REFUSED_FRAME
 
-REFUSED_BEFORE: Final = (
+CONDITION_FAILED: Final = (
     "the key has changed or expired, or another condition of the write failed; nothing was written"
 )
-ATOMIC_ANSWER: Final = Resolution.ATOMIC << RESOLUTION_SHIFT
-FORGOTTEN: Final = (
+ATOMIC_RESPONSE_FLAGS: Final = Resolution.ATOMIC << RESOLUTION_SHIFT
+OUTCOME_FORGOTTEN: Final = (
     "this put may already have been written, but the cluster can no longer tell; read the "
     "key to find out"
 )
-NO_TIME_LEFT: Final = "a majority of the key's owners did not respond in time"
-NO_LEADER: Final = "the leader of the key's partition did not accept the request in time"
+MAJORITY_TIMED_OUT: Final = "a majority of the key's owners did not respond in time"
+LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the request in time"
 # The pause before a request that the leader did not accept is routed again.
 RETRY_PAUSE_US: Final = 20_000
 
@@ -132,7 +132,7 @@ class AtomicRequest(PendingRequest):
         self.number = number
         self.table_id = table_id
         self.key = key  # The engine key.
-        self.partition = requests.seats.ring.partition_of_engine_key(key)
+        self.partition = requests.groups.ring.partition_of_engine_key(key)
         self.payload = payload
         self.put = put  # None for a get.
         self.started_at = requests.env.now
@@ -142,8 +142,8 @@ class AtomicRequest(PendingRequest):
         # removed here can survive on another owner, and be committed later.
         self.may_be_written = False
 
-    def on_committed(self, lead: RaftLeader) -> None:
-        self.requests.answer(self, lead)
+    def on_committed(self, leader: RaftLeader) -> None:
+        self.requests.respond(self, leader)
 
     def on_leadership_lost(self) -> None:
         """Route the request to the next leader, which knows whether its entry was committed."""
@@ -158,8 +158,17 @@ class AtomicRequests(TableKind):
     """This node's in-flight requests for atomic tables."""
 
     __slots__ = (
-        "_core", "_forwarder", "_requests", "_retries", "_table", "_waiting", "config", "env",
-        "feeds", "in_flight", "seats",
+        "_core",
+        "_forwarder",
+        "_requests",
+        "_retries",
+        "_table",
+        "_waiting",
+        "config",
+        "env",
+        "feeds",
+        "groups",
+        "in_flight",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -170,8 +179,8 @@ class AtomicRequests(TableKind):
         # The requests for other tables, whose limits also apply here.
         self._requests = core.requests
         self._table = core.registry.live
-        self.seats = RaftGroups(core, self)
-        self.feeds = Feeds(core, self.seats)
+        self.groups = RaftGroups(core, self)
+        self.feeds = ChangeFeeds(core, self.groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}
         # Requests that the leader did not accept, each with the time at which it is routed again.
@@ -182,7 +191,7 @@ class AtomicRequests(TableKind):
 
     def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
         """Admit a get or put from a client, or from a node that has forwarded it."""
-        request = self._get(client, payload) if put is None else self._put(client, put)
+        request = self._parse_get(client, payload) if put is None else self._parse_put(client, put)
         if request is None:
             return
         if (
@@ -196,18 +205,18 @@ class AtomicRequests(TableKind):
         self.in_flight += 1
         self.route(request)
 
-    def _get(self, client: ClientPort, payload: bytes) -> AtomicRequest | None:
+    def _parse_get(self, client: ClientPort, payload: bytes) -> AtomicRequest | None:
         _, flags, key_length, number, r, _, sort_length, table_id = unpack_get(payload, 0)
         key_end = GET_HEAD_BYTES + key_length
         if flags & SLICE:
             start = payload[GET_HEAD_BYTES:key_end]
-            key = place_of_slice(self.seats.ring, start, payload[key_end:])
+            key = scan_routing_key(self.groups.ring, start, payload[key_end:])
             if not key:
                 refuse(
                     self._core, client, payload, BAD_REQUEST, "the bounds of the scan are invalid"
                 )
             elif start[:1] == SPACE_LOG and r:
-                self.feeds.on_old_rows(client, payload, key, r)
+                self.feeds.on_owner_log_scan(client, payload, key, r)
             else:
                 return AtomicRequest(self, client, number, table_id, key, payload, None)
             return None
@@ -216,7 +225,7 @@ class AtomicRequests(TableKind):
             not 0 < key_length <= config.partition_key_bytes_max
             or sort_length > config.sort_key_bytes_max
         ):
-            code, text = bad_get(config, self.seats.ring.n, key_length, sort_length, r)
+            code, text = bad_get(config, self.groups.ring.n, key_length, sort_length, r)
             refuse(self._core, client, payload, code, text)
             return None
         if r > 1:
@@ -230,7 +239,7 @@ class AtomicRequests(TableKind):
         key = locator.engine_key(table_id, payload[GET_HEAD_BYTES:key_end], payload[key_end:])
         return AtomicRequest(self, client, number, table_id, key, payload, None)
 
-    def _put(self, client: ClientPort, put: PutRequest) -> AtomicRequest | None:
+    def _parse_put(self, client: ClientPort, put: PutRequest) -> AtomicRequest | None:
         limits = self._requests
         text, code = "", BAD_REQUEST
         if (
@@ -239,7 +248,7 @@ class AtomicRequests(TableKind):
             or put.value_bytes > limits.value_bytes_max
             or put.context_length > limits.context_bytes_max
         ):
-            code, text = bad_put(self.config, self.seats.ring.n, put)
+            code, text = bad_put(self.config, self.groups.ring.n, put)
         elif put.w or put.durability != DEFAULT or put.sloppy != DEFAULT:
             text = (
                 "an atomic table always writes to the disks of a majority of the owners; omit "
@@ -258,28 +267,30 @@ class AtomicRequests(TableKind):
 
     def route(self, request: AtomicRequest) -> None:
         """Serve a request, forward it, or hold it until there is a leader."""
-        number, seats = request.partition, self.seats
-        lead = seats.leaders.get(number)
-        if lead is not None:
-            self._serve(request, lead)
+        partition, groups = request.partition, self.groups
+        leader = groups.leaders.get(partition)
+        if leader is not None:
+            self._serve(request, leader)
             return
         flags = request.payload[1]
-        if seats.primary_region.owned[number] >= 0:
-            seat = seats.open(number)
-            leader = seats.reachable_leader(seat) or seats.primary_region.preferred_leader(number)
-            if leader not in (NO_LEADER_ID, seats.me) and not is_relayed(request.payload):
-                self._forward(request, True, [seats.me, leader])
+        if groups.primary_region.owned[partition] >= 0:
+            log = groups.open(partition)
+            leader_id = groups.reachable_leader(log) or groups.primary_region.preferred_leader(
+                partition
+            )
+            if leader_id not in (NO_LEADER_ID, groups.me) and not is_relayed(request.payload):
+                self._forward(request, True, [groups.me, leader_id])
             else:
-                self._wait(request, seat)
-        elif flags & FORWARDED and (seats.primary_region.is_here or is_relayed(request.payload)):
+                self._wait_for_leader(request, log)
+        elif flags & FORWARDED and (groups.primary_region.is_here or is_relayed(request.payload)):
             self._fail(request, NOT_OWNER, "this node does not own the key's partition")
-        elif not seats.primary_region.is_here:
-            order = seats.primary_region.route(number)
+        elif not groups.primary_region.is_here:
+            order = groups.primary_region.route(partition)
             # A node that forwarded the request here may not know the current primary region yet.
             if order:
                 self._forward(request, flags & FORWARDED != 0, order)
             else:
-                self._waiting.setdefault(number, []).append(request)
+                self._waiting.setdefault(partition, []).append(request)
         else:
             replicas = self._requests.replica_sets.of(request.key)
             self._forward(request, False, replicas.route(False))
@@ -291,11 +302,11 @@ class AtomicRequests(TableKind):
             return
         self.in_flight -= 1  # The forwarder counts the request from now on.
         # An owner takes part in the next election, so it can wait for the result.
-        is_owner = self.seats.primary_region.owned[request.partition] >= 0
+        is_owner = self.groups.primary_region.owned[request.partition] >= 0
         self._forwarder.forward(
             request.client,
             request.number,
-            marked(payload, to_leader),
+            with_relay_flags(payload, to_leader),
             order,
             request.may_be_written,
             request.started_at,
@@ -307,78 +318,80 @@ class AtomicRequests(TableKind):
         self.in_flight += 1
         self._retries.append((self.env.now + RETRY_PAUSE_US, request))
 
-    def _wait(self, request: AtomicRequest, seat: RaftLog) -> None:
-        self._waiting.setdefault(seat.partition, []).append(request)
-        self.seats.campaign_if_leaderless(seat)
+    def _wait_for_leader(self, request: AtomicRequest, log: RaftLog) -> None:
+        self._waiting.setdefault(log.partition, []).append(request)
+        self.groups.campaign_if_leaderless(log)
 
-    def on_leader(self, seat: RaftLog) -> None:
+    def on_leader(self, log: RaftLog) -> None:
         """Resume the requests that were waiting for a leader."""
-        for request in self._waiting.pop(seat.partition, ()):
-            if seat.partition in self.seats.leaders:
+        for request in self._waiting.pop(log.partition, ()):
+            if log.partition in self.groups.leaders:
                 self.route(request)
             else:
-                self._forward(request, True, [seat.leader_id])
+                self._forward(request, True, [log.leader_id])
 
-    def on_led_elsewhere(self, seat: RaftLog, member: int) -> None:
+    def on_leader_known_to(self, log: RaftLog, member: int) -> None:
         """Forward waiting requests to an owner that can reach the leader, if this node cannot."""
-        if self.seats.reachable_leader(seat) == NO_LEADER_ID:
-            for request in self._waiting.pop(seat.partition, ()):
+        if self.groups.reachable_leader(log) == NO_LEADER_ID:
+            for request in self._waiting.pop(log.partition, ()):
                 self._forward(request, False, [member])
 
     # Serving requests on the leader.
 
-    def _serve(self, request: AtomicRequest, lead: RaftLeader) -> None:
+    def _serve(self, request: AtomicRequest, leader: RaftLeader) -> None:
         """Execute a request on the key's newest record, and queue the response until commit."""
         put = request.put
         request.refusal = ""
         try:
             if request.payload[0] == GET and request.payload[1] & SLICE:
                 try:
-                    request.record = read_slice(self._core, lead, request.payload)
+                    request.record = scan_on_leader(self._core, leader, request.payload)
                 except EngineFailed as error:
                     raise NotWritten(
                         OVERLOADED, str(error) or "the storage engine is unavailable"
                     ) from None
-                lead.wait_for_commit(request, False)
+                leader.wait_for_commit(request, False)
                 return
-            record = self._newest(request.key, lead, put)
+            record = self._newest_record(request.key, leader, put)
             if record and record[1] & EXPIRES:
-                self._delete_expired(request.key, self._partition_key(request), lead)
-                record = self._newest(request.key, lead)
+                self._delete_expired(request.key, self._partition_key(request), leader)
+                record = self._newest_record(request.key, leader)
             if put is None:
                 request.record = record
-                lead.wait_for_commit(request, False)
-            elif not self._is_answered(request, put, lead):
-                self._write(request, put, record, lead)
+                leader.wait_for_commit(request, False)
+            elif not self._handle_duplicate(request, put, leader):
+                self._write(request, put, record, leader)
         except NotWritten as refusal:
             if refusal.code == CONFLICT:
                 request.refusal = refusal.text
-                record = request.record = self._newest(request.key, lead)
+                record = request.record = self._newest_record(request.key, leader)
                 assert put is not None
                 # Log the refusal, so that every duplicate of the put gets the same response.
                 if put.again & AGAIN:
-                    copy = pack_copy(NO_OWN, put.partition_key, record)
-                    there = [(request.key, copy)] if record else []
-                    lead.append(put.put_id, there, REFUSED)
-                lead.wait_for_commit(request, put.again & AGAIN != 0)
+                    stored = pack_copy(NO_OWN, put.partition_key, record)
+                    records = [(request.key, stored)] if record else []
+                    leader.append(put.put_id, records, REFUSED)
+                leader.wait_for_commit(request, put.again & AGAIN != 0)
             else:
                 self._fail(request, refusal.code, refusal.text)
 
-    def _newest(self, key: bytes, lead: RaftLeader, put: PutRequest | None = None) -> bytes:
+    def _newest_record(
+        self, key: bytes, leader: RaftLeader, put: PutRequest | None = None
+    ) -> bytes:
         """Return the key's newest record, committed or not, or ``b""`` if there is none.
 
         A damaged record counts as absent for a ``put`` that overwrites it unconditionally.
         """
-        copy = lead.unapplied_records.get(key)
-        if copy is None:
-            copy = self._core.records.get(key)
-        if copy is None or (not copy and put is not None and _replaces_all(put)):
+        stored = leader.unapplied_records.get(key)
+        if stored is None:
+            stored = self._core.records.get(key)
+        if stored is None or (not stored and put is not None and _replaces_all(put)):
             return b""
-        if not copy:
+        if not stored:
             raise NotWritten(
                 OVERLOADED, "the record is damaged on the leader and is being repaired; try again"
             )
-        return record_of(copy)
+        return record_of(stored)
 
     def may_reap(self, key: bytes, record: bytes) -> bool:
         """Return whether a tombstone or an expired record may be removed from the store.
@@ -390,11 +403,11 @@ class AtomicRequests(TableKind):
         if is_alive(record):
             self.on_expired(key, self._core.records.get(key) or b"")
             return False
-        seat = self.seats.find(self._core.ring.partition_of_engine_key(key))
+        log = self.groups.find(self._core.ring.partition_of_engine_key(key))
         return (
-            not self.seats.primary_region.is_here
-            if seat is None
-            else row_of(record) <= seat.compacted_index
+            not self.groups.primary_region.is_here
+            if log is None
+            else log_index_of(record) <= log.compacted_index
         )
 
     def is_deleted(self, record: bytes) -> bool:
@@ -403,35 +416,41 @@ class AtomicRequests(TableKind):
 
     def repair(self, key: bytes) -> None:
         """Restore a damaged record from the Raft log."""
-        self.seats.repair(key)
+        self.groups.repair(key)
 
-    def on_expired(self, key: bytes, copy: bytes) -> None:
+    def on_expired(self, key: bytes, stored: bytes) -> None:
         """Delete an expired value, if this node is the leader of its partition."""
-        lead = self.seats.leaders.get(self._core.ring.partition_of_engine_key(key))
-        if lead is not None and copy and self._core.store.writable:
-            self._delete_expired(key, partition_key_of(copy), lead)
+        leader = self.groups.leaders.get(self._core.ring.partition_of_engine_key(key))
+        if leader is not None and stored and self._core.store.writable:
+            self._delete_expired(key, partition_key_of(stored), leader)
 
-    def _delete_expired(self, key: bytes, partition_key: bytes, lead: RaftLeader) -> None:
+    def _delete_expired(self, key: bytes, partition_key: bytes, leader: RaftLeader) -> None:
         """Append a delete if the value has expired. Clients see it only after it is committed."""
-        record = self._newest(key, lead)
+        record = self._newest_record(key, leader)
         if record and expires_by(record, self.env.wall):
-            row = lead.log.last_index + 1
-            index = next_index(record, lead.log.next_record_index)
-            gone = pack_value(_dot(lead.term, row), index, 0, NO_PUT_ID, True, b"", b"")
-            self._append(lead, key, partition_key, lww_record(gone), NO_PUT_ID, EXPIRED, record)
+            log_index = leader.log.last_index + 1
+            index = next_record_index(record, leader.log.next_record_index)
+            tombstone = pack_value(
+                _dot(leader.term, log_index), index, 0, NO_PUT_ID, True, b"", b""
+            )
+            self._append(
+                leader, key, partition_key, lww_record(tombstone), NO_PUT_ID, EXPIRED, record
+            )
 
-    def _is_answered(self, request: AtomicRequest, put: PutRequest, lead: RaftLeader) -> bool:
+    def _handle_duplicate(
+        self, request: AtomicRequest, put: PutRequest, leader: RaftLeader
+    ) -> bool:
         """Handle a put that was or may have been written before. Return False for a new put."""
-        seat = lead.log
-        number = seat.index_by_put_id.get(put.put_id)
-        if number is not None:
-            row = seat.entry_at(number)
-            if row:
+        log = leader.log
+        log_index = log.index_by_put_id.get(put.put_id)
+        if log_index is not None:
+            entry = log.entry_at(log_index)
+            if entry:
                 self.env.counters.retries_known += 1
-                self._answer_again(request, put, row)
-                lead.wait_for_commit(request, True)
+                self._rebuild_response(request, put, entry)
+                leader.wait_for_commit(request, True)
             else:
-                self.finish(request, unknown_frame(request.number, FORGOTTEN))
+                self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
         age = self._requests.put_id_clock_base + self.env.now - put.first_sent
         window = self._requests.put_ids.window_us
@@ -441,55 +460,58 @@ class AtomicRequests(TableKind):
             self.env.counters.retries_expired += 1
             self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
             return True
-        if put.first_sent <= seat.put_ids_since:
-            self.finish(request, unknown_frame(request.number, FORGOTTEN))
+        if put.first_sent <= log.put_ids_since:
+            self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
         return False
 
-    def _answer_again(self, request: AtomicRequest, put: PutRequest, row: bytes) -> None:
+    def _rebuild_response(self, request: AtomicRequest, put: PutRequest, entry: bytes) -> None:
         """Rebuild the response to a retried put from its log entry."""
-        records = records_of(row)
+        records = records_of(entry)
         if records and records[0][0] != request.key:
             raise NotWritten(BAD_REQUEST, PUT_ID_REUSED)
         request.record = record_of(records[0][1]) if records else b""
-        if is_refusal(row):
-            request.refusal = REFUSED_BEFORE
+        if is_refusal(entry):
+            request.refusal = CONDITION_FAILED
         else:
             request.may_be_written = True
         function = function_of(put)
         if function is not None:
-            copy = previous_record_of(row)
-            before = record_of(copy) if copy else b""
+            stored = previous_record_of(entry)
+            previous = record_of(stored) if stored else b""
             try:
-                request.record = call(function, put, before, _dot(0, 0), 0)[1]
+                request.record = call(function, put, previous, _dot(0, 0), 0)[1]
             except NotWritten as refusal:
                 request.refusal = refusal.text
 
     def _write(
-        self, request: AtomicRequest, put: PutRequest, record: bytes, lead: RaftLeader
+        self, request: AtomicRequest, put: PutRequest, record: bytes, leader: RaftLeader
     ) -> None:
         """Compute the change that a put makes, and append it to the log."""
         table = self._table(put.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
-        if not self._core.store.writable or self.seats.primary_region.missing_majority(
+        if not self._core.store.writable or self.groups.primary_region.missing_majority(
             request.partition
         ):
             # Another owner may have disk space, or may reach a majority. This node starts no
             # election until it is writable and reaches a majority again.
-            self.seats.step_down(lead.log)
+            self.groups.step_down(leader.log)
             self.route(request)
             return
         check_condition(put, request.key, record)
-        row = lead.log.last_index + 1
-        dot, index = _dot(lead.term, row), next_index(record, lead.log.next_record_index)
+        log_index = leader.log.last_index + 1
+        dot, index = (
+            _dot(leader.term, log_index),
+            next_record_index(record, leader.log.next_record_index),
+        )
         function = function_of(put)
         if function is not None:
             value, request.record = call(function, put, record, dot, index)
             request.may_be_written = True
             written = lww_record(value)
-            self._append(lead, request.key, put.partition_key, written, put.put_id, 0, record)
-            lead.wait_for_commit(request, True)
+            self._append(leader, request.key, put.partition_key, written, put.put_id, 0, record)
+            leader.wait_for_commit(request, True)
             return
         ttl = self._requests.ttl_us(put.ttl, table.ttl_seconds)
         expiry = self.env.wall + ttl if ttl else 0
@@ -497,19 +519,19 @@ class AtomicRequests(TableKind):
         request.record = record
         if value:
             if put.flags & WHOLE_RECORD:
-                self._check_restored(value, index, lead)
+                self._check_restored(value, index, leader)
             request.may_be_written = True
             record = request.record = lww_record(value)
-            self._append(lead, request.key, put.partition_key, record, put.put_id, 0)
-        lead.wait_for_commit(request, value != b"")
+            self._append(leader, request.key, put.partition_key, record, put.put_id, 0)
+        leader.wait_for_commit(request, value != b"")
 
-    def _check_restored(self, value: bytes, index: int, lead: RaftLeader) -> None:
+    def _check_restored(self, value: bytes, index: int, leader: RaftLeader) -> None:
         """Refuse a restored record with a raised record index if a follower cannot accept it.
 
         Early releases require the record index to equal the log index.
         """
-        members = [each.member for each in lead.followers]
-        if Value(value).clock > index and not self.seats.support_any_start_index(members):
+        members = [follower.member for follower in leader.followers]
+        if Value(value).clock > index and not self.groups.support_any_start_index(members):
             raise NotWritten(
                 OVERLOADED,
                 "an owner runs an older version of kvorum, which cannot store this record of an "
@@ -518,19 +540,19 @@ class AtomicRequests(TableKind):
 
     def _append(
         self,
-        lead: RaftLeader,
+        leader: RaftLeader,
         key: bytes,
         partition_key: bytes,
         record: bytes,
         put_id: bytes,
         flags: int,
-        before: bytes = b"",
+        previous: bytes = b"",
     ) -> None:
         records = [(key, pack_copy(NO_OWN, partition_key, record))]
-        if is_alive(before):
-            records.append((key, pack_copy(NO_OWN, partition_key, before)))
+        if is_alive(previous):
+            records.append((key, pack_copy(NO_OWN, partition_key, previous)))
             flags |= HAS_PREVIOUS
-        lead.append(put_id, records, flags)
+        leader.append(put_id, records, flags)
 
     def _partition_key(self, request: AtomicRequest) -> bytes:
         if request.put is not None:
@@ -540,14 +562,14 @@ class AtomicRequests(TableKind):
 
     # Responses.
 
-    def answer(self, request: AtomicRequest, lead: RaftLeader) -> None:
+    def respond(self, request: AtomicRequest, leader: RaftLeader) -> None:
         """Respond to a request after the last entry that it depends on has been committed."""
-        put, number, me = request.put, request.number, self.seats.me
-        holders = lead.replicas_with(request.log_index)
+        put, number, me = request.put, request.number, self.groups.me
+        holders = leader.replicas_with(request.log_index)
         counters = self.env.counters
         if request.refusal:
-            found = self._found(request, lead, holders)[LENGTH_BYTES:]
-            self.finish(request, refused_with(number, CONFLICT, request.refusal, found))
+            get_response = self._get_response(request, leader, holders)[LENGTH_BYTES:]
+            self.finish(request, refused_with(number, CONFLICT, request.refusal, get_response))
             return
         record_latency(self.env, self.env.now - request.started_at)
         if put is None:
@@ -555,24 +577,24 @@ class AtomicRequests(TableKind):
         else:
             counters.puts_ok += 1
         if put is None or put.flags & CHANGE:
-            self.finish(request, self._found(request, lead, holders))
+            self.finish(request, self._get_response(request, leader, holders))
             return
-        acks = lead.replicas.acks(holders, 0, LEVEL_DISK)
+        acks = leader.replicas.acks(holders, 0, LEVEL_DISK)
         if put.is_touch and not is_alive(request.record):
             acks = b""  # The key has no value to touch.
         context = context_of(request.key, request.record)
-        self.finish(request, put_ok_frame(number, me, lead.replicas.n // 2 + 1, acks, context))
+        self.finish(request, put_ok_frame(number, me, leader.replicas.n // 2 + 1, acks, context))
 
-    def _found(self, request: AtomicRequest, lead: RaftLeader, holders: int) -> bytes:
+    def _get_response(self, request: AtomicRequest, leader: RaftLeader, holders: int) -> bytes:
         """Return a get response that contains the request's record."""
         record = request.record
-        flags = ATOMIC_ANSWER | FOUND if record else ATOMIC_ANSWER
-        names = lead.replicas.encoded_ids(holders)
+        flags = ATOMIC_RESPONSE_FLAGS | FOUND if record else ATOMIC_RESPONSE_FLAGS
+        names = leader.replicas.encoded_ids(holders)
         context = context_of(request.key, record)
         return get_ok_frame(
             request.number,
             flags,
-            self.seats.me,
+            self.groups.me,
             names,
             context,
             1 if record else 0,
@@ -602,47 +624,47 @@ class AtomicRequests(TableKind):
     def sweep(self) -> bool:
         """Fail overdue requests and retry the others. Return whether any work remains."""
         limit = self.env.now - self.config.request_timeout_ms * 1000
-        patience = self.env.now - AWAITED_FOR
-        for lead in list(self.seats.active_leaders.values()):
-            resting = lead.pending
-            while resting:
-                request = resting[0]
+        unreachable_limit = self.env.now - AWAITED_FOR
+        for leader in list(self.groups.active_leaders.values()):
+            pending = leader.pending
+            while pending:
+                request = pending[0]
                 assert isinstance(request, AtomicRequest)
                 if request.started_at > limit:
                     if (
-                        request.started_at <= patience
-                        and self.seats.primary_region.missing_majority(lead.log.partition)
+                        request.started_at <= unreachable_limit
+                        and self.groups.primary_region.missing_majority(leader.log.partition)
                     ):
                         # Stepping down makes the pending requests wait for a new leader.
-                        self.seats.step_down(lead.log)
+                        self.groups.step_down(leader.log)
                     break
-                resting.popleft()
-                self._give_up(request, NO_TIME_LEFT)
+                pending.popleft()
+                self._give_up(request, MAJORITY_TIMED_OUT)
         while self._retries and self._retries[0][0] <= self.env.now:
             returned = self._retries.popleft()[1]
             if returned.started_at <= limit:
-                self._give_up(returned, NO_LEADER)
+                self._give_up(returned, LEADER_TIMED_OUT)
             else:
                 self.route(returned)
-        for number, waiting in list(self._waiting.items()):
-            self._look_after(number, waiting, limit)
-        busy = self.seats.resend()
+        for partition, waiting in list(self._waiting.items()):
+            self._sweep_waiting(partition, waiting, limit)
+        busy = self.groups.resend()
         return busy or self.in_flight > 0
 
-    def _look_after(self, number: int, waiting: list[AtomicRequest], limit: int) -> None:
+    def _sweep_waiting(self, partition: int, waiting: list[AtomicRequest], limit: int) -> None:
         """Fail requests that have waited too long for a leader, and campaign for the others."""
-        home = self.seats.primary_region
-        if not home.is_here:
-            self._look_home(number, waiting, home)
+        primary_region = self.groups.primary_region
+        if not primary_region.is_here:
+            self._sweep_waiting_for_region(partition, waiting, primary_region)
             return
         # The partition has moved away, or this region has just become the primary region.
-        if home.owned[number] < 0:
-            for request in self._waiting.pop(number):
+        if primary_region.owned[partition] < 0:
+            for request in self._waiting.pop(partition):
                 self.route(request)
             return
-        missing = self.seats.primary_region.missing_majority(number)
-        patience = self.env.now - AWAITED_FOR if missing else limit
-        while waiting and waiting[0].started_at <= patience:
+        missing = self.groups.primary_region.missing_majority(partition)
+        cutoff = self.env.now - AWAITED_FOR if missing else limit
+        while waiting and waiting[0].started_at <= cutoff:
             request = waiting.pop(0)
             text = (
                 (
@@ -652,23 +674,25 @@ class AtomicRequests(TableKind):
                 if missing
                 else ""
             )
-            self._give_up(request, text or NO_TIME_LEFT)
+            self._give_up(request, text or MAJORITY_TIMED_OUT)
         if waiting:
-            self.seats.campaign_if_leaderless(self.seats.open(number))
+            self.groups.campaign_if_leaderless(self.groups.open(partition))
         else:
-            self._waiting.pop(number, None)
+            self._waiting.pop(partition, None)
 
-    def _look_home(self, number: int, waiting: list[AtomicRequest], home: PrimaryRegion) -> None:
+    def _sweep_waiting_for_region(
+        self, partition: int, waiting: list[AtomicRequest], primary_region: PrimaryRegion
+    ) -> None:
         """Forward waiting requests if the primary region is reachable, or fail overdue ones."""
-        patience = self.env.now - AWAITED_FOR
-        while waiting and (home.route(number) or waiting[0].started_at <= patience):
+        cutoff = self.env.now - AWAITED_FOR
+        while waiting and (primary_region.route(partition) or waiting[0].started_at <= cutoff):
             request = waiting.pop(0)
-            if home.route(number):
+            if primary_region.route(partition):
                 self.route(request)
             else:
-                self._give_up(request, home.unreachable_message)
+                self._give_up(request, primary_region.unreachable_message)
         if not waiting:
-            self._waiting.pop(number, None)
+            self._waiting.pop(partition, None)
 
     def _give_up(self, request: AtomicRequest, text: str) -> None:
         """Fail a request because a majority of the owners is unavailable."""
@@ -687,9 +711,9 @@ def _replaces_all(put: PutRequest) -> bool:
     return not (put.flags & (CHANGE | WHOLE_RECORD) or put.is_touch or put.context_length)
 
 
-def _dot(term: int, row: int) -> bytes:
+def _dot(term: int, log_index: int) -> bytes:
     """Return the dot of the value that the entry with this term and index writes."""
-    made = BytesWriter()
-    write_u64_be(made, term)
-    write_u64_be(made, row)
-    return made.getvalue()
+    writer = BytesWriter()
+    write_u64_be(writer, term)
+    write_u64_be(writer, log_index)
+    return writer.getvalue()

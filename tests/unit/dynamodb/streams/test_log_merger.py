@@ -12,7 +12,7 @@ from kvorum.dynamodb.api_call import Call, Steps
 from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOGS_AT_ONCE, RowReader, Span
 from kvorum.dynamodb.streams.records import place_of_number
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import SliceRead
+from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.features.atomic.raft.entry import log_key
 from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.streams import Streamed, told
@@ -26,7 +26,7 @@ def test_who_misses_changes_that_are_gone_is_told_so_or_begins_with_the_oldest(
     (shard,) = table.shards
     numbers = [each["dynamodb"]["SequenceNumber"] for each in table.follow([table.iterator(shard)])]
     answer = table.streams.get_records(ShardIterator=table.iterator(shard), Limit=1)
-    for seat in table.node.one.node.feature(AtomicTables).seats._logs.values():
+    for seat in table.node.one.node.feature(AtomicTables).groups._logs.values():
         seat._store.drop_range(seat._key(0), seat._key(place_of_number(numbers[1])[2] + 1))
     follows = {"ShardIterator": answer["NextShardIterator"]}
     assert "TrimmedDataAccessException" in refused(table.streams.get_records, **follows)
@@ -142,15 +142,15 @@ def reader_of(answers: list[bytes]) -> RowReader:
     return RowReader(cast(Call, call), b"")
 
 
-def read_by(reader: RowReader, *asked: Span) -> list[SliceRead]:
+def read_by(reader: RowReader, *asked: Span) -> list[LeaderScanResult]:
     with pytest.raises(StopIteration) as end:
         next(reader.read(asked))
-    return cast(list[SliceRead], end.value.value)
+    return cast(list[LeaderScanResult], end.value.value)
 
 
 def encoded(first: int, end: int, content: bytes = b"") -> bytes:
     rows = [(log_key(0, first), content)] if content else []
-    return msgspec.msgpack.encode(SliceRead(log_key(0, first), log_key(0, end), rows))
+    return msgspec.msgpack.encode(LeaderScanResult(log_key(0, first), log_key(0, end), rows))
 
 
 def test_few_logs_are_read_at_once_while_their_rows_are_large() -> None:

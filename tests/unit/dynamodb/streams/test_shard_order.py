@@ -225,7 +225,7 @@ def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: Str
         table.put(number)
     (shard,) = table.shards
     last = numbers_of(table, table.iterator(shard), Limit=1)[-1]
-    for seat in table.node.one.node.feature(AtomicTables).seats._logs.values():
+    for seat in table.node.one.node.feature(AtomicTables).groups._logs.values():
         seat._store.drop_range(seat._key(0), seat._key(seat.last_index + 1))
     assert numbers_of(table, after(table, last)) == []
     table.put(30)

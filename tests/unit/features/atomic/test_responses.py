@@ -7,7 +7,7 @@ from tests.support.fakes.wired_nodes import Cluster
 
 
 @pytest.mark.parametrize(("owners", "majority"), [(1, 1), (2, 2), (3, 2), (4, 3)])
-def test_an_answer_names_a_majority_and_its_latency_counts_for_background_work(
+def test_put_response_lists_majority_of_acks_and_latency_is_recorded(
     owners: int, majority: int
 ) -> None:
     cluster = Cluster(owners, owners)
@@ -19,5 +19,7 @@ def test_an_answer_names_a_majority_and_its_latency_counts_for_background_work(
     stored = cluster[1].client.stored()
     assert stored.w == majority
     assert len(stored.acks) >= majority
-    (took,) = [took for one in cluster.nodes.values() for took in one.env.latencies]
-    assert took > 0
+    (latency,) = [
+        latency for harness in cluster.nodes.values() for latency in harness.env.latencies
+    ]
+    assert latency > 0

@@ -530,7 +530,7 @@ class RaftGroups:
         if vote.entered > log.term:
             self.enter_term(log, vote.entered)
         elif log.leadership is not None and vote.leader:
-            self._requests.on_led_elsewhere(log, member)
+            self._requests.on_leader_known_to(log, member)
         elif log.leadership is not None:
             log.leadership.on_vote(member, vote)
 
