@@ -433,7 +433,7 @@ def test_what_a_node_has_set_aside_can_be_asked_for(client: Any) -> None:
     assert client.list_aside("a", limit=1) == []
     nothing = kvorum.AsideCopy(bytes(8), b"k", b"", (), (), b"\1" + bytes(40), bytes(32))
     assert client.discard_aside("a", [nothing]) == 0
-    with pytest.raises(kvorum.TooLarge, match="256 may be discarded at once"):
+    with pytest.raises(kvorum.TooLarge, match="at most 256 set-aside records can be discarded"):
         client.discard_aside("a", [nothing] * 257)
     with pytest.raises(kvorum.BadRequest, match="limit 257"):
         client.list_aside(2, limit=257)

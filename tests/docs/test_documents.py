@@ -290,9 +290,7 @@ def anchors(page: Path) -> set[str]:
 def test_each_event_of_the_log_has_its_row() -> None:
     page = (ROOT / "docs" / "reference" / "events.md").read_text()
     calls = r"\.(?:report|info|warning|error|critical)\(\s*\"([a-z]+(?:_[a-z]+)*)\""
-    sources = [
-        path.read_text() for path in (ROOT / "src").rglob("*.py") if "cli" not in path.parts
-    ]
+    sources = [path.read_text() for path in (ROOT / "src").rglob("*.py") if "cli" not in path.parts]
     events = {event for source in sources for event in re.findall(calls, source)}
     assert len(events) > 30
     assert sorted(event for event in events if f"`{event}`" not in page) == []

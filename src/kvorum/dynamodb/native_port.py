@@ -50,10 +50,10 @@ class NativePort(Feature):
         return {
             # Each operation checks the rights on the tables that its body names.
             DynamoQuery: RequestHandler(self._on_operation, anybody),
-            TableQuery: core[TableQuery]._replace(take=self._on_table_query),
-            TableCreate: core[TableCreate]._replace(take=self._on_table_create),
-            TableSet: core[TableSet]._replace(take=self._on_table_set),
-            TableDrop: core[TableDrop]._replace(take=self._on_table_drop),
+            TableQuery: core[TableQuery]._replace(handle=self._on_table_query),
+            TableCreate: core[TableCreate]._replace(handle=self._on_table_create),
+            TableSet: core[TableSet]._replace(handle=self._on_table_set),
+            TableDrop: core[TableDrop]._replace(handle=self._on_table_drop),
         }
 
     @property

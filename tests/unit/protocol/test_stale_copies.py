@@ -115,7 +115,7 @@ def test_what_is_discarded_is_gone_for_good_and_the_rest_stays() -> None:
 def test_a_page_beyond_the_bound_is_refused(limit: int) -> None:
     code, text = Keeping().refusal(AsideQuery(5, b"", limit))
     assert code == BAD_REQUEST
-    assert "must lie between 1 and 256" in text
+    assert "must be between 1 and 256" in text
 
 
 def test_too_many_are_not_discarded_at_once() -> None:

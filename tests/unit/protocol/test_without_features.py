@@ -32,7 +32,7 @@ def test_it_promises_clients_only_what_it_takes(spine: OneNode) -> None:
 
 def test_it_refuses_tables_that_a_part_serves(spine: OneNode) -> None:
     refused = spine.answer_to(TableCreate(1, "seats", resolution="atomic"), ControlRefused)
-    assert "does not serve" in refused.text
+    assert "does not support" in refused.text
     spine.node.registry.merge(SEATS)  # Another member has made one.
     for ask in (spine.put, spine.get):
         ask(table=SEATS.id)

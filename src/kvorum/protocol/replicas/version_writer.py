@@ -496,7 +496,7 @@ class VersionWriter:
             text = f"the key's elements would take {len(new_record)} bytes, but only {bytes_max} are allowed"
         else:
             return
-        text += ". Nothing was written. Remove some elements, or spread them over several keys"
+        text += ": remove some, or spread them over several keys; nothing was written"
         raise NotWritten(TOO_LARGE, text)
 
     def _check_bounded(self, record: bytes, context: bytes) -> None:

@@ -156,6 +156,8 @@ def test_a_store_that_has_lost_something_counts_for_no_read_until_it_has_caught_
     catch_up = one.node.catch_up
     for member in one.others:
         catch_up.on_synced(member, list(range(one.ring.partitions)))
-    one.node.version_writer.renew_store_id_soon("a replica sent a later write of this store's own")
+    one.node.version_writer.renew_store_id_soon(
+        "another replica has a write by this node that is missing from this node's disk"
+    )
     assert all(one.node.partitions.behind)
     assert not any(each.complete for each in one.node.partitions.held())

@@ -48,7 +48,7 @@ def test_too_many_siblings_are_refused_until_somebody_merges_them() -> None:
         contexts.append(replica.read())
     held = replica.copy
     assert mint(replica, table=table) == TOO_MANY_SIBLINGS
-    assert "read it, merge the values" in replica.refusal
+    assert "read the key, merge its values" in replica.refusal
     assert replica.copy == held, "nothing was written"
     assert replica.environment.counters.siblings_made == 1, "and none was made"
     assert mint(replica, contexts[0], table) == MINTED, "one for one adds nothing"
@@ -183,7 +183,7 @@ def test_forged_contexts_are_refused_before_a_record_is_full() -> None:
         if outcome != MINTED:
             break
     assert outcome == TOO_LARGE
-    assert "more gaps than a record can hold" in replica.refusal
+    assert "the context is too large to be stored" in replica.refusal
     assert head_of(replica.record)[3] <= VERSION_VECTOR_SIZE_MAX
     assert mint(replica, replica.read()) == MINTED, "who has read the key may go on"
     assert mint(replica, b"") == MINTED
@@ -227,7 +227,7 @@ def test_no_record_is_made_that_no_peer_takes_whatever_its_table_allows() -> Non
     assert put(replica, bytes(4_000)) == MINTED
     held = replica.copy
     assert put(replica, bytes(4_000)) == TOO_LARGE
-    assert "this node's settings allow 10000" in replica.refusal
+    assert "this node allows only 10000" in replica.refusal
     assert put(replica, bytes(7_000), before) == TOO_LARGE, "nor by covering some"
     assert replica.copy == held, "nothing was written"
     assert put(replica, bytes(3_000), before) == MINTED, "what makes it smaller is taken"
