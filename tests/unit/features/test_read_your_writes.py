@@ -123,7 +123,7 @@ def test_a_write_that_cannot_be_found_is_refused_in_time() -> None:
     cluster.advance(SECOND // 5)
     refused = cluster[1].client.message(ControlRefused)
     assert refused.code == QUORUM_NOT_MET
-    assert "; b may have it: try again" in refused.text
+    assert "; b may have it. Retry" in refused.text
     assert cluster[1].client.in_flight == 0
     asked = cluster[1].env.counters.gets
     assert asked == 1, "rounds are no gets of their own"

@@ -73,7 +73,7 @@ def test_a_clock_that_steps_is_not_used_until_it_is_set_right(step: int) -> None
     one.put(b"bob", table=table)
     refusal = one.client.refused()
     assert refusal.code == OVERLOADED
-    assert "clock is off the median" in refusal.text
+    assert "clock differs too much from its peers" in refusal.text
     assert one.env.counters.clock_refusals == 1
     last = one.node.clock.last
     one.put(b"carol", durability=0, w=1)  # Where clocks decide nothing it goes on,

@@ -92,7 +92,7 @@ def test_a_read_after_a_write_takes_the_context_that_the_write_gave(client: Clie
     assert (reply.status, reply.body) == (200, b"book")
     assert client.ask("GET", f"{KEY}?wait=1", X_Kvorum_After=context).body == b"book"
     for path, header, text in (
-        (f"{KEY}/sorted", context, "asked for was key 'alice/sorted' of table default"),
+        (f"{KEY}/sorted", context, "the request was for key 'alice/sorted' of table default"),
         (KEY, "+", "X-Kvorum-After is not base64url"),
         (KEY, context[:-4], "the context is damaged"),
         (KEY, "", "X-Kvorum-After is empty"),

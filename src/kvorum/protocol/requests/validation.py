@@ -206,7 +206,7 @@ def bad_get(
         return TOO_LARGE, text
     if not key_length:
         return BAD_REQUEST, "the partition key is empty"
-    return BAD_REQUEST, f"r must be between 1 and n={n}, but is {r}"
+    return BAD_REQUEST, f"r={r}: must lie between 1 and n={n}"
 
 
 def put_error(n: int, key_length: int, w: int, durability: int, ttl: int) -> str:
@@ -214,7 +214,7 @@ def put_error(n: int, key_length: int, w: int, durability: int, ttl: int) -> str
     if not key_length:
         return "the partition key is empty"
     if w > n:
-        return f"w must be between 1 and n={n}, but is {w}"
+        return f"w={w}: must lie between 1 and n={n}"
     if durability > DURABILITY_MAX and durability != DEFAULT:
         return (
             f"durability {durability} is unknown: use 0 to 3, or {DEFAULT} for the table's default"
@@ -222,7 +222,7 @@ def put_error(n: int, key_length: int, w: int, durability: int, ttl: int) -> str
     if ttl >= MOMENT:
         return f"the expiry time must be at most {LONGEST_TTL_SECONDS} seconds in the future"
     if ttl > TTL_MAX_US:
-        return f"the time to live is {ttl} microseconds; the limit is {TTL_MAX_US}"
+        return f"a time to live of {ttl} microseconds exceeds the limit of {TTL_MAX_US}"
     return "a delete must not have a value"
 
 

@@ -50,7 +50,7 @@ def is_overloaded(outcome: Outcome | None) -> bool:
     return (
         isinstance(outcome, Refusal)
         and outcome.code == OVERLOADED
-        and "no more hints fit on the fallbacks" in outcome.text
+        and "the fallback nodes have no space for more hints" in outcome.text
     )
 
 

@@ -65,9 +65,9 @@ def test_a_request_that_cannot_be_is_refused(
         (TOO_LARGE, "the context has 65 bytes", {"context": b"x" * 65}),
         (BAD_REQUEST, "w=4: must lie between 1 and n=3", {"w": 4}),
         (BAD_REQUEST, "durability 4 is unknown", {"durability": 4}),
-        (BAD_REQUEST, "a delete carries no value", {"flags": TOMBSTONE}),
+        (BAD_REQUEST, "a delete must not have a value", {"flags": TOMBSTONE}),
         (BAD_REQUEST, "a time to live of", {"ttl": TTL_MAX_US + 1}),
-        (BAD_REQUEST, "it expires later than", {"ttl": MOMENT + (1 << 60)}),
+        (BAD_REQUEST, "the expiry time must be at most", {"ttl": MOMENT + (1 << 60)}),
     ],
     ids=["value", "context", "w", "durability", "delete", "ttl", "moment"],
 )
@@ -130,7 +130,7 @@ def test_a_put_from_the_future_is_refused() -> None:
     one.client.stored()
     one.put(key=b"bob", age=-WINDOW - 1)
     outcome = one.client.refused()
-    assert "connect again" in outcome.text
+    assert "reconnect" in outcome.text
 
 
 @pytest.mark.parametrize("kind", ["put", "get"])
@@ -173,7 +173,7 @@ def test_puts_that_no_client_settles_are_bounded() -> None:
         one.put(key=b"bob", w=1, durability=0)
     (_, outcome) = one.client.outcomes()[-1]
     assert isinstance(outcome, Refusal)
-    assert "never settle" in outcome.text
+    assert "have not confirmed" in outcome.text
     one.advance(2 * WINDOW + 1_000_000)
     one.put(key=b"bob", w=1, durability=0)
     one.client.stored()

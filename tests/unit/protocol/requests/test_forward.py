@@ -124,7 +124,7 @@ def test_a_put_whose_owner_is_lost_is_unknown_and_a_get_goes_to_the_next() -> No
     assert outsider.one.client.take() == [], "another member's connection"
     outsider.close(target)
     outcome = outsider.one.client.unknown()
-    assert "ended before its answer" in outcome.text
+    assert "closed before it responded" in outcome.text
 
     outsider.open(target)
     outsider.one.get(key=outsider.key)

@@ -55,7 +55,7 @@ def test_a_failed_sync_of_its_own_is_no_hope_for_a_disk() -> None:
     one.end_turn()
     assert not sync_now(one.store.buffer)
     one.node.on_durable()
-    assert "1 of w=2 nodes hold it, 1 of 2 on a disk" in unknown(one)
+    assert "1 of w=2 nodes have the write, 1 of 2 on disk" in unknown(one)
 
 
 def test_what_could_not_be_synced_here_counts_for_nothing_any_more() -> None:
@@ -90,7 +90,7 @@ def test_an_id_that_has_been_used_for_something_else_is_refused(other: dict[str,
     one.put(counter=7, durability=NONE, **other)
     outcome = one.client.refused()
     assert outcome.code == BAD_REQUEST
-    assert "has been used for another key or value" in outcome.text
+    assert "has already been used for a different key or value" in outcome.text
 
 
 def test_a_put_that_arrives_again_where_too_much_is_under_way_is_asked_for_later() -> None:
@@ -101,7 +101,7 @@ def test_a_put_that_arrives_again_where_too_much_is_under_way_is_asked_for_later
     stored(one)
     one.put(b"bob", counter=8, durability=NONE)
     one.put(counter=7, durability=NONE)
-    assert unknown(one) == "too many requests are in flight here"
+    assert unknown(one) == "this node is overloaded: too many requests are in flight"
     one.answers(2, OK)
     stored(one)
     one.advance(1_000)
@@ -237,11 +237,11 @@ def test_every_owner_holds_the_record_as_it_was() -> None:
         (BAD_REQUEST, "the partition key is empty", {"key": b""}),
         (BAD_REQUEST, "w=4", {"w": 4}),
         (BAD_REQUEST, "durability 4 is unknown", {"durability": 4}),
-        (BAD_REQUEST, "has its context and expiry in itself", {"ttl": 1}),
-        (BAD_REQUEST, "has its context and expiry in itself", {"flags": RECORD | READ_FIRST}),
+        (BAD_REQUEST, "cannot also have a context, an expiry", {"ttl": 1}),
+        (BAD_REQUEST, "cannot also have a context, an expiry", {"flags": RECORD | READ_FIRST}),
         (BAD_REQUEST, "record format", {"value": b"a value, and no record"}),
-        (BAD_REQUEST, "has a value", {"value": record_of_dots([dot(1, 1)], [])}),
-        (BAD_REQUEST, "another resolution", {"value": lww_record(value(dot(1, 1)))}),
+        (BAD_REQUEST, "must have at least one value", {"value": record_of_dots([dot(1, 1)], [])}),
+        (BAD_REQUEST, "a different conflict resolution", {"value": lww_record(value(dot(1, 1)))}),
     ],
 )
 def test_what_is_no_record_of_the_table_is_refused(

@@ -196,7 +196,7 @@ a quorum on disks waits for one mark
 all disks are waited for
     put w=3 durability=all; ok b; ok c; disk a; disk b; waits; disk c; stored a b c
 a put is unknown as soon as w is out of reach
-    put sloppy=0; full b; waits; dropped c; unknown 1 of w=2 nodes hold it
+    put sloppy=0; full b; waits; dropped c; unknown 1 of w=2 nodes have the write
 a refusal after the answer changes nothing
     put; ok b; stored a b; full c; waits
 a record in answer to a put is a refusal
@@ -210,10 +210,10 @@ who was lost before its mark is asked again, and what is on a disk stays there
         ok b; disk b; stored a b c
 who refuses after a loss will bring no mark
     put durability=quorum sloppy=0; ok b; full c; disk a; lost b; back b; waits; full b; unknown 2
-        of w=2 nodes hold it, 1 of 2 on a disk
+        of w=2 nodes have the write, 1 of 2 on disk
 silence until the deadline is unknown, and late acks answer nobody
-    put w=3 durability=quorum sloppy=0; ok b; disk a; pass 5100ms; unknown too few nodes answered in
-        time: 2 of w=3 nodes hold it, 1 of 2 on a disk; ok c; disk c; waits
+    put w=3 durability=quorum sloppy=0; ok b; disk a; pass 5100ms; unknown too few replicas responded
+        in time (2 of w=3 nodes have the write, 1 of 2 on disk; ok c; disk c; waits
 a copy that was read under an older generation is read again, and sent again
     put; stale b; asks b; ok b; stored a b
 a put that arrives again is not written again
@@ -265,8 +265,8 @@ who has a hint with one fallback gets none with another
 a fallback without room is passed over by the next put, too
     without c; put; crowded d; hint e c; ok b; stored a b; ok e; put; idle d; hint e c
 what needs a fallback without room is overloaded
-    without b c e; put; hint d b; crowded d; put; hint d c; crowded d; forget; put; refused no more
-        hints fit on the fallbacks; put w=1; stored a
+    without b c e; put; hint d b; crowded d; put; hint d c; crowded d; forget; put; refused the
+        fallback nodes have no space for more hints; put w=1; stored a
 a fallback without room for one owner is asked for another
     without c e; put w=3; crowded d; lost b; back c; takes c; put w=3; hint d b; takes c; ok d;
         stored a c d*
@@ -303,13 +303,13 @@ a late answer that says the same mends nobody
 a late answer that says more is merged in
     get; pass 50ms; new c; found new a c; beside b; mends b beside+new; here beside+new
 whoever is silent is asked once
-    get r=3 sloppy=0; pass 2000ms; asks b c; refused 1 of r=3 did
+    get r=3 sloppy=0; pass 2000ms; asks b c; refused 1 of r=3 responded
 a refused get still takes what comes late
     get r=3 sloppy=0; new b; pass 5100ms; refused; here new; old c; mends c new
 a lost owner is replaced by the next
     holds new; get; lost b; none c; found new a c
 a get is refused as soon as too few can answer
-    get r=3 sloppy=0; none b; waits; damaged c; refused 2 of r=3 did
+    get r=3 sloppy=0; none b; waits; damaged c; refused 2 of r=3 responded
 a damaged copy is sent what others hold
     holds new; get; damaged b; new c; found new a c; mends b new
 an answer that is not a record does not count
@@ -351,7 +351,7 @@ where all are behind they count, and the answer says so
 one that is behind makes up for one that fails
     holds old; get sloppy=0; behind-new b; waits; damaged c; found new a b may-miss; mends c new
 a node that is behind does not save a get of all
-    holds old; behind; get r=3 sloppy=0; old b; lost c; refused 1 of r=3 did
+    holds old; behind; get r=3 sloppy=0; old b; lost c; refused 1 of r=3 responded
 a get that finds its owners asks no fallback
     without c; get; asks b; none b; found nothing a b; idle d
 short of owners it counts a fallback, and says so
@@ -363,9 +363,9 @@ a fallback whose hint is damaged does not count
 an owner that is silent or lost is made up for
     without c; get; silent b; asks d; lost b; asks e; none e; found nothing a e fallback
 a strict get asks owners only
-    without b c; get sloppy=0; refused 1 of r=2 did; idle d
+    without b c; get sloppy=0; refused 1 of r=2 responded; idle d
 a get is refused once no fallback is left
-    without b c e; get; waits; lost d; refused 1 of r=2 did
+    without b c e; get; waits; lost d; refused 1 of r=2 responded
 """
 
 
