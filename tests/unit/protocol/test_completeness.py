@@ -58,10 +58,14 @@ def test_a_message_has_a_sample_and_is_taken_from_whom_it_may_come(name: str) ->
         if name in FROM_CLIENTS:
             one.question(message)
         else:
-            with pytest.raises(FrameInvalid, match=f"clients are not allowed to send {name}"):
+            with pytest.raises(
+                FrameInvalid, match=f"clients are not allowed to send the message {name}"
+            ):
                 one.question(message)
         if name in FROM_MEMBERS:
             one.node.on_control(2, message)
         else:
-            with pytest.raises(FrameInvalid, match=f"members are not allowed to send {name}"):
+            with pytest.raises(
+                FrameInvalid, match=f"members are not allowed to send the message {name}"
+            ):
                 one.node.on_control(2, message)

@@ -493,7 +493,8 @@ class VersionWriter:
             text = f"the key would have {count} elements, but its table allows only "
             text += f"{table.max_siblings} (max_siblings)"
         elif len(new_record) > bytes_max and len(new_record) > len(record):
-            text = f"the key's elements would take {len(new_record)} bytes, but only {bytes_max} are allowed"
+            text = f"the key's elements would take {len(new_record)} bytes, "
+            text += f"but only {bytes_max} are allowed"
         else:
             return
         text += ": remove some, or spread them over several keys; nothing was written"

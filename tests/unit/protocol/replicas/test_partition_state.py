@@ -56,7 +56,7 @@ def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_a
     one.get(key, r=1)
     one.answers(3, 0)
     one.client.found()
-    one.node.catch_up.settle(3, [PARTITION])
+    one.node.catch_up.on_synced(3, [PARTITION])
     assert partition.state == ReplicaState.SERVING
     assert partition.complete
 

@@ -60,7 +60,7 @@ def test_a_record_may_not_grow_past_its_tables_limit() -> None:
     table = TableSettings("carts", TABLE_ID, 2, 2, max_record_bytes=1024)
     assert mint(replica, table=table, value=b"x" * 2000) == MINTED, "a value alone always fits"
     assert mint(replica, table=table) == TOO_LARGE
-    assert "its table allows 1024" in replica.refusal
+    assert "its table allows only 1024" in replica.refusal
 
 
 def test_another_key_under_the_same_hash_cannot_be_stored() -> None:
