@@ -121,7 +121,7 @@ def test_a_put_does_not_count_the_own_write_that_was_set_aside(late: bool) -> No
     if not late:
         one.put(w=2, durability=0, counter=9)
     outcome = one.client.unknown()
-    assert "set aside" in outcome.text
+    assert "found to be stale" in outcome.text
     if late:
         one.accepts(2)
     assert one.client.take() == []

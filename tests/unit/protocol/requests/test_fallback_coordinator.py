@@ -99,7 +99,7 @@ def test_a_hint_that_is_refused_as_stale_is_read_again_unless_a_reap_has_made_it
     asked = [entry.generation for entry in story.one.asked(story.other)]
     if reaped:
         outcome = story.one.client.unknown()
-        assert "set aside" in outcome.text
+        assert "found to be stale" in outcome.text
         assert asked == []
     else:
         assert asked == [SIXTH]

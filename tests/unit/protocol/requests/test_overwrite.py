@@ -43,7 +43,7 @@ def test_a_delete_whose_read_fails_is_refused_and_has_written_nothing() -> None:
     refusal = outcome(one)
     assert isinstance(refusal, Refusal)
     assert refusal.code == QUORUM_NOT_MET
-    assert refusal.text.endswith("did; nothing was written")
+    assert refusal.text.endswith("responded); nothing was written")
     assert one.client.in_flight == 0
     assert one.store.get(one.key()) is None
     assert one.env.counters.puts_refused == 1
