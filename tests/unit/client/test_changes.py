@@ -86,16 +86,16 @@ def test_who_has_lost_a_lock_cannot_prolong_that_of_the_next_one() -> None:
         longer = locks.touch("job", 30, context=first.context)
         assert longer
         cluster.later(20)
-        with pytest.raises(kvorum.Conflict, match="has a value already"):
+        with pytest.raises(kvorum.Conflict, match="already has a value"):
             locks.put("job", "ben", if_absent=True)
         cluster.later(20)
         second = locks.put("job", "ben", if_absent=True, ttl_seconds=30)
-        with pytest.raises(kvorum.Conflict, match="another value") as refused:
+        with pytest.raises(kvorum.Conflict, match="has changed since it was read") as refused:
             locks.touch("job", 30, context=longer.context)
         assert refused.value.found.value == "ben"
         assert first.index < longer.index < second.index
         locks.delete("job", context=second.context)
-        with pytest.raises(kvorum.Conflict, match="no value any more"):
+        with pytest.raises(kvorum.Conflict, match="was deleted or has expired"):
             locks.touch("job", 30, context=second.context)
         held = client.table("default").set("job", b"ann")
         with pytest.raises(kvorum.BadRequest, match="atomic"):
@@ -124,7 +124,8 @@ def test_a_place_of_another_cluster_is_refused_until_the_program_begins_anew(ahe
         seats = client.table("seats", values=kvorum.JSON)
         seats.put_many((str(number), number) for number in range(80))
         for _ in range(2):
-            with pytest.raises(kvorum.BadRequest, match=r"gone.*kvorum delete seats/billing"):
+            advice = r"(no longer available|cannot continue).*kvorum delete seats/billing"
+            with pytest.raises(kvorum.BadRequest, match=advice):
                 next(seats.changes("billing"))
         told = {
             change.key: change.value for change in islice(seats.changes("billing", anew=True), 80)
