@@ -172,8 +172,8 @@ class ChangeFeeds:
             raise BadRequest(f"{OTHER_HISTORY}. {RESTART_ADVICE}")
         if len(self._waiters) >= WAITING_REQUESTS_MAX:
             raise Overloaded(
-                f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed requests; "
-                "try again later"
+                f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed "
+                "requests; try again later"
             )
         if len(query.position) < partitions:
             query.position = query.position * partitions
@@ -279,7 +279,8 @@ class ChangeFeeds:
             if all(owner in gone for owner in core.ring.owners(partition)):
                 text = (
                     "the changes after this position are no longer available. Changes are kept "
-                    f"for a day, and a new or restored cluster has none from before. {RESTART_ADVICE}"
+                    "for a day, and a new or restored cluster has none from before. "
+                    f"{RESTART_ADVICE}"
                 )
                 self._finish(number, refused(waiter.query.request, BadRequest(text)))
                 return

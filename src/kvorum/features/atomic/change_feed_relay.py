@@ -66,8 +66,8 @@ class ChangeFeedRelay:
         """Accept a consumer's request, and relay it."""
         if len(self._requests) >= WAITING_REQUESTS_MAX:
             raise Overloaded(
-                f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed requests; "
-                "try again later"
+                f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed "
+                "requests; try again later"
             )
         self._last_number -= 1  # ``ChangeFeeds`` uses the positive numbers.
         self._requests[self._last_number] = _RelayedRequest(client, query, self._core.env.now)

@@ -49,12 +49,12 @@ class AtomicTables(Feature):
         return {ChangesQuery: RequestHandler(self._on_consumer_query, readers)}
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        take = self.groups.on_message
+        handler = self.groups.on_message
         return {
-            LogClaim: take,
-            LogVote: take,
-            LogWake: take,
-            LogTerms: take,
+            LogClaim: handler,
+            LogVote: handler,
+            LogWake: handler,
+            LogTerms: handler,
             ChangesQuery: self._on_member_query,
             ChangesAnswer: self._on_changes_response,
             ControlRefused: self.relay.on_refused,

@@ -151,9 +151,8 @@ class RaftGroups:
         self._failed_elections: dict[int, int] = {}
         self._retention = Retention()
         self.state_machine = StateMachine(core)
-        self.response_payload = (
-            b""  # The payload of the response to the latest AppendEntries request.
-        )
+        # The payload of the response to the latest AppendEntries request.
+        self.response_payload = b""
         end = SPACE_SEATS + b"\xff" * 3
         for key, state in self._store.scan(SPACE_SEATS, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_SEATS) :], "big")
@@ -265,7 +264,7 @@ class RaftGroups:
                 if self.primary_region.is_moving_here:
                     log.become_non_voting()
                     log.start_after(prev_index, prev_term)
-                    self.primary_region.sync_learner(partition, anew=True)
+                    self.primary_region.sync_learner(partition, restart=True)
                 elif log.is_new and not prev_term:
                     # The leader's log has no earlier entries, so nothing is missing here.
                     log.start_after(prev_index)
@@ -369,7 +368,7 @@ class RaftGroups:
         if term > log.term:
             self.enter_term(log, term)
 
-    def campaign(self, log: RaftLog, given_by: int = 0) -> None:
+    def campaign(self, log: RaftLog, transferred_by: int = 0) -> None:
         """Start an election, unless one has started recently or this node cannot win it.
 
         ``transferred_by`` is the leader that has handed its leadership to this node, if any.
@@ -388,7 +387,7 @@ class RaftGroups:
         self._postpone_election(partition)
         self._failed_elections[partition] = self._failed_elections.get(partition, 0) + 1
         self.env.counters.log_claims += 1
-        RaftLeader(self, log, given_by).campaign()
+        RaftLeader(self, log, transferred_by).campaign()
 
     def _postpone_election(self, partition: int) -> None:
         """Postpone this node's next election, so that the current candidate has time to win."""
@@ -456,7 +455,8 @@ class RaftGroups:
         region, a log counts until it has caught up.
         """
         if self.primary_region.is_moving_here:
-            return sum(not self.is_ready(each) for each in self.ring.partitions_of(self.me))
+            owned = self.ring.partitions_of(self.me)
+            return sum(not self.is_ready(partition) for partition in owned)
         return sum(
             not log.is_voting or self.primary_region.missing_majority(partition) != ""
             for partition, log in self._logs.items()

@@ -104,9 +104,8 @@ class FollowerProgress:
         # The highest index known to be on the follower's disk (``matchIndex`` in the paper).
         self.match_index = 0
         self.read_seq = 0  # The latest round of heartbeats that the follower has acknowledged.
-        self.commit_index = (
-            0  # The highest commit index that the follower is known to have received.
-        )
+        # The highest commit index that the follower is known to have received.
+        self.commit_index = 0
         # Incremented whenever entries must be sent again, so that responses to earlier requests can
         # be ignored.
         self.attempt = 0
@@ -270,9 +269,8 @@ class RaftLeader:
         self.unapplied_records: dict[bytes, bytes] = {}
         self.commit_index: int = log.applied_index
         self.read_seq: int = 0  # The sequence number of the latest round of heartbeats.
-        self.confirmed_read_seq = (
-            0  # The latest round of heartbeats that a majority has acknowledged.
-        )
+        # The latest round of heartbeats that a majority has acknowledged.
+        self.confirmed_read_seq = 0
         self._heartbeat_at = -1
         # When a majority last confirmed this leader, by a commit or a heartbeat.
         self.confirmed_at = -1
@@ -608,10 +606,7 @@ class RaftLeader:
     def _is_on_quorum(self, index: int) -> bool:
         """Return whether an entry is on the disks of a majority of every quorum mask."""
         holders = self.replicas_with(index)
-        for mask in self._quorum_masks:
-            if 2 * count_bits(holders & mask) <= count_bits(mask):
-                return False
-        return True
+        return all(2 * count_bits(holders & mask) > count_bits(mask) for mask in self._quorum_masks)
 
     def _update_confirmed_read_seq(self) -> None:
         """Find the latest round of heartbeats that a majority has acknowledged."""

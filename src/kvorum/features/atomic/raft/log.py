@@ -147,11 +147,9 @@ class RaftLog:
         self.is_uninitialized = is_uninitialized
         self.is_voting = False
         self.last_index = self.last_term = 0
-        self.max_record_index = (
-            # The highest record index that exceeded the index of its entry, which can happen after
-            # a restore (``features/atomic/mutations.py``), or 0.
-            0
-        )
+        # The highest record index that exceeded the index of its entry, which can happen after
+        # a restore (``features/atomic/mutations.py``), or 0.
+        self.max_record_index = 0
         # The entries after ``applied_index``, each with the records that it writes.
         self.unapplied: list[tuple[bytes, Records]] = []
         # The log index of each put that its client may still retry, by put id.
@@ -167,9 +165,8 @@ class RaftLog:
         # Puts that were first sent before this time, on the clock for put ids, may be missing from
         # ``index_by_put_id``.
         self.put_ids_since = 0
-        self.leader_id = (
-            NO_LEADER_ID  # The member id of the leader of the current term, if it is known.
-        )
+        # The member id of the leader of the current term, if it is known.
+        self.leader_id = NO_LEADER_ID
         self.leader_contact_at = -1  # When this replica last heard from the leader.
         # This node's state as candidate or leader. It is None on a follower.
         self.leadership: RaftLeader | None = None

@@ -114,7 +114,7 @@ class PrimaryRegion:
         """Whether the primary role is moving to another region."""
         return self._next_assignments != ()
 
-    def sync_learner(self, partition: int, anew: bool = False) -> None:
+    def sync_learner(self, partition: int, restart: bool = False) -> None:
         """Make this learner run anti-entropy with the primary region for a partition.
 
         This delivers the records that were written before the first entry of the learner's log.
@@ -129,7 +129,7 @@ class PrimaryRegion:
             [member for member in core.anti_entropy.counterparts(partition) if member in owners]
         )
         unsynced = core.partitions.get(partition).unsynced_owners
-        if anew or any(core.ring.is_far(member) and member not in peers for member in unsynced):
+        if restart or any(core.ring.is_far(member) and member not in peers for member in unsynced):
             core.catch_up.require_sync_with(partition, peers)
 
     def is_volatile(self, member: int) -> bool:
