@@ -191,7 +191,7 @@ class ChangeFeeds:
         positions_by_owner: dict[int, list[int]] = {}
         for partition, index in enumerate(waiter.position):
             owner = self._owner_for(partition, waiter)
-            if owner:
+            if owner is not None:
                 empty_position = [NO_ANSWER] * len(waiter.position)
                 positions_by_owner.setdefault(owner, empty_position)[partition] = index
         waiter.queried_at = core.env.now
@@ -208,19 +208,19 @@ class ChangeFeeds:
         elif not waiter.awaited:
             self._respond_if_ready(number, waiter)
 
-    def _owner_for(self, partition: int, waiter: _FeedRequest) -> int:
-        """Return a reachable owner that may have the next entries, or 0 if there is none.
+    def _owner_for(self, partition: int, waiter: _FeedRequest) -> int | None:
+        """Return a reachable owner that may have the next entries, or None if there is none.
 
         This node is preferred.
         """
         core = self._core
         gone = waiter.owners_without_entries.get(partition, {})
-        if self._groups.primary_region.owned[partition] >= 0 and core.me not in gone:
+        if self._groups.primary_region.owns(partition) and core.me not in gone:
             return core.me
         for owner in core.ring.owners(partition):
             if owner != core.me and owner not in gone and core.env.reaches(owner):
                 return owner
-        return 0
+        return None
 
     def on_response(self, member: int, response: ChangesAnswer) -> None:
         """Handle another owner's response."""
@@ -380,7 +380,7 @@ class ChangeFeeds:
         response_bytes_left, read_bytes_left = RESPONSE_BYTES, READ_BYTES
         new_position = [NO_ANSWER] * len(position)
         for partition, index in enumerate(position[: self._core.ring.partitions]):
-            if index == NO_ANSWER or self._groups.primary_region.owned[partition] < 0:
+            if index == NO_ANSWER or not self._groups.primary_region.owns(partition):
                 continue
             log = self._groups.find(partition)
             if log is not None and not log.is_readable:

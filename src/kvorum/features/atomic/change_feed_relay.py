@@ -46,7 +46,7 @@ class _RelayedRequest:
         self.query = query
         self.started_at = now
         self.deadline = now + min(query.wait_ms * 1000, WAIT_MAX_US)
-        self.target = 0  # The member that the request was sent to, or 0 if it has not been sent.
+        self.target: int | None = None  # The member that the request was sent to, if any.
 
 
 class ChangeFeedRelay:
@@ -103,7 +103,7 @@ class ChangeFeedRelay:
             if env.send(member, remote_query):
                 relayed.target = member
                 return
-        relayed.target = 0
+        relayed.target = None
         if env.now >= relayed.started_at + OWNER_TIMEOUT_US:
             self._finish(
                 number,

@@ -143,5 +143,4 @@ class AtomicTables(Feature):
         if epoch > self.groups.epoch_of(partition):
             self._replica.saw_newer_topology = True
             return LATER, b""
-        status = self.groups.on_append_entries(partition, epoch, body)
-        return status, self.groups.response_payload
+        return self.groups.on_append_entries(partition, epoch, body)

@@ -273,7 +273,7 @@ class AtomicRequests(TableKind):
             self._serve(request, leader)
             return
         flags = request.payload[1]
-        if groups.primary_region.owned[partition] >= 0:
+        if groups.primary_region.owns(partition):
             log = groups.open(partition)
             leader_id = groups.reachable_leader(log) or groups.primary_region.preferred_leader(
                 partition
@@ -302,7 +302,7 @@ class AtomicRequests(TableKind):
             return
         self.in_flight -= 1  # The forwarder counts the request from now on.
         # An owner takes part in the next election, so it can wait for the result.
-        is_owner = self.groups.primary_region.owned[request.partition] >= 0
+        is_owner = self.groups.primary_region.owns(request.partition)
         self._forwarder.forward(
             request.client,
             request.number,
@@ -658,7 +658,7 @@ class AtomicRequests(TableKind):
             self._sweep_waiting_for_region(partition, waiting, primary_region)
             return
         # The partition has moved away, or this region has just become the primary region.
-        if primary_region.owned[partition] < 0:
+        if not primary_region.owns(partition):
             for request in self._waiting.pop(partition):
                 self.route(request)
             return

@@ -45,7 +45,15 @@ from kvorum.features.atomic.raft.append_entries import (
 )
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.leader import RaftLeader
-from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, raft_state_key, stored_term
+from kvorum.features.atomic.raft.log import (
+    NEVER,
+    NO_LEADER_ID,
+    RaftLog,
+    Role,
+    leader_of_term,
+    raft_state_key,
+    stored_term,
+)
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft.retention import Retention
 from kvorum.model.keyspace import SPACE_SEATS
@@ -105,11 +113,10 @@ class RaftGroups:
         "me",
         "primary_region",
         "replica_sets",
-        "response_payload",
         "ring",
         "state_machine",
         "when_durable",
-    )  # fmt: skip
+    )
 
     def __init__(self, core: Core, requests: "AtomicRequests") -> None:
         self._core = core
@@ -151,8 +158,6 @@ class RaftGroups:
         self._failed_elections: dict[int, int] = {}
         self._retention = Retention()
         self.state_machine = StateMachine(core)
-        # The payload of the response to the latest AppendEntries request.
-        self.response_payload = b""
         end = SPACE_SEATS + b"\xff" * 3
         for key, state in self._store.scan(SPACE_SEATS, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_SEATS) :], "big")
@@ -226,56 +231,39 @@ class RaftGroups:
 
     # Log replication, follower side (section 5.3).
 
-    def on_append_entries(self, partition: int, epoch: int, body: bytes) -> int:
-        """Handle an AppendEntries request (figure 2).
-
-        Return the status of the response, and leave its payload in ``response_payload``.
-        """
-        self.response_payload = b""
-        if self.primary_region.taken[partition] < 0:
-            return NOT_READY
+    def on_append_entries(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
+        """Handle AppendEntries (figure 2), and return the response's status and payload."""
+        if not self.primary_region.accepts_entries(partition):
+            return NOT_READY, b""
         term, prev_index, prev_term, commit_index, min_match_index, flags, entries = (
             decode_append_entries(body)
         )
-        if not self._has_handshake(term & 0xFFFF):
-            return LATER
+        if not self._has_handshake(leader_of_term(term)):
+            return LATER, b""
         log = self.open(partition)
         if not log.is_readable:
-            return LATER
+            return LATER, b""
         if term < log.term:
-            return self._reject(STALE_TERM, log, 0)
+            return _rejection(STALE_TERM, log, 0)
         if term > log.term:
             self.enter_term(log, term)
         if log.leader_id == NO_LEADER_ID:
-            log.leader_id = term & 0xFFFF
+            log.leader_id = leader_of_term(term)
             self._reset_election_timeout(partition)
             self._requests.on_leader(log)
         log.leader_contact_at = self.env.now
         try:
             if not log.append_entries(prev_index, prev_term, entries):
                 if not flags & LOG_START:
-                    is_other_log = log.starts_after(prev_index, prev_term)
-                    retry_after = (
-                        0
-                        if is_other_log
-                        else min(log.last_index, prev_index - 1, log.applied_index)
-                    )
-                    return self._reject(LOG_MISMATCH, log, retry_after)
-                if self.primary_region.is_moving_here:
-                    log.become_non_voting()
-                    log.start_after(prev_index, prev_term)
-                    self.primary_region.sync_learner(partition, restart=True)
-                elif log.is_new and not prev_term:
-                    # The leader's log has no earlier entries, so nothing is missing here.
-                    log.start_after(prev_index)
-                else:
-                    log.restart_after(prev_index, prev_term)
-                    # Anti-entropy delivers the records of the missing entries.
-                    self._core.catch_up.on_record_lost(partition)
+                    # The leader retries after the applied entries, or else from the beginning.
+                    retry_after = min(log.last_index, prev_index - 1, log.applied_index)
+                    if log.starts_after(prev_index, prev_term):
+                        retry_after = 0
+                    return _rejection(LOG_MISMATCH, log, retry_after)
+                self._restart_log(log, prev_index, prev_term)
                 log.append_entries(prev_index, prev_term, entries)
         except RecordInvalid as error:
-            self.response_payload = str(error).encode()
-            return MALFORMED
+            return MALFORMED, str(error).encode()
         if flags & IN_SYNC:
             log.truncate_stale(prev_index + len(entries), term)
         if flags & IN_SYNC and log.in_sync_epoch != epoch:
@@ -290,13 +278,22 @@ class RaftGroups:
             or self._is_future_owner(partition)
             or self.primary_region.is_moving_here
         ):
-            return OK
-        return self._reject(NON_VOTING, log, log.last_index)
+            return OK, b""
+        return _rejection(NON_VOTING, log, log.last_index)
 
-    def _reject(self, reason: int, log: RaftLog, index: int) -> int:
-        """Prepare the payload of a rejection, and return its status."""
-        self.response_payload = encode_rejection(reason, log.term, index)
-        return RECORD
+    def _restart_log(self, log: RaftLog, prev_index: int, prev_term: int) -> None:
+        """Discard a log that cannot be joined to the oldest entry that the leader can send."""
+        if self.primary_region.is_moving_here:
+            log.become_non_voting()
+            log.start_after(prev_index, prev_term)
+            self.primary_region.sync_learner(log.partition, restart=True)
+        elif log.is_new and not prev_term:
+            # The leader's log has no earlier entries, so nothing is missing here.
+            log.start_after(prev_index)
+        else:
+            log.restart_after(prev_index, prev_term)
+            # Anti-entropy delivers the records of the missing entries.
+            self._core.catch_up.on_record_lost(log.partition)
 
     def _has_handshake(self, member: int) -> bool:
         """Return whether this process has completed a handshake with a member.
@@ -308,21 +305,19 @@ class RaftGroups:
 
     def _is_future_owner(self, partition: int) -> bool:
         """Return whether the partition is moving to this node, which is not an owner yet."""
-        return self.me in self.ring.next_owners(partition) and self.me not in self.ring.owners(
-            partition
-        )
+        me, ring = self.me, self.ring
+        return me in ring.next_owners(partition) and me not in ring.owners(partition)
 
     def _try_become_voting(self, log: RaftLog) -> bool:
         """Make a non-voting replica voting if it has caught up. Return whether it is voting."""
         if not log.is_readable:
             return False
-        if not log.is_voting and log.in_sync_epoch >= 0:
+        if not log.is_voting and log.in_sync_epoch != NEVER:
             replica = self._partitions.get(log.partition)
             unsynced_peers = len({*replica.awaited, *replica.unsynced_owners})
             # A future owner may lack one peer, because a move can finish without a dead owner.
-            if unsynced_peers <= self._is_future_owner(
-                log.partition
-            ) and log.in_sync_epoch == self.epoch_of(log.partition):
+            tolerated = 1 if self._is_future_owner(log.partition) else 0
+            if unsynced_peers <= tolerated and log.in_sync_epoch == self.epoch_of(log.partition):
                 log.is_voting = True
                 log.save()
         return log.is_voting
@@ -355,10 +350,9 @@ class RaftGroups:
 
     def step_down(self, log: RaftLog) -> None:
         """Become a follower, if this node is the leader or a candidate."""
-        leader, log.leadership = log.leadership, None
+        leader = log.leadership
         if leader is not None:
-            if log.leader_id == self.me:
-                log.leader_id = NO_LEADER_ID
+            log.become_follower()
             self.leaders.pop(log.partition, None)
             self.active_leaders.pop(log.partition, None)
             leader.release_pending()
@@ -368,7 +362,7 @@ class RaftGroups:
         if term > log.term:
             self.enter_term(log, term)
 
-    def campaign(self, log: RaftLog, transferred_by: int = 0) -> None:
+    def campaign(self, log: RaftLog, transferred_by: int = NO_LEADER_ID) -> None:
         """Start an election, unless one has started recently or this node cannot win it.
 
         ``transferred_by`` is the leader that has handed its leadership to this node, if any.
@@ -376,10 +370,10 @@ class RaftGroups:
         partition = log.partition
         if (
             self.env.now < self._next_election_at.get(partition, 0)
-            or self.primary_region.owned[partition] < 0
+            or not self.primary_region.owns(partition)
             or not self._store.writable
             or self.primary_region.missing_majority(partition)
-            or not (log.is_voting or not self._partitions.behind[partition])
+            or (not log.is_voting and self._partitions.behind[partition])
             or not log.is_readable
         ):
             return
@@ -391,9 +385,8 @@ class RaftGroups:
 
     def _postpone_election(self, partition: int) -> None:
         """Postpone this node's next election, so that the current candidate has time to win."""
-        timeout_us = ELECTION_TIMEOUT_US << min(
-            self._failed_elections.get(partition, 0), ELECTION_BACKOFFS_MAX
-        )
+        backoffs = min(self._failed_elections.get(partition, 0), ELECTION_BACKOFFS_MAX)
+        timeout_us = ELECTION_TIMEOUT_US << backoffs
         delay_us = timeout_us + self._random.randrange(timeout_us)
         self._next_election_at[partition] = self.env.now + delay_us
 
@@ -423,11 +416,11 @@ class RaftGroups:
         """
         leader_id, now, partition = self.reachable_leader(log), self.env.now, log.partition
         leader = log.leadership
-        if leader is not None and leader.is_ready:
+        if leader is not None and log.role is Role.LEADER:
             log.leader_contact_at = leader.confirmed_at
         if leader_id == NO_LEADER_ID or now - log.leader_contact_at < LEADER_CONTACT_US:
             return leader_id
-        asked_at = self._heartbeat_requested_at.get(partition, -1)
+        asked_at = self._heartbeat_requested_at.get(partition, NEVER)
         if asked_at > log.leader_contact_at and now - asked_at < 2 * LEADER_CONTACT_US:
             return NO_LEADER_ID if now - asked_at > HEARTBEAT_RESPONSE_TIMEOUT_US else leader_id
         self._heartbeat_requested_at[partition] = now
@@ -469,7 +462,9 @@ class RaftGroups:
             self._on_terms(member, message.terms)
             return
         partition = message.partition
-        if not 0 <= partition < self.ring.partitions or self.primary_region.taken[partition] < 0:
+        if not 0 <= partition < self.ring.partitions or not self.primary_region.accepts_entries(
+            partition
+        ):
             return
         match message:
             case LogClaim():
@@ -477,6 +472,8 @@ class RaftGroups:
             case LogVote():
                 self._on_vote(member, message)
             case _:
+                # The message asks a leader for heartbeats. If the leader itself has sent it, it
+                # transfers the leadership to this node.
                 leader = self.leaders.get(partition)
                 if leader is not None:
                     leader.send_heartbeats(leader.followers)
@@ -489,7 +486,7 @@ class RaftGroups:
         partition = request.partition
         if (
             request.epoch != self.epoch_of(partition)
-            or self.primary_region.owned[partition] < 0
+            or not self.primary_region.owns(partition)
             or not self._has_handshake(member)
             or not self._store.writable
         ):
@@ -512,7 +509,9 @@ class RaftGroups:
             self.enter_term(log, request.term)
         is_candidate_behind = log.is_more_up_to_date(request.last_term, request.last)
         granted = request.term == log.term and not is_candidate_behind
-        vote = LogVote(partition, request.epoch, request.term, granted, log.term, 0, log.is_voting)
+        vote = LogVote(
+            partition, request.epoch, request.term, granted, log.term, NO_LEADER_ID, log.is_voting
+        )
         self.when_durable.then(lambda: self.env.send(member, vote))
         if granted:
             self._postpone_election(partition)
@@ -676,13 +675,14 @@ class RaftGroups:
             self._core.timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)
 
     def _check_log(self, partition: int) -> None:
+        """Apply and compact one log, and find it a leader if it needs one."""
         put_id_lifetime_us = 2 * self.config.retry_window_ms * 1000
         log = self.open(partition)
         if self._partitions.get(partition).state not in WRITABLE_STATES or not log.is_readable:
             return
         self._try_become_voting(log)
         leader = log.leadership
-        if leader is not None and leader.is_ready:
+        if leader is not None and log.role is Role.LEADER:
             self.state_machine.apply(log, leader.commit_index)
             leader.send_commit_index()
         elif self._needs_leader(log):
@@ -697,9 +697,8 @@ class RaftGroups:
                     self.primary_region.sync_learner(partition)
             elif self._is_stalled(log):
                 self.env.send(leader_id, LogWake(partition))
-        is_busy = log.compact(
-            self._put_id_time() - put_id_lifetime_us, LOG_BYTES_MAX
-        ) or self._needs_leader(log)
+        oldest_put_time = self._put_id_time() - put_id_lifetime_us
+        is_busy = log.compact(oldest_put_time, LOG_BYTES_MAX) or self._needs_leader(log)
         is_busy |= self._retention.enforce(log, self.env.wall, len(self._logs))
         if not is_busy and (leader is None or leader.followers_are_current):
             self.active_logs.pop(partition, None)
@@ -736,3 +735,8 @@ class RaftGroups:
             or not self.ring.is_settled(log.partition)
             or self.primary_region.learners(log.partition) != ()
         )
+
+
+def _rejection(reason: int, log: RaftLog, index: int) -> tuple[int, bytes]:
+    """Return the status and payload of a response that rejects AppendEntries."""
+    return RECORD, encode_rejection(reason, log.term, index)

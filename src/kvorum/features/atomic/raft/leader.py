@@ -35,12 +35,11 @@ from kvorum.features.atomic.raft.append_entries import (
     encode_append_entries,
 )
 from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, Records, encode_entry
-from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role, next_term
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.model.binary import count_bits
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.durability_queue import AwaitsDisk
-from kvorum.protocol.replicas.reap_generations import make_generation, number_of
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import ReplyHandler, pack_log
 from kvorum.wire.messages.raft import LogClaim, LogVote
@@ -229,7 +228,6 @@ class RaftLeader:
         "confirmed_read_seq",
         "followers",
         "groups",
-        "is_ready",
         "learner_mask",
         "log",
         "pending",
@@ -238,9 +236,11 @@ class RaftLeader:
         "term",
         "unapplied_records",
         "volatile_mask",
-    )  # fmt: skip
+    )
 
-    def __init__(self, groups: "RaftGroups", log: RaftLog, transferred_by: int = 0) -> None:
+    def __init__(
+        self, groups: "RaftGroups", log: RaftLog, transferred_by: int = NO_LEADER_ID
+    ) -> None:
         self.groups = groups
         self.log = log
         self._transferred_by = transferred_by
@@ -258,10 +258,9 @@ class RaftLeader:
         # require a majority of them.
         self.learner_mask = 0
         self._add_learners(groups.primary_region)
-        self.term = make_generation(number_of(log.term) + 1, groups.me)
+        self.term = next_term(log.term, groups.me)
         # The members that have granted their vote, and whether each of them is a voting replica.
         self._votes: dict[int, bool] = {}
-        self.is_ready = False  # Whether the election has been won.
         self._term_start_index = 0  # The index of the no-op entry with which this term began.
         # The highest index that has been synced to this node's own disk in this term.
         self._synced_index = 0
@@ -271,10 +270,19 @@ class RaftLeader:
         self.read_seq: int = 0  # The sequence number of the latest round of heartbeats.
         # The latest round of heartbeats that a majority has acknowledged.
         self.confirmed_read_seq = 0
-        self._heartbeat_at = -1
+        self._heartbeat_at = NEVER
         # When a majority last confirmed this leader, by a commit or a heartbeat.
-        self.confirmed_at = -1
+        self.confirmed_at = NEVER
         self.pending: deque[PendingRequest] = deque()
+
+    @property
+    def role(self) -> Role:
+        """This node's role in this object's term. It stays ``FOLLOWER`` after stepping down.
+
+        Responses and disk syncs can still arrive then, so their handlers must check the role.
+        """
+        log = self.log
+        return log.role if log.leadership is self else Role.FOLLOWER
 
     @property
     def regions(self) -> list[list[RemoteReplica]]:
@@ -307,14 +315,12 @@ class RaftLeader:
 
     def campaign(self) -> None:
         """Enter the new term, and request votes as soon as the term is on disk."""
-        log = self.log
-        log.enter_term(self.term)
-        log.leadership = self
+        self.log.become_candidate(self)
         self.groups.when_durable.then(self._request_votes)
 
     def _request_votes(self) -> None:
         log = self.log
-        if log.leadership is not self or self.is_ready:
+        if self.role is not Role.CANDIDATE:
             return
         epoch = self.groups.epoch_of(log.partition)
         request = LogClaim(
@@ -327,7 +333,7 @@ class RaftLeader:
 
     def on_vote(self, member: int, vote: LogVote) -> None:
         """Handle an owner's response to RequestVote."""
-        if vote.term == self.term and not self.is_ready and vote.granted:
+        if vote.term == self.term and self.role is Role.CANDIDATE and vote.granted:
             self.record_vote(member, vote.counts)
 
     def record_vote(self, member: int, is_voting: bool) -> None:
@@ -354,9 +360,7 @@ class RaftLeader:
 
     def _become_leader(self) -> None:
         """Take office, and append the no-op entry of this term (section 8)."""
-        self.is_ready = True
         log, groups = self.log, self.groups
-        log.leader_id = self._me
         log.in_sync_epoch = groups.epoch_of(log.partition)
         put_id = NO_PUT_ID if log.last_term else FIRST_ENTRY_ID
         if not log.last_index and groups.support_any_start_index(
@@ -365,6 +369,7 @@ class RaftLeader:
             log.start_after(groups.start_index)
         else:
             log.save()
+        log.become_leader()
         self._term_start_index = log.last_index + 1
         for follower in self.followers:
             follower.next_index = self._term_start_index
@@ -398,13 +403,13 @@ class RaftLeader:
     def on_synced(self, index: int) -> None:
         """Record that the local log has been synced to disk up to ``index``."""
         self._synced_index = max(self._synced_index, min(index, self.log.last_index))
-        if self.log.leadership is self:
+        if self.role is Role.LEADER:
             self.advance_commit_index()
 
     def send_entries(self, followers: list[FollowerProgress]) -> None:
         """Send AppendEntries to each follower, starting at its next index."""
         log, groups = self.log, self.groups
-        if log.leadership is not self:
+        if self.role is not Role.LEADER:
             # This node has stepped down, and its log may contain another leader's entries by now.
             return
         operation, operation_first, last_index = b"", -1, 0
@@ -470,7 +475,7 @@ class RaftLeader:
     def pause(self, follower: FollowerProgress) -> None:
         """Schedule a retry for a follower that cannot accept entries now."""
         follower.pause(self.groups.env.now)
-        if self.log.leadership is self:
+        if self.role is Role.LEADER:
             self.groups.active_leaders[self.log.partition] = self
 
     def confirm_leadership(self) -> int:
@@ -569,7 +574,7 @@ class RaftLeader:
         request.log_index = self.log.last_index
         if not written:
             request.read_seq = self.confirm_leadership()
-        if self.log.leadership is not self:
+        if self.role is not Role.LEADER:
             request.on_leadership_lost()
             return
         self.pending.append(request)
@@ -584,7 +589,7 @@ class RaftLeader:
         together with the first entry of this term (section 5.4.2).
         """
         log = self.log
-        if log.leadership is not self or not self.is_ready:
+        if self.role is not Role.LEADER:
             return
         start = last_index = max(self.commit_index, self._term_start_index - 1)
         while last_index < log.last_index and self._is_on_quorum(last_index + 1):
@@ -596,7 +601,7 @@ class RaftLeader:
         if self.confirmed_read_seq < self.read_seq:
             self._update_confirmed_read_seq()
         pending = self.pending
-        while pending and log.leadership is self:
+        while pending and self.role is Role.LEADER:
             request = pending[0]
             if request.log_index > self.commit_index or request.read_seq > self.confirmed_read_seq:
                 return

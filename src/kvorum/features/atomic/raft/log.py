@@ -30,6 +30,7 @@ replica whose disk has lost votes or acknowledged entries is non-voting until it
 
 from collections import deque
 from collections.abc import Callable
+from enum import Enum
 from itertools import takewhile
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -54,7 +55,8 @@ from kvorum.storage.store import Store
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.leader import RaftLeader
 
-NO_LEADER_ID: Final = 0
+NO_LEADER_ID: Final = 0  # In place of a member id: no leader is known.
+NEVER: Final = -1  # In place of a time or an epoch: the event has not happened yet.
 # The applied index is saved after this many entries. After a restart, the entries since the last
 # save are applied again, which is harmless.
 SAVE_AFTER_ENTRIES: Final = 256
@@ -66,6 +68,39 @@ COMPACTION_ENTRIES_MIN: Final = 64
 # voting flag and retained bytes. ``max_record_index`` follows if it is not 0. Later releases may
 # append further fields.
 _state: Final = Struct("<QQQQQBQ")
+
+
+class Role(Enum):
+    """The role of a replica in its Raft group (section 5.1, figure 4)."""
+
+    FOLLOWER = "follower"
+    CANDIDATE = "candidate"
+    LEADER = "leader"
+
+
+class _CompactionPoint:
+    """A position up to which the log can later be compacted in one step."""
+
+    __slots__ = ("created_at", "index", "size_bytes", "term")
+
+    def __init__(self, created_at: int, index: int, term: int, size_bytes: int) -> None:
+        self.created_at = created_at  # On this node's clock for put ids.
+        self.index = index
+        self.term = term
+        self.size_bytes = size_bytes  # The size of the entries since the previous point.
+
+
+def leader_of_term(term: int) -> int:
+    """Return the id of the only member that can be the candidate or leader in a term."""
+    return term & 0xFFFF
+
+
+def next_term(term: int, candidate: int) -> int:
+    """Return the term in which ``candidate`` starts an election after ``term``.
+
+    A term has a counter in its high bits, and the candidate's member id in its low 16 bits.
+    """
+    return ((term >> 16) + 1) << 16 | candidate
 
 
 def raft_state_key(partition: int) -> bytes:
@@ -110,10 +145,11 @@ class RaftLog:
         "partition",
         "put_ids_since",
         "retained_bytes",
+        "role",
         "size_bytes",
         "term",
         "unapplied",
-    )  # fmt: skip
+    )
 
     def __init__(
         self,
@@ -142,7 +178,7 @@ class RaftLog:
         # The value of ``retained_bytes`` that is included in the node's total (``retention.py``).
         self.accounted_bytes = 0
         # The last topology epoch in which this replica had the leader's entire log.
-        self.in_sync_epoch = -1
+        self.in_sync_epoch = NEVER
         # Whether this replica has never heard of a log, and has stored nothing.
         self.is_uninitialized = is_uninitialized
         self.is_voting = False
@@ -154,9 +190,7 @@ class RaftLog:
         self.unapplied: list[tuple[bytes, Records]] = []
         # The log index of each put that its client may still retry, by put id.
         self.index_by_put_id: dict[bytes, int] = {}
-        # The points up to which the log can be compacted, oldest first. Each has its creation time,
-        # the last index and term at that time, and the bytes appended since the previous point.
-        self._compaction_points: deque[tuple[int, int, int, int]] = deque()
+        self._compaction_points: deque[_CompactionPoint] = deque()  # Oldest first.
         # The number of compaction points that are older than any put that may still be retried.
         self._expired_points = 0
         self._bytes_since_point = 0  # The bytes appended since the last compaction point.
@@ -167,8 +201,9 @@ class RaftLog:
         self.put_ids_since = 0
         # The member id of the leader of the current term, if it is known.
         self.leader_id = NO_LEADER_ID
-        self.leader_contact_at = -1  # When this replica last heard from the leader.
-        # This node's state as candidate or leader. It is None on a follower.
+        self.leader_contact_at = NEVER  # When this replica last heard from the leader.
+        self.role = Role.FOLLOWER
+        # This node's state as candidate or leader. It is None exactly when it is a follower.
         self.leadership: RaftLeader | None = None
         self._saved_applied_index = 0  # The applied index in the persistent state.
         # Whether the entries could be read from the storage engine. Until they can, this replica
@@ -249,8 +284,10 @@ class RaftLog:
     def become_non_voting(self) -> None:
         """Leave all quorums until this replica has caught up, because it has lost entries."""
         self.is_voting = False
-        self.in_sync_epoch = -1
+        self.in_sync_epoch = NEVER
         self.save()
+
+    # Terms and roles (sections 5.1 and 5.2).
 
     def enter_term(self, term: int) -> None:
         """Enter a higher term, whose leader is not known yet."""
@@ -258,6 +295,24 @@ class RaftLog:
         self.term = term
         self.leader_id = NO_LEADER_ID
         self.save()
+
+    def become_candidate(self, leadership: "RaftLeader") -> None:
+        """Enter the candidate's term. Saving the term also records this node's vote for itself."""
+        self.enter_term(leadership.term)
+        self.role = Role.CANDIDATE
+        self.leadership = leadership
+
+    def become_leader(self) -> None:
+        """Take the leader role after winning the election of the current term."""
+        self.role = Role.LEADER
+        self.leader_id = leader_of_term(self.term)
+
+    def become_follower(self) -> None:
+        """Give up the candidate or leader role."""
+        if self.role is Role.LEADER:
+            self.leader_id = NO_LEADER_ID
+        self.role = Role.FOLLOWER
+        self.leadership = None
 
     @property
     def next_record_index(self) -> int:
@@ -361,8 +416,8 @@ class RaftLog:
             self._store.delete(self._key(index))
         self.last_term = self.term_at(first - 1)
         self.last_index = first - 1
-        while self._compaction_points and self._compaction_points[-1][1] >= first:
-            self._bytes_since_point += self._compaction_points.pop()[3]
+        while self._compaction_points and self._compaction_points[-1].index >= first:
+            self._bytes_since_point += self._compaction_points.pop().size_bytes
         self._expired_points = min(self._expired_points, len(self._compaction_points))
 
     def truncate_stale(self, leader_last_index: int, term: int) -> None:
@@ -391,20 +446,24 @@ class RaftLog:
         Return whether the log still has newer puts.
         """
         points, compacted_before = self._compaction_points, self.compacted_index
-        last_point_index = points[-1][1] if points else compacted_before
+        last_point_index = points[-1].index if points else compacted_before
         if last_point_index < self.last_index and (
             self.last_index - last_point_index >= COMPACTION_ENTRIES_MIN
             or self.last_index == self._last_index_seen
             or self.size_bytes > bytes_max
         ):
-            points.append((self._clock(), self.last_index, self.last_term, self._bytes_since_point))
+            points.append(
+                _CompactionPoint(
+                    self._clock(), self.last_index, self.last_term, self._bytes_since_point
+                )
+            )
             self._bytes_since_point = 0
         self._last_index_seen = self.last_index
         expired = self._expired_points
-        while expired < len(points) and points[expired][0] < before:
+        while expired < len(points) and points[expired].created_at < before:
             expired += 1
         if expired > self._expired_points:
-            expired_index = points[expired - 1][1]
+            expired_index = points[expired - 1].index
             expired_put_ids = list(
                 takewhile(
                     lambda put_id: self.index_by_put_id[put_id] <= expired_index,
@@ -413,13 +472,14 @@ class RaftLog:
             )
             for put_id in expired_put_ids:
                 del self.index_by_put_id[put_id]
-        while points and points[0][1] <= self.applied_index:
-            is_old = expired > 0 and points[0][1] <= self.min_match_index
+        while points and points[0].index <= self.applied_index:
+            is_old = expired > 0 and points[0].index <= self.min_match_index
             if not is_old and self.size_bytes <= bytes_max:
                 break
-            _, self.compacted_index, self.compacted_term, length = points.popleft()
-            self.size_bytes -= length
-            self.retained_bytes += length
+            point = points.popleft()
+            self.compacted_index, self.compacted_term = point.index, point.term
+            self.size_bytes -= point.size_bytes
+            self.retained_bytes += point.size_bytes
             expired = max(0, expired - 1)
         self._expired_points = expired
         if self.compacted_index > compacted_before:

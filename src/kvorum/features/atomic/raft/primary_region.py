@@ -52,9 +52,7 @@ class PrimaryRegion:
         # Whether the latest topology declared the former primary region lost, along with its logs.
         self.is_lost = False
         self._removals = len(core.ring.topology.removals)
-        # Indexed by partition, as in ``Partitions``. A value in ``owned`` is not negative if this
-        # node owns the log, and a value in ``taken`` is not negative if it accepts the log's
-        # entries.
+        # The tables of ``Partitions`` on which ``owns`` and ``accepts_entries`` are based.
         self.owned = core.partitions.owned
         self.taken = core.partitions.writable
         self.on_topology()
@@ -86,6 +84,14 @@ class PrimaryRegion:
         )
         self.is_lost = has_removed and self.region != before[0]
         return before != (self.region, self._change_epoch)
+
+    def owns(self, partition: int) -> bool:
+        """Return whether this node is an owner of a partition's log, and so may vote and lead."""
+        return self.owned[partition] >= 0
+
+    def accepts_entries(self, partition: int) -> bool:
+        """Return whether this node replicates a partition's log, as an owner or as a learner."""
+        return self.taken[partition] >= 0
 
     def owners(self, partition: int) -> tuple[int, ...]:
         """Return the owners of a partition's log, with the preferred leader first."""

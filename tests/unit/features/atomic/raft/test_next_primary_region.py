@@ -54,7 +54,7 @@ def append_entries(
     body = encode_append_entries(
         make_generation(1, 1), prev_index, prev_term, 1 << 40, 0, flags, entries
     )
-    return groups.on_append_entries(PARTITION, groups.epoch_of(PARTITION), body)
+    return groups.on_append_entries(PARTITION, groups.epoch_of(PARTITION), body)[0]
 
 
 def test_learner_is_ready_after_log_sync_and_anti_entropy() -> None:

@@ -172,7 +172,7 @@ def test_malformed_entry_does_not_truncate_log() -> None:
     body = encode_append_entries(make_generation(2, 3), 0, 0, 0, 0, 0, [b"cut short"])
     epoch = harness.ring.partition_epoch(PARTITION)
     assert (
-        harness.node.feature(AtomicTables).groups.on_append_entries(PARTITION, epoch, body)
+        harness.node.feature(AtomicTables).groups.on_append_entries(PARTITION, epoch, body)[0]
         == MALFORMED
     )
     assert log.last_index == 1
@@ -363,7 +363,7 @@ def receive_new_log(
     body = encode_append_entries(term, origin, 0, decided, 0, IN_SYNC | LOG_START, entries)
     return harness.node.feature(AtomicTables).groups.on_append_entries(
         PARTITION, harness.ring.partition_epoch(PARTITION), body
-    )
+    )[0]
 
 
 def test_new_log_starts_at_wall_time() -> None:
@@ -451,10 +451,8 @@ def test_follower_requests_unknown_log_from_its_start() -> None:
         term, WALL - HOUR_US, term, 0, 0, IN_SYNC, [encode_entry(term, harness.env.wall)]
     )
     groups = harness.node.feature(AtomicTables).groups
-    assert (
-        groups.on_append_entries(PARTITION, harness.ring.partition_epoch(PARTITION), body) == RECORD
-    )
-    assert groups.response_payload == encode_rejection(LOG_MISMATCH, term, 0)
+    response = groups.on_append_entries(PARTITION, harness.ring.partition_epoch(PARTITION), body)
+    assert response == (RECORD, encode_rejection(LOG_MISMATCH, term, 0))
 
 
 @pytest.mark.parametrize("gone", [False, True], ids=["held", "released"])
@@ -530,7 +528,7 @@ def test_replica_with_unreadable_log_neither_campaigns_nor_accepts_entries(
         groups._handshaken[harness.node.me] = False
         body = encode_append_entries(make_generation(9, harness.node.me), 0, 0, 0, 0, IN_SYNC, [])
         assert (
-            groups.on_append_entries(partition, harness.ring.partition_epoch(partition), body)
+            groups.on_append_entries(partition, harness.ring.partition_epoch(partition), body)[0]
             == LATER
         )
     log = groups.open(partition)
