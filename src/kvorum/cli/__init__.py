@@ -1,1 +1,3 @@
-"""The command line, and the only place where a world is chosen."""
+"""The command-line interface, which is the only layer that chooses between the real and the
+simulated runtime.
+"""

@@ -1,4 +1,4 @@
-"""``kvorum``: runs one command line, and is the one place where errors end as exit codes."""
+"""The entry point of ``kvorum``, which runs one command and turns its errors into exit codes."""
 
 import gc
 import os
@@ -36,7 +36,8 @@ def _run(words: Sequence[str]) -> int:
     if words and words[0] == "help":
         words = [*words[1:], "--help"]
     if not words or words[0] in HELP.options:
-        from kvorum.cli.framework.help import show_overview  # Here, as others draw nothing.
+        # Imported here so that commands start faster.
+        from kvorum.cli.framework.help import show_overview
 
         show_overview()
         return error_handling.OK if words else error_handling.USAGE
@@ -50,7 +51,7 @@ def _run(words: Sequence[str]) -> int:
         values = _parsed(name, command, rest)
         if values is not None:
             from kvorum.cli.framework.output import (
-                out,  # Here, as help needs none of what it imports.
+                out,  # Imported here so that --help does not load the client.
             )
 
             out.as_json = bool(values.pop(JSON.name, False))
@@ -116,34 +117,38 @@ def _show_version() -> None:
 
 
 def _unset_blank_variables() -> None:
-    """Unset what an ``.env`` file leaves empty but for quotes or spaces, so that defaults hold."""
+    """Unset variables with only quotes or spaces, as from an ``.env`` file, so that
+    defaults apply.
+    """
     for name, text in list(os.environ.items()):
         if name.startswith("KVORUM_") and not bare(text):
             del os.environ[name]
 
 
 def _wants_json(words: Sequence[str]) -> bool:
-    """Return whether errors are to be JSON, also if the words cannot be understood."""
+    """Return whether errors should be printed as JSON, even if the arguments cannot be parsed."""
     return any(word in ("--json", "--log-json") for word in takewhile("--".__ne__, words))
 
 
 def _let_sigterm_end_us() -> None:
-    """Let SIGTERM end this process from now on, also where it is process 1, as in a container.
+    """Make SIGTERM end the process even if it is process 1, as in a container.
 
-    The kernel hides signals that have no handler from process 1, and imports take their time.
+    The kernel does not deliver signals without a handler to process 1, and a command installs its
+    own handlers only after slow imports.
     """
     if os.getpid() == 1:
-        import signal  # Here, as others need none of it.
+        import signal  # Imported here because only process 1 needs it.
 
         signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
 
 
 def _look_here_last() -> None:
-    """Find a module in the current folder only if it is nowhere else, as its ``queue.py``.
+    """Move the current directory to the end of ``sys.path``.
 
-    ``python -m`` and a PYTHONPATH with a dot or an empty part would have it first.
+    With ``python -m``, or a PYTHONPATH that contains a dot or an empty entry, a user's file such as
+    ``queue.py`` would otherwise shadow the standard library.
     """
-    with suppress(OSError):  # The folder may be gone.
+    with suppress(OSError):  # The current directory may have been deleted.
         here = ("", os.getcwd())
         sys.path.sort(key=lambda folder: folder in here)
 
@@ -158,7 +163,8 @@ def main() -> None:
     except OutputLost as error:
         if code == error_handling.OK:
             code = error_handling.report(error, _wants_json(sys.argv[1:]))
-    except KeyboardInterrupt:  # Ctrl-C once more
+    except KeyboardInterrupt:  # The user pressed Ctrl-C a second time.
         code = error_handling.INTERRUPTED
-    gc.freeze()  # Else the end of the process goes through all objects, a fifth of a get.
+    # Skip the final garbage collection, which would take a fifth of the run time of kvorum get.
+    gc.freeze()
     sys.exit(code)

@@ -1,4 +1,4 @@
-"""``kvorum secure``: make the file by which a cluster speaks TLS, and print its CA."""
+"""The ``kvorum secure`` commands, which create and rotate a cluster's TLS certificates and keys."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,8 +16,10 @@ from kvorum.model.cluster.topology import MEMBER_NAME
 from kvorum.model.users import Register, key_of, register_problem
 
 CLUSTER_FILE: Final = "cluster.pem"
-NODE_DAYS: Final = 823  # With the two days before, in which clocks may be, Apple takes no more.
-NODE_DAYS_MAX: Final = 30_000  # about as long as the CA holds
+# Apple platforms accept at most 825 days, and certificates are backdated by two days to allow for
+# clock skew.
+NODE_DAYS: Final = 823
+NODE_DAYS_MAX: Final = 30_000  # Roughly the lifetime of the CA certificate.
 ClusterFile = Annotated[str, "FILE", "The cluster's file."]
 ADVICE: Final = "who has this file owns the cluster. Copy it to every node, and keep one copy safe."
 
@@ -30,10 +32,10 @@ def init(
         "Trust this CA, which makes the nodes' certificates (kvorum serve --certificate).",
     ] = None,
 ) -> None:
-    """Make the file with which a new cluster speaks TLS.
+    """Create the cluster file, which contains the CA and the keys that TLS needs.
 
-    Give it to each node with kvorum serve --secure FILE. It is never replaced: nodes with another
-    one would refuse those that have it.
+    Pass the file to every node with 'kvorum serve --secure FILE'. The command never overwrites an
+    existing file, because nodes with different cluster files reject each other.
     """
     make_file(file, ca)
     out.json({"file": file})
@@ -50,10 +52,12 @@ def node(
         int, "--days N", "How long its certificate holds.", {"min": 1, "max": NODE_DAYS_MAX}
     ] = NODE_DAYS,
 ) -> None:
-    """Make a file for one node, NAME.pem, without the CA's key.
+    """Create NAME.pem, a replacement for the cluster file that lacks the CA's private key.
 
-    It makes no certificates, but checks logins, for which it has the key of all users. Replace it
-    in time: the node's log and kvorum_certificate_ends_seconds say when.
+    The node cannot issue certificates with this file. The file is still secret, because it contains
+    the master key with which the node verifies the credentials of all users. Replace the file
+    before its certificate expires. The node's log and the metric kvorum_certificate_ends_seconds
+    show the expiry time.
     """
     with _naming_the_extra():
         from kvorum.server.tls.certificates import node_file, read_cluster_file
@@ -73,7 +77,7 @@ def node(
 
 
 def _host_of(text: str) -> str:
-    """Return a host as a certificate has it, without port or brackets."""
+    """Return the host in the form that a certificate needs, without a port or brackets."""
     try:
         host = text if text.count(":") > 1 and "[" not in text else parse_address(text).host
         if is_wildcard(host):
@@ -86,7 +90,7 @@ def _host_of(text: str) -> str:
 
 @contextmanager
 def _naming_the_extra() -> Iterator[None]:
-    """Say how to install the library that makes certificates, if it is missing."""
+    """Turn a missing certificate library into an error that says how to install it."""
     try:
         yield
     except ModuleNotFoundError as error:
@@ -94,9 +98,9 @@ def _naming_the_extra() -> Iterator[None]:
 
 
 def make_file(file: str, ca: str | None = None) -> None:
-    """Make a ``cluster.pem``, with a CA of its own or the one in the file ``ca``.
+    """Create a cluster file, either with a new CA or with the external CA in the file ``ca``.
 
-    Raises ``SettingsInvalid`` if there is one already.
+    Raises ``SettingsInvalid`` if the file already exists.
     """
     with _naming_the_extra():
         from kvorum.server.tls.certificates import foreign_file, new_cluster
@@ -112,10 +116,11 @@ def rotate(
         bool, "--finish", "Remove the old CA and keys, once all have the new ones."
     ] = False,
 ) -> None:
-    """Put a new CA into the cluster's file, without a pause.
+    """Replace the CA in the cluster file, without downtime.
 
-    Copy the file to all nodes, in any order: they take it over within seconds. Old and new are
-    accepted until --finish, and a second copy to all nodes.
+    First run the command without --finish, and copy the file to all nodes in any order. The nodes
+    load it within seconds, and then accept both the old and the new CA. When all clients have the
+    new CA, run the command with --finish, and copy the file to all nodes again.
     """
     with _naming_the_extra():
         from kvorum.server.tls.certificates import finished, read_cluster_file, rotated
@@ -148,9 +153,10 @@ def rotate(
 
 
 def local_file(data: Path, wanted: bool) -> str:
-    """Return the file of a cluster whose nodes run here; empty if it speaks no TLS.
+    """Return the cluster file of a local cluster, or an empty string if it does not use TLS.
 
-    One that is ``wanted`` is made, and counts from then on.
+    If ``wanted`` is true, a missing file is created. Once the file exists, the cluster always uses
+    TLS.
     """
     file = data / CLUSTER_FILE
     if wanted and not file.exists():
@@ -167,9 +173,10 @@ def ca(
         {"check": utf8},
     ] = None,
 ) -> None:
-    """Print the certificate by which clients know the cluster. It is not secret.
+    """Print the CA certificate with which clients verify the cluster. It is not secret.
 
-    As a file it is for curl --cacert, browsers, and KVORUM_SECURE of clients.
+    Save the output as a file to use it with curl --cacert, in a browser, or as KVORUM_SECURE of a
+    client.
     """
     found = read_ca(file or secure_file() or CLUSTER_FILE)
     if address is None:
@@ -190,10 +197,10 @@ def key(
         {"check": utf8},
     ] = None,
 ) -> None:
-    """Print the first key of a user who is yet to be added.
+    """Print the first key of a user who has not been added yet.
 
-    So programs can have it before the cluster runs. It holds once kvorum user add has made the
-    user.
+    Use this to configure applications before the cluster runs. The key becomes valid when 'kvorum
+    user add' creates the user.
     """
     if problem := register_problem(Register(name)):
         raise SettingsInvalid(problem)
@@ -207,7 +214,7 @@ def key(
 
 
 def _checked(address: str) -> str:
-    """Return addresses for others, who will connect to them."""
+    """Check that other machines can connect to the addresses, and return them normalized."""
     try:
         nodes = parse_addresses(address)
         for each in nodes:

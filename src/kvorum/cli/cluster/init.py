@@ -1,4 +1,4 @@
-"""``kvorum init``: write the first topology of a cluster, and show how good its placement is."""
+"""``kvorum init``: writes the initial topology of a cluster and reports how balanced it is."""
 
 import os
 from collections.abc import Sequence
@@ -49,10 +49,10 @@ def init(
     ] = "one",
     force: Annotated[bool, "--force", "Overwrite FILE."] = False,
 ) -> None:
-    """Write the topology of a new cluster.
+    """Write the topology file for a new cluster.
 
-    Every node of the cluster is started with a copy of this file. A new file is a new cluster:
-    data directories of another one are refused.
+    Start every node with a copy of this file. Each run of this command defines a different cluster,
+    and nodes refuse to open data directories that belong to another cluster.
     """
     members = tuple(member_from_text(text, index) for index, text in enumerate(node, 1))
     _check_regions(node, members)
@@ -72,7 +72,8 @@ def init(
         durability_from_text(durability),
     )
     if any(is_loopback(each.host) or is_wildcard(each.host) for each in topology.members):
-        from kvorum.server.net.listen import check_reachable  # Here, as it takes its time.
+        # Imported here because the module is slow to load.
+        from kvorum.server.net.listen import check_reachable
 
         check_reachable(topology.members)
     exists = f"{file} exists; a new topology makes a new cluster. Overwrite it with --force"
@@ -81,7 +82,7 @@ def init(
 
 
 def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
-    """Refuse regions for some members only, which would put the others into one named home."""
+    """Require a region for all nodes or for none, so that no node joins ``home`` by accident."""
     without = [
         each.name for text, each in zip(node, members, strict=True) if ",region=" not in text
     ]
@@ -90,6 +91,7 @@ def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
 
 
 def show(file: Path, topology: Topology, report: PlacementReport) -> None:
+    """Print the members of a new topology and the balance of its partitions."""
     members = [msgspec.structs.asdict(member) for member in topology.members]
     out.json(
         {

@@ -1,4 +1,4 @@
-"""Commands about the members of a cluster: who leaves, who is lost, what would move."""
+"""Commands that show and change cluster membership: leave, remove, plan and topology."""
 
 import json
 import sys
@@ -52,8 +52,9 @@ from kvorum.model.placement.report import (
 from kvorum.retry import insist
 
 LOOK_SECONDS: Final = 1.0
-LINE_SECONDS: Final = 10.0  # between two lines where there is no terminal
-SILENCE_SECONDS: Final = 60.0  # in which no node answers
+# The interval between progress lines when standard error is not a terminal.
+LINE_SECONDS: Final = 10.0
+SILENCE_SECONDS: Final = 60.0  # Watching fails if no node responds for this long.
 
 MemberName = Annotated[str, "NAME", "The node's name."]
 FewerCopies = Annotated[bool, "--fewer-copies", "Allow it although too few nodes or disks stay."]
@@ -67,9 +68,10 @@ def leave(
     no_wait: Annotated[bool, "--no-wait", "Do not watch until the node has gone."] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Let a node, or a whole region, give its data to the others, and stop.
+    """Remove a running node or region from the cluster, without losing data.
 
-    It goes on serving until every copy has its place. Ctrl-C stops watching, not the leave.
+    The node keeps serving requests until it has handed over all of its replicas, and then exits.
+    Ctrl-C stops this command but not the removal. To cancel the removal, use --undo.
     """
     if bool(name) == bool(region):
         raise SettingsInvalid("name a node, or a region with --region")
@@ -106,14 +108,14 @@ def watch_leave(client: Client, name: str, kind: str) -> None:
 
 
 def _are_in(topology: Topology, who: str, kind: str) -> list[Member]:
-    """Return the members that a name stands for: a node, or all those of a region."""
+    """Return the node with this name, or all nodes of this region, depending on ``kind``."""
     if kind == "node":
         return [member for member in topology.members if member.name == who]
     return [member for member in topology.members if member.region == region_from_text(who)]
 
 
 def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
-    """Raise if a region cannot leave or stay as is asked for."""
+    """Raise if the region cannot leave or, with ``undo``, is not leaving."""
     members = _are_in(topology, region, "region")
     known = dict.fromkeys(region_name(member.region) for member in topology.members)
     if not members:
@@ -131,7 +133,9 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
 
 
 def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
-    """Raise if a node cannot leave or stay as is asked for, or if no disk would keep its data."""
+    """Raise if the request does not fit the node's state, or if no node with a disk
+    would remain.
+    """
     states = {member.name: member.state for member in topology.members}
     if name not in states:
         raise BadRequest(f"there is no node {name!r}; there are {', '.join(states)}")
@@ -153,7 +157,9 @@ def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) 
 
 
 def moves_ahead(client: Client) -> str:
-    """Return how many copies move with the members as they are now, and for about how long."""
+    """Describe how many partition replicas the current membership will move, and
+    how long it takes.
+    """
     copies = planned_copies(client.learn_topology())
     seconds = seconds_to_move(copies, client.statuses())
     return f"{sum(copies.values()):,} copies move, {about_text(seconds)}"
@@ -168,7 +174,7 @@ def watch_moves(
     is_over: Callable[[Topology], bool],
     text_of: Callable[[Topology, Statuses], str] = _moving_text,
 ) -> Topology:
-    """Say how far the moves are until they are over; return the topology of then."""
+    """Show the progress of rebalancing until ``is_over`` accepts the topology, and return it."""
     told_at = time.monotonic()
     while True:
         topology = insist(
@@ -197,10 +203,13 @@ def remove(
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Give up a node whose disk is gone, or a region, so that nobody waits for it.
+    """Force-remove a dead node or region. Data that was stored only there is lost.
 
-    What only it had is lost. What can still start should leave instead. Nodes of the region that
-    live after all stand still as soon as they hear of it, and keep their data.
+    If the node can still start, use 'kvorum leave' instead, which loses nothing. After the removal,
+    the remaining nodes re-create the missing replicas and no longer wait for the removed node.
+
+    Nodes of a removed region that come back are fenced: they keep their data, but refuse all
+    requests. 'kvorum region --help' lists the dedicated commands for regions.
     """
     if bool(name) == bool(region):
         raise SettingsInvalid("name either a node or, with --region, a region")
@@ -227,14 +236,14 @@ def remove(
 
 
 def _say_what_stays(client: Client, name: str) -> None:
-    """Say before a member goes that there will be too few nodes for all copies, if that is so."""
+    """Warn if removing the node leaves fewer nodes than the replication factor needs."""
     margin = margin_without(client.learn_topology(), client.tables(), name)
     if margin.lacking:
         out.note(Styled(f"Without {name}: {margin.text}", YELLOW))
 
 
 def _refuse_living(client: Client, name: str) -> None:
-    """Raise if the node answers: its data would be thrown away for nothing."""
+    """Raise if the node responds, because it can then leave without losing data."""
     try:
         client.status(name)
     except BadRequest:
@@ -254,7 +263,7 @@ def plan(
     zone: Annotated[str, "--zone ZONE", "With --join: the zone of nodes that name none."] = "",
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Show what would move if nodes joined or left. Changes nothing."""
+    """Preview how much data would move if nodes joined or left, without changing anything."""
     with connect_to(nodes) as client:
         topology = client.learn_topology()
         statuses = client.statuses()
@@ -321,7 +330,7 @@ def _show_shares(
 def _members_after(
     topology: Topology, gone: list[str], new: list[str], zone: str
 ) -> tuple[Member, ...]:
-    """Return who would be there once ``gone`` have left and ``new`` have joined."""
+    """Return the members that remain after ``gone`` have left and ``new`` have joined."""
     known = [member.name for member in topology.members]
     for name in gone:
         if name not in known:
@@ -336,7 +345,7 @@ def _members_after(
 
 
 def _with_members(topology: Topology, members: tuple[Member, ...]) -> Topology:
-    """Return a topology with these members, who have yet to get what they are to own."""
+    """Return the topology with these members, before any partition has moved."""
     partitions = arranged(topology.partitions, topology.members, members)
     return msgspec.structs.replace(topology, members=members, partitions=partitions)
 
@@ -358,15 +367,20 @@ def topology(
     history: Annotated[bool, "--history", "Show the latest changes: when, by whom, why."] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Show the members and voters, or recover from the loss of most voters.
+    """Show the cluster's nodes and voters, or recover from the loss of most voters.
 
-    A change of the members needs most of the voters. If they, or their disks, are lost for good,
-    'kvorum topology recover' lets the others go on without them. A change that only the lost ones
-    knew is lost with them. With --without-region it lets a region go on without others; also one
-    whose nodes stand still since others have given it up. Then there are two clusters.
+    Voters are the nodes that agree on topology changes, and every change needs a majority of them.
+    If most voters or their disks are permanently lost, 'kvorum topology recover' continues without
+    their votes. Topology changes that only the lost voters knew about are lost.
 
-    Atomic tables live in one region: home. 'kvorum topology home us' has them move to us, while all
-    goes on. Ctrl-C stops watching, not the move; naming the present home takes it back.
+    With --without-region, recover declares whole regions lost, which loses the writes that they had
+    not yet replicated. Warning: if you run it against fenced nodes (those of a region that was
+    itself declared lost), it splits the cluster permanently into two clusters. For a failover,
+    prefer 'kvorum region failover'.
+
+    'kvorum topology home REGION' makes REGION the primary region, like 'kvorum region promote'. All
+    tables remain available. Ctrl-C stops the command but not the change; to cancel the change, name
+    the current primary region.
     """
     _check_action(action, region)
     if without and without_region:

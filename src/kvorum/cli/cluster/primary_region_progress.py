@@ -1,4 +1,4 @@
-"""Says how far a change of home is, for ``kvorum topology home``."""
+"""Describes the progress of a planned change of the primary region."""
 
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.regions import region_name
@@ -6,7 +6,9 @@ from kvorum.model.cluster.topology import Topology
 
 
 def home_text(topology: Topology, statuses: Statuses) -> str:
-    """Return how far the atomic tables are on their way to the next home."""
+    """Describe how much of the atomic tables the next primary region has, if a
+    change is running.
+    """
     change = topology.home_change
     if change is None or change.next is None:
         return ""

@@ -1,8 +1,10 @@
-"""``kvorum aside list|export|restore|discard``: copies that a node has set aside.
+"""The ``kvorum aside`` commands, which list, export, restore and discard stale copies.
 
-A node whose disk had been put back to before deletes were forgotten keeps what it held out of
-use. Most of it the others hold anyway. What they do not was deleted meanwhile, or was lost with
-the disks: that only a person can tell apart, so what is put back is put as a new write.
+If a node's disk is rolled back to a time before tombstones were removed, the node sets its records
+aside as stale copies instead of serving them, because they could resurrect deleted keys. The other
+replicas still have most of these records. A record that they lack was either deleted in the
+meantime or lost with their disks. Only an operator can tell which, so a restored record is written
+as a new version.
 """
 
 import time
@@ -37,17 +39,18 @@ from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
 
-LISTED_MAX = 100  # by default; a table of more helps nobody
+LISTED_MAX = 100  # The default of --limit. A longer table is not useful on a terminal.
 
 Node = Annotated[str, "--node NAME", "Only what this node has set aside.", {"check": utf8}]
 
 
 class Kept(NamedTuple):
-    """One copy, and which node has set it aside."""
+    """A stale copy and the node that stores it."""
 
     node: str
-    table: str  # its id where no table has it any more
-    owners: list[str]  # for whom it was kept; none: it was the node's own
+    table: str  # The name of the table, or its id if the table no longer exists.
+    # If the record was a hint, the owners for which it was meant. Otherwise empty.
+    owners: list[str]
     copy: AsideCopy
 
 
@@ -56,9 +59,10 @@ def list_aside(
     limit: Annotated[int, "--limit N", "So many copies at the most.", {"min": 1}] = LISTED_MAX,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """List the copies that nodes have set aside: table, key, values, when they were written.
+    """List the stale copies of records that nodes have set aside.
 
-    They come from disks that were rolled back to before deletes, and are never served.
+    A node sets records aside if its disk was rolled back so far that they could resurrect deleted
+    keys. Stale copies are never served to clients.
     """
     with connect_to(nodes) as client:
         kept = _KeptBy(client, node)
@@ -81,7 +85,7 @@ def export(
     node: Node = "",
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Write all copies that were set aside to a file: one JSON document a line."""
+    """Write all stale copies to a file, with one JSON document per line."""
     if file.exists():
         raise SettingsInvalid(f"{file}: it exists")
     count = 0
@@ -100,10 +104,11 @@ def restore(
     keep: Annotated[bool, "--keep", "Let the copy stay set aside as well."] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Put the values of a key's copies that were set aside, as siblings of what it has now.
+    """Write the stale values of a key back, as siblings of its current values.
 
-    Each value that the key lacks is put. In a table in which the last write wins this is refused if
-    the key has a value. Then the copies are discarded. Exit code 3 if there are none.
+    Only values that the key does not have are written, and the stale copies are then discarded. In
+    a last-write-wins table, the command refuses if the key has a value, because that value would be
+    overwritten. The exit code is 3 if the key has no stale copies.
     """
     keys = record.keys
     with connect_to(nodes) as client:
@@ -125,9 +130,10 @@ def discard(
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Forget the copies of a key that were set aside, or with --all every copy, for good.
+    """Permanently delete the stale copies of one key or, with --all, of all keys.
 
-    Asks first, on standard error; where there is no terminal to ask at, --yes is needed.
+    Values that exist only in these copies are lost. The command asks for confirmation; without a
+    terminal, it needs --yes.
     """
     if bool(key) == everything:
         raise SettingsInvalid("give a key or --all: one of them")
@@ -146,7 +152,7 @@ def discard(
 
 
 def aside_document(one: Kept) -> dict[str, object]:
-    """Return a copy that was set aside as a JSON document."""
+    """Convert a stale copy to a JSON document."""
     return {
         "node": one.node,
         "table": one.table,
@@ -183,13 +189,14 @@ def _row(one: Kept) -> list[str]:
 
 
 class _KeptBy:
-    """The copies that one node has set aside, or all that answer, page by page."""
+    """Iterates over the stale copies of one node, or of all nodes that respond, page by page."""
 
     def __init__(self, client: Client, node: str) -> None:
         self.client = client
         self.names = [node] if node else [member.name for member in client.topology.members]
         self.demanded = bool(node)
-        self.unanswered: dict[str, str] = {}  # by node, why it told nothing
+        # The error of each node that could not be queried, by node name.
+        self.unanswered: dict[str, str] = {}
         self.tables = {table.table_id: table.name for table in client.tables()}
 
     def __iter__(self) -> Iterator[Kept]:
@@ -219,7 +226,7 @@ class _KeptBy:
 def _copies_of(
     client: Client, node: str, table: TableDescription, key: bytes, sort_key: bytes
 ) -> list[Kept]:
-    """Return the copies of one key that were set aside: a node's own, or its hints for owners."""
+    """Return the stale copies of one key, both from nodes' own replicas and from their hints."""
     own = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
     by_node = _KeptBy(client, node)
     found = [
@@ -235,7 +242,7 @@ def _copies_of(
 
 
 def _put_back(client: Client, table: TableDescription, kept: list[Kept]) -> int:
-    """Put what the key lacks of these copies; return how many values that were."""
+    """Write the stale values that the key lacks, and return how many were written."""
     rows = client.table(table.name)
     copy = kept[0].copy
     found = rows.get(copy.key, sort_key=copy.sort_key)
@@ -268,7 +275,7 @@ def _lasts(sibling: Sibling, now: int) -> bool:
 
 
 def _discard(client: Client, kept: Iterable[Kept]) -> int:
-    """Have each node forget its copies, some at a time; return how many there were."""
+    """Discard the copies on their nodes in batches, and return how many were discarded."""
     gone = 0
     for node, copies in groupby(kept, attrgetter("node")):
         while some := [one.copy for one in islice(copies, ASIDE_PAGE_MAX)]:

@@ -1,4 +1,4 @@
-"""``kvorum user``: who may do what in a cluster with TLS."""
+"""The ``kvorum user`` commands, which manage users and permissions in a cluster with TLS."""
 
 from typing import Annotated, NamedTuple
 
@@ -23,7 +23,7 @@ NO_TLS = "users need a cluster with TLS: see kvorum secure init, and set KVORUM_
 
 
 class Rights(NamedTuple):
-    """The options that give rights."""
+    """The options that grant permissions."""
 
     read: Annotated[
         list[str] | None, "--read TABLE", "A table to read, or 'prefix*'; may be repeated."
@@ -37,7 +37,7 @@ class Rights(NamedTuple):
     monitor: Annotated[bool, "--monitor", "Status, metrics and the admin page."] = False
 
     def by_table(self) -> dict[str, str]:
-        """Return the strongest right that is given for each table, or prefix of their names."""
+        """Return the highest access level that was granted for each table name or prefix."""
         rights = dict.fromkeys(self.read or (), "read")
         rights |= dict.fromkeys(self.write or (), "write")
         rights |= dict.fromkeys(self.admin or (), "admin")
@@ -45,9 +45,10 @@ class Rights(NamedTuple):
 
 
 def add(name: UserName, rights: Rights, limit: Limit = None, nodes: Nodes = DEFAULT_NODES) -> None:
-    """Add a user, and print its login.
+    """Add a user, and print its connection URL.
 
-    The login has the user's key, and is shown only now. Programs take it in place of an address.
+    The URL contains the user's secret key and is shown only once. Applications use it in place of a
+    node address.
     """
     _change(nodes, name, "add", rights.by_table(), limit)
 
@@ -61,7 +62,7 @@ def set_rights(
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Change rights of a user; what is not given stays as it is."""
+    """Change a user's permissions or rate limits. Anything that you do not specify is kept."""
     changed = rights.by_table() | dict.fromkeys(none or (), "none")
     _change(nodes, name, "set", changed, limit)
 
@@ -72,19 +73,23 @@ def key(
     end: Annotated[int | None, "--end NUMBER", "End this key and older ones.", {"min": 1}] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Change a user's key without a pause: add one, give it to all programs, end the old one."""
+    """Add or revoke a user's key.
+
+    To rotate a key without downtime, add a key with --new, give it to all applications, and then
+    revoke the old key with --end.
+    """
     if new == (end is not None):
         raise SettingsInvalid("give --new to add a key, or --end NUMBER to end one")
     _change(nodes, name, "key" if new else "end", serial=end or 0)
 
 
 def remove(name: UserName, nodes: Nodes = DEFAULT_NODES) -> None:
-    """Remove a user with all keys and rights."""
+    """Remove a user, and revoke all of its keys and permissions."""
     _change(nodes, name, "remove")
 
 
 def list_users(nodes: Nodes = DEFAULT_NODES) -> None:
-    """List all users with their rights."""
+    """List all users with their permissions and key numbers."""
     with _connect(nodes) as client:
         found = client.users()
     out.json([user._asdict() for user in found])
@@ -99,6 +104,7 @@ def _connect(nodes: str) -> Client:
 
 
 def _said(user: User) -> str:
+    """Describe a user's permissions, highest access level first, and its rate limits."""
     strongest_first = sorted(user.rights.items(), key=lambda item: -LEVELS[item[1]])
     parts = [
         "monitor" if tables == MONITOR else f"{right} {tables}" for tables, right in strongest_first

@@ -1,4 +1,4 @@
-"""Options that several commands share, and the client of the nodes that they name."""
+"""Options that several commands share, and the function that connects to the cluster."""
 
 import os
 import re
@@ -25,11 +25,12 @@ NODES_VARIABLE: Final = "KVORUM_NODES"
 ZONE_VARIABLE: Final = "KVORUM_ZONE"
 REGION_VARIABLE: Final = "KVORUM_REGION"
 DEFAULT_TIMEOUT_SECONDS: Final = 10.0
-CHANGE_TIMEOUT_SECONDS: Final = 30.0  # a node says after 8 s that too few voters have answered it
+# Long enough to receive a node's own error, which it sends after 8 s if too few voters respond.
+CHANGE_TIMEOUT_SECONDS: Final = 30.0
 
 
 def utf8(text: str) -> None:
-    """Refuse what is not UTF-8; only keys, values and the names of files may be."""
+    """Reject text that is not UTF-8. Only keys, values and file names may contain other bytes."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -37,7 +38,7 @@ def utf8(text: str) -> None:
 
 
 def directory(text: str) -> None:
-    """Refuse an empty path, which would stand for the current directory."""
+    """Reject an empty path, which would mean the current directory."""
     if not text:
         raise ValueError("must name a directory")
 
@@ -64,7 +65,7 @@ Sloppy = Annotated[
 
 
 class RecordName(NamedTuple):
-    """The options that name one record."""
+    """The arguments that identify one record."""
 
     key: KeyArgument
     table: TableName = DEFAULT_TABLE
@@ -73,7 +74,7 @@ class RecordName(NamedTuple):
 
     @property
     def keys(self) -> tuple[bytes, bytes]:
-        """The key and the sort key. Raises ``SettingsInvalid`` if they are not hexadecimal."""
+        """The key and the sort key as bytes. Raises ``SettingsInvalid`` for invalid hexadecimal."""
         if not self.hex_key:
             return typed_bytes(self.key), typed_bytes(self.sort_key)
         try:
@@ -82,7 +83,7 @@ class RecordName(NamedTuple):
             raise SettingsInvalid("--hex-key: the key is not hexadecimal") from None
 
     def __str__(self) -> str:
-        """Return what a sentence calls the record."""
+        """Describe the record for use in a message."""
         below = f" with sort key {quoted(self.sort_key)}" if self.sort_key else ""
         return quoted(self.key) + below
 
@@ -92,7 +93,7 @@ UNITS: Final = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9}
 
 
 class Rate(tuple[str, int]):
-    """A limit as ``500/s`` or ``2MB/s``: of what, and how much a second."""
+    """A rate limit such as ``500/s`` or ``2MB/s``, parsed into its kind and amount per second."""
 
     def __new__(cls, text: str) -> Self:
         found = RATE.fullmatch(text)
@@ -110,9 +111,9 @@ Limit = Annotated[
 
 
 def engine_name(text: str) -> None:
-    """Refuse what is the name of no storage engine."""
+    """Reject an unknown storage engine name."""
     from kvorum.server.disk.engine_registry import (
-        check_name,  # Not needed where the option is not given.
+        check_name,  # Imported here because most commands do not need the storage code.
     )
 
     check_name(text)
@@ -138,10 +139,10 @@ def connect_to(
     secure: str | None = None,
     region: str | None = None,
 ) -> Client:
-    """Return a client of the nodes that ``--nodes`` or ``KVORUM_NODES`` names.
+    """Connect to the nodes that ``--nodes`` or ``KVORUM_NODES`` names.
 
-    ``secure`` is the file with the cluster's CA; by default that of ``KVORUM_SECURE``.
-    ``region`` is the preferred region; by default that of ``KVORUM_REGION``.
+    ``secure`` is the file with the cluster's CA, and defaults to ``KVORUM_SECURE``. ``region`` is
+    the preferred region, and defaults to ``KVORUM_REGION``.
     """
     secure = secure_file() if secure is None else secure
     note_cluster_reached(False)
@@ -172,12 +173,13 @@ def connect_to(
 
 
 def tables_named(client: Client, name: str) -> "list[TableDescription]":
-    """Return a table as the nodes describe it to everybody who may read it.
+    """Describe the tables with this name. Read permission on the table is sufficient.
 
-    There are two of one name after a split of the network. Raises ``UnknownTable``.
+    There can be several, if the name was created on both sides of a network partition. Raises
+    ``UnknownTable``.
     """
     from kvorum.client.inspection_results import (
-        describe_tables,  # Here, as gets and puts need none of it.
+        describe_tables,  # Imported here so that gets and puts start faster.
     )
     from kvorum.client.ops.control_requests import ask_table
 
@@ -185,7 +187,7 @@ def tables_named(client: Client, name: str) -> "list[TableDescription]":
 
 
 def table_named(client: Client, name: str) -> "TableDescription":
-    """Return the table of this name, the first one if there are two. Raises ``UnknownTable``."""
+    """Describe the first table with this name. Raises ``UnknownTable``."""
     return tables_named(client, name)[0]
 
 
@@ -194,22 +196,22 @@ def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> 
     if not name.startswith("dynamodb."):
         return None
     from kvorum.cli.data.dynamodb_tables import (
-        find_table,  # Here, so that other commands start faster.
+        find_table,  # Imported here so that other commands start faster.
     )
 
     return find_table(client, name, by_storage_name)
 
 
 def region_of_client() -> str:
-    """Return the region that ``KVORUM_REGION`` names; empty if there is none."""
+    """Return the value of ``KVORUM_REGION``, or an empty string if it is not set."""
     return bare(os.environ.get(REGION_VARIABLE, ""))
 
 
 def zone_of_client() -> str:
-    """Return the zone that ``KVORUM_ZONE`` names; empty if there is none."""
+    """Return the value of ``KVORUM_ZONE``, or an empty string if it is not set."""
     return bare(os.environ.get(ZONE_VARIABLE, ""))
 
 
 def secure_file() -> str:
-    """Return the file that ``KVORUM_SECURE`` names; empty if there is none."""
+    """Return the value of ``KVORUM_SECURE``, or an empty string if it is not set."""
     return bare(os.environ.get(SECURE_VARIABLE, ""))

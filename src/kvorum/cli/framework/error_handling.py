@@ -1,4 +1,4 @@
-"""Turns errors into messages and exit codes; ``commands.EXIT_CODES`` lists them."""
+"""Turns errors into messages and exit codes. ``registry.EXIT_CODES`` lists the codes."""
 
 import contextlib
 import sys
@@ -32,17 +32,17 @@ class NotFound(KvorumError):
 
 
 class NodeFailed(KvorumError):
-    """A node of a local cluster that did not come up; the text ends with what it said."""
+    """A node of a local cluster failed to start. The message ends with the tail of its log."""
 
     def __init__(self, message: str, exit_code: int = REFUSED) -> None:
-        """``exit_code`` is the node's, and counts if it says what was wrong with the command."""
+        """Adopt the node's ``exit_code`` only if it reports wrong usage or a resource in use."""
         super().__init__(message)
         self.exit_code = exit_code if exit_code in (USAGE, IN_USE) else REFUSED
 
 
 @contextlib.contextmanager
 def using(file: object, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
-    """Raise ``failure`` with the system's reason if a file cannot be used inside the block."""
+    """Turn an ``OSError`` inside the block into ``failure``, naming the file and the reason."""
     try:
         yield
     except OSError as error:
@@ -82,7 +82,10 @@ def note_cluster_reached(reached: bool) -> None:
 
 
 def report(error: KvorumError, as_json: bool) -> int:
-    """Print an error to standard error, if somebody is to hear of it; return its exit code."""
+    """Print an error to standard error and return its exit code.
+
+    Nothing is printed if the reader of a pipe has simply stopped reading.
+    """
     code = error.exit_code
     if isinstance(error, OutputLost) and error.is_unwanted:
         return code
@@ -101,7 +104,7 @@ def report(error: KvorumError, as_json: bool) -> int:
         word = "failed"
     elif isinstance(error, UsageError):
         word = "usage"
-    # Where standard error cannot be written either, the exit code is all that is left to say.
+    # If standard error cannot be written either, only the exit code reports the error.
     with contextlib.suppress(OSError):
         _say(error, word, text, code, as_json)
     return code
@@ -109,7 +112,7 @@ def report(error: KvorumError, as_json: bool) -> int:
 
 def _say(error: KvorumError, word: str, text: str, code: int, as_json: bool) -> None:
     if as_json:
-        import json  # Here, as most commands need none of it.
+        import json  # Imported here so that successful commands start faster.
 
         document: dict[str, object] = {
             "error": word,

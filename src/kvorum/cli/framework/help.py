@@ -1,4 +1,4 @@
-"""Draws the help: of ``kvorum``, of a group of commands, and of one command."""
+"""Renders the help for ``kvorum`` itself, for a group of commands, and for one command."""
 
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -11,14 +11,15 @@ from kvorum.cli.framework.stdio import columns_of, takes_styles, write_line
 
 VERSION: Final = "--version"
 COLUMNS_MOST: Final = 100  # Longer lines are hard to read.
-NAMES_MOST: Final = 26  # cells of the first column; what is longer has a line of its own
+# The maximum width of the first column. A longer name gets a line of its own.
+NAMES_MOST: Final = 26
 BOLD: Final = "\x1b[1m{}\x1b[0m"
 
-Rows = Mapping[str, str]  # what is typed, and what it means
+Rows = Mapping[str, str]  # The description of each command, argument or option, by its syntax.
 
 
 def show_overview() -> None:
-    """Print what kvorum is for, its exit codes, its options and its commands."""
+    """Print the top-level help: the summary, exit codes, commands and options."""
     panels = {
         title: {name: found.summary for name, found in commands.items()}
         for title, commands in COMMANDS.items()
@@ -48,7 +49,7 @@ def show_help(name: str) -> None:
 
 
 def usage_line(name: str) -> str:
-    """Return what is typed for a command, as ``kvorum get [OPTIONS] KEY``."""
+    """Return the syntax of a command, such as ``kvorum get [OPTIONS] KEY``."""
     found = NAMES.get(name)
     if not isinstance(found, Command):
         return " ".join(["kvorum", *name.split(), "COMMAND", "..."])
@@ -57,19 +58,19 @@ def usage_line(name: str) -> str:
 
 
 def argument_text(one: Parameter) -> str:
-    """Return an argument as it stands behind its command, in brackets if it may be missing."""
+    """Return an argument's placeholder for the usage line, in brackets if it is optional."""
     return one.placeholder if one.default is REQUIRED else f"[{one.placeholder}]"
 
 
 def paragraphs_of(function: Callable[..., object]) -> list[str]:
-    """Return the text of a command's help, a line for each paragraph."""
+    """Return the paragraphs of a command's docstring, each joined into one line."""
     return [" ".join(part.split()) for part in (function.__doc__ or "").split("\n\n")]
 
 
 def meaning_of(one: Parameter, quote: str = "") -> str:
-    """Return what an argument or option is for, and what holds where it is not given.
+    """Return the description of an argument or option, including its variable and default.
 
-    ``quote`` stands around what can be typed.
+    ``quote`` is put around literal text, for example backticks in Markdown.
     """
     parts = [one.help]
     if one.variable:

@@ -1,4 +1,4 @@
-"""Reads a member as people write it on a command line."""
+"""Parses the description of a node, as given to ``--node`` and ``--join``."""
 
 import re
 
@@ -7,7 +7,7 @@ from kvorum.model.cluster.topology import Member, TopologyInvalid, check_member
 
 
 def member_from_text(text: str, member_id: int) -> Member:
-    """Read ``name=HOST:PORT[,region=R][,zone=Z][,weight=N]``, an IPv6 host in brackets."""
+    """Parse ``name=HOST:PORT[,region=R][,zone=Z][,weight=N]``. An IPv6 host must be in brackets."""
     first, *options = text.split(",")
     name, equals, address = first.partition("=")
     if not equals:

@@ -1,14 +1,14 @@
-"""How commands speak: tables and colours to a terminal, plain lines to a pipe, JSON on request.
+"""Command output: tables and colors for a terminal, plain lines for a pipe, or JSON.
 
-All of them speak through ``out``. With ``--json`` only ``out.json`` is heard, and without it
-everything else, so a command says both and asks for neither.
+All commands print through ``out``. With ``--json``, only ``out.json`` prints; without it, only the
+other methods do. A command therefore calls both kinds and never checks the flag itself.
 
-Results go to standard output. What only explains them goes to standard error as a note, so that
-a pipe carries results alone. In a pipe a table is one line a row, cells separated by tabs, the
-names of the columns first.
+Results go to standard output. Explanations go to standard error as notes, so that a pipe carries
+only results. In a pipe, a table has a header line and then one line per row, with tabs between the
+cells.
 
-How far a long command has come stands on one line of a terminal's standard error, which is gone as
-soon as anything else is said. There people are also asked before what cannot be taken back.
+The progress of a long command occupies one line of a terminal's standard error, and is erased
+before any other output. Confirmation prompts also go to standard error.
 """
 
 import json
@@ -27,14 +27,14 @@ from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.text_encoding import cut_text
 
-LEAST_CELLS: Final = 4  # of a column that is folded
+LEAST_CELLS: Final = 4  # A wrapped column is never narrower than this.
 COUNTED_EVERY_SECONDS: Final = 0.2
 GAP: Final = "  "
-BOLD, DIM, GREEN, YELLOW, RED = "1", "2", "32", "33", "1;31"  # how terminals are told
+BOLD, DIM, GREEN, YELLOW, RED = "1", "2", "32", "33", "1;31"  # ANSI style codes.
 
 
 class Styled(str):
-    """A text with a colour, where there is a terminal."""
+    """A string with a style, which is applied only on a terminal."""
 
     def __new__(cls, text: str, style: str) -> "Styled":
         made = super().__new__(cls, text)
@@ -45,14 +45,14 @@ class Styled(str):
 
 
 class Output:
-    """The output of a command, for people or as JSON."""
+    """Prints a command's output, either as human-readable text or as JSON."""
 
-    as_json = False  # whether --json was given
-    _has_progress = False  # a line of progress stands on the terminal
+    as_json = False  # Whether --json was given.
+    _has_progress = False  # Whether the terminal currently shows a progress line.
     _counted_at = monotonic()
 
     def json(self, document: object) -> None:
-        """Print a document, as one line, if JSON is wanted."""
+        """Print a JSON document on one line, if --json was given."""
         if self.as_json:
             self._write(json_line(document))
 
@@ -63,18 +63,19 @@ class Output:
             write_line(sys.stdout, _drawn(text, sys.stdout))
 
     def note(self, text: str) -> None:
-        """Say something beside the result, on standard error."""
+        """Print an explanation or warning to standard error."""
         if not self.as_json:
             self.clear_progress()
             styled = text if isinstance(text, Styled) else Styled(text, DIM)
             write_line(sys.stderr, _drawn(styled, sys.stderr))
 
     def table(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        """Print a table. A column whose name begins with ``>`` holds numbers.
+        """Print a table.
 
-        What stands in one with ``!`` is copied, as addresses are, and never folded. On a narrow
-        terminal the other columns are, between words as long as that will do; and if it is all too
-        little the lines are too long.
+        A column whose name begins with ``>`` is right-aligned. A column whose name begins with
+        ``!`` is never wrapped, so that values such as addresses can be copied. On a narrow
+        terminal, the other columns wrap, between words if possible. If that is not enough, the
+        lines exceed the terminal's width.
         """
         if self.as_json:
             return
@@ -92,37 +93,40 @@ class Output:
             write_line(sys.stdout, text)
 
     def progress(self, text: str) -> None:
-        """Show on a terminal how far the command is, in place of what this said before."""
+        """Replace the progress line, if standard error is a terminal."""
         if sys.stderr.isatty():
             self.clear_progress()
             self._has_progress = True
-            # Only a line can be cleared again.
+            # Truncate the text, because a line that wraps cannot be erased completely.
             self._write_progress(text[: columns_of(sys.stderr) - 1])
 
     def count(self, records: int, share: float = 0.0) -> None:
-        """Show how many records are done, and which share that is, if it is known."""
+        """Show the number of processed records as progress, with the completed share if it is
+        known.
+        """
         if monotonic() - self._counted_at > COUNTED_EVERY_SECONDS:
             self.progress(f"{records_text(records)}{f', {share:.0%}' if share else ''}")
             self._counted_at = monotonic()
 
     def clear_progress(self) -> None:
-        """Remove the line of progress, if there is one."""
+        """Erase the progress line, if there is one."""
         if self._has_progress:
             self._has_progress = False
             self._write_progress("\r\x1b[K")
 
     def _write_progress(self, text: str) -> None:
-        with suppress(OSError):  # Nobody watches any more.
+        # The terminal may have been closed, which must not fail the command.
+        with suppress(OSError):
             sys.stderr.write(text)
             sys.stderr.flush()
 
     def raw(self, data: bytes) -> None:
-        """Print bytes as they are."""
+        """Print bytes unchanged."""
         if not self.as_json:
             self._write(data)
 
     def value(self, data: bytes) -> None:
-        """Print a value on a line of its own; a terminal is spared what it cannot show."""
+        """Print a value on its own line. On a terminal, unprintable bytes are escaped."""
         if not _is_showable(data) and is_terminal(sys.stdout):
             self.line(Styled(repr(data)[2:-1], YELLOW))
         else:
@@ -140,10 +144,10 @@ out: Final = Output()
 
 
 def require_consent(question: str, yes: bool, nothing_done: str) -> None:
-    """Return if ``yes``, or if the person at the terminal says so; else raise.
+    """Ask for confirmation unless ``yes`` is set, and raise if the user does not agree.
 
-    Whether somebody can be asked is a matter of standard input and standard error alone: where the
-    results go, to a pipe or as JSON, says nothing of it.
+    The prompt needs a terminal on standard input and standard error. Standard output does not
+    matter, so a command also asks when its results go to a pipe.
     """
     if yes:
         return
@@ -156,13 +160,14 @@ def require_consent(question: str, yes: bool, nothing_done: str) -> None:
 
 
 def json_line(document: object) -> bytes:
-    """Return a document as a line of JSON, in UTF-8 whatever the locale is."""
+    """Encode a document as one line of JSON, in UTF-8 regardless of the locale."""
     text = json.dumps(document, ensure_ascii=False, default=to_builtins) + "\n"
-    return text.encode("utf-8", "backslashreplace")  # as JSON escapes a lone surrogate
+    # This escapes a lone surrogate in the same way as JSON does.
+    return text.encode("utf-8", "backslashreplace")
 
 
 def _drawn(text: str, stream: TextIO) -> str:
-    """Return a text with its colour, if it has one and the stream takes it."""
+    """Add the text's ANSI style, if it has one and the stream supports styles."""
     if isinstance(text, Styled) and text and takes_styles(stream):
         return f"\x1b[{text.style}m{text}\x1b[0m"
     return text
@@ -171,7 +176,7 @@ def _drawn(text: str, stream: TextIO) -> str:
 def _fitted(
     columns: Sequence[str], lines: Sequence[Sequence[str]], terminal_width: int
 ) -> list[int]:
-    """Return the width of each column; the widest ones give first if there is too little room."""
+    """Return the width of each column, narrowing the widest columns until the table fits."""
     whole = [column.startswith("!") for column in columns]
     texts = [[_plain(cell) for cell in cells] for cells in zip(*lines, strict=True)]
     widths = [max(map(_cells, cells)) for cells in texts]
@@ -191,7 +196,7 @@ def _fitted(
 
 
 def _row(columns: Sequence[str], cells: Sequence[str], widths: Sequence[int]) -> list[str]:
-    """Return the lines of one row: as many as its longest cell needs."""
+    """Render one row, using as many lines as its tallest cell needs."""
     folded = [_folded(cell, width) for cell, width in zip(cells, widths, strict=True)]
     lines = []
     for number in range(max(map(len, folded))):
@@ -207,7 +212,7 @@ def _row(columns: Sequence[str], cells: Sequence[str], widths: Sequence[int]) ->
 
 
 def _folded(text: str, width: int) -> list[str]:
-    """Return a text as lines of so many cells: between words, or within one that is too long."""
+    """Wrap text to ``width``, between words if possible and otherwise within a word."""
     lines = [""]
     for word in _plain(text).split(" "):
         joined = f"{lines[-1]} {word}" if lines[-1] else word
@@ -224,10 +229,10 @@ def _folded(text: str, width: int) -> list[str]:
 
 
 def _cells(text: str) -> int:
-    """Return how wide a text is on a terminal."""
+    """Return the width of the text on a terminal, in character cells."""
     if text.isascii():
         return len(text)
-    from unicodedata import combining, east_asian_width  # Here, as few texts need them.
+    from unicodedata import combining, east_asian_width  # Imported here because most text is ASCII.
 
     return sum(2 if east_asian_width(each) in "WF" else not combining(each) for each in text)
 
@@ -245,19 +250,19 @@ def _is_showable(data: bytes) -> bool:
 
 
 def shown(data: bytes, length: int = 40) -> str:
-    """Return bytes as one short piece of text."""
+    """Return bytes as a short single-line text, truncated and escaped as needed."""
     cut = cut_text(data, length)
     text = cut.decode() if _is_showable(cut) and b"\n" not in cut else repr(cut)[2:-1]
     return text + ("..." if len(data) > length else "")
 
 
 def typed_bytes(typed: str) -> bytes:
-    """Return typed text as bytes; those that are not UTF-8 reach us as surrogates."""
+    """Return the original bytes of an argument. Python decodes invalid UTF-8 to surrogates."""
     return typed.encode("utf-8", "surrogateescape")
 
 
 def quoted(typed: str) -> str:
-    """Return typed text for use in a sentence; bytes that are not UTF-8 are escaped."""
+    """Quote an argument for use in a message, escaping bytes that are not UTF-8."""
     data = typed_bytes(typed)
     try:
         return repr(data.decode())
@@ -279,7 +284,7 @@ def size_text(size: int) -> str:
 
 
 def acks_text(topology: Topology, acks: Sequence[Ack]) -> str:
-    """Return who holds a write, and how durably, as in ``a (disk), b (os)``."""
+    """List the nodes that acknowledged a write and how durably, as in ``a (disk), b (os)``."""
     return ", ".join(
         f"{member_name(topology, ack.member)} ({ack.level}{', fallback' if ack.fallback else ''})"
         for ack in acks

@@ -1,17 +1,17 @@
-"""How a command declares what may be typed behind its name, and how that is parsed.
+"""Declaration and parsing of command-line arguments.
 
-A command is a function, and its parameters say what they take:
+A command is a function whose parameter annotations declare its arguments and options:
 
-    count: Annotated[int, "--count, -c N", "How many there are.", {"min": 1}] = 10
+    count: Annotated[int, "--count, -c N", "The number of items.", {"min": 1}] = 10
 
-After the type stands what is typed, then what it means, and perhaps further rules: the other fields
-of a ``Parameter``. ``usage`` and the reference manual describe them. What several commands take
-alike is a group: a ``NamedTuple`` whose fields are declared in the same way, and which is itself
-the type of one parameter. So may a ``TypedDict`` of settings be.
+The type is followed by the syntax, the help text and, optionally, a dict with further fields of
+``Parameter``. The help and the reference manual are generated from these declarations. Options that
+several commands share can form a group, which is a ``NamedTuple`` with fields that are declared in
+the same way, or a ``TypedDict`` of settings. The group is then the type of one parameter.
 
-Keys and values are data: ``-5`` is a number, a single dash is an argument, and what follows ``--``
-is never an option. Options may stand before, between and behind the data. A refusal says what was
-typed, what is wrong with it, and what was probably meant.
+Keys and values can look like options, so ``-5`` and a single dash are positional arguments, as is
+everything after ``--``. Options may appear before, between and after positional arguments. An error
+names the offending text, the problem and, if possible, the likely correction.
 """
 
 import os
@@ -24,34 +24,36 @@ from kvorum.errors import SettingsInvalid
 
 
 class Verbatim(str):
-    """A word that stood behind ``--``, where a dash is nothing but a dash."""
+    """An argument that came after ``--``, so that a dash in it has no special meaning."""
 
 
 REQUIRED: Final = object()
 
 
 class Parameter(NamedTuple):
-    """One parameter of a command.
+    """One positional argument or option of a command.
 
-    It is an option if what is typed begins with a dash, and else data, known by its place. An
-    option may be repeated if its type is a list; else the last one counts.
+    The parameter is an option if its syntax begins with a dash. An option can be repeated if its
+    type is a list; otherwise its last occurrence wins.
     """
 
     name: str
-    type: Any  # of one value: without the None of an optional one, and the list of a repeatable one
-    default: Any  # ``REQUIRED`` if there is none
-    typed: str  # as the help shows it: "KEY", "--table, -t NAME", "--yes/--no"
+    type: Any  # The type of a single value, without the surrounding ``list`` or ``| None``.
+    default: Any  # ``REQUIRED`` if the parameter has no default.
+    # The syntax as shown in the help, such as "KEY", "--table, -t NAME" or "--yes/--no".
+    typed: str
     help: str
     is_list: bool = False
     min: float | None = None
     max: float | None = None
-    variable: str = ""  # the environment variable that stands in for an option
+    variable: str = ""  # The environment variable that supplies the value if the option is absent.
     hidden: bool = False
-    check: Callable[[str], None] | None = None  # raises ValueError if a text cannot be taken
+    # A validator that raises ValueError for invalid text.
+    check: Callable[[str], None] | None = None
 
     @property
     def options(self) -> dict[str, bool]:
-        """Return the names of an option, and whether each switches it on; none of an argument."""
+        """Map each option name to whether it turns a flag on. Empty for a positional argument."""
         names: dict[str, bool] = {}
         for word in self.typed.split():
             if word.startswith("-"):
@@ -61,18 +63,18 @@ class Parameter(NamedTuple):
 
     @property
     def choices(self) -> tuple[str, ...]:
-        """Return the words that may stand for a value, if there are only some."""
+        """The allowed values if the type is a ``Literal``, and otherwise an empty tuple."""
         return get_args(self.type) if get_origin(self.type) is Literal else ()
 
     @property
     def placeholder(self) -> str:
-        """Return what stands for the value in a description; empty for a flag."""
+        """The placeholder for the value in the help, or an empty string for a flag."""
         last = self.typed.rpartition(" ")[2]
         return "|".join(self.choices) if last.startswith("-") else last
 
     @property
     def default_text(self) -> str:
-        """Return the default as it would be typed; empty if there is none worth a word."""
+        """The default as shown in the help, or an empty string if it is missing or trivial."""
         if self.default is REQUIRED or self.default in (None, False, ""):
             return ""
         if isinstance(self.default, float):
@@ -84,7 +86,7 @@ JSON: Final = Parameter("json", bool, False, "--json", "Print JSON.")
 
 
 def parameters_of(command: Callable[..., object]) -> list[Parameter]:
-    """Return what may be typed behind the name of a command: ``--json`` behind each."""
+    """Return the arguments and options of a command. Every command accepts ``--json``."""
     hints: dict[str, Any] = command.__annotations__
     defaults = command.__defaults__ or ()
     names = command.__code__.co_varnames[: command.__code__.co_argcount]
@@ -100,7 +102,7 @@ def parameters_of(command: Callable[..., object]) -> list[Parameter]:
 
 
 def groups_of(command: Callable[..., object]) -> dict[str, Any]:
-    """Return the groups that a command takes, by the name of their parameter."""
+    """Return the option groups of a command, by parameter name."""
     hints = command.__annotations__.items()
     return {name: hint for name, hint in hints if isinstance(hint, type) and name != "return"}
 
@@ -124,12 +126,12 @@ def _parameter(name: str, annotation: Any, default: object) -> Parameter:
     return Parameter(name, hint, default, typed, meaning, is_list, **dict(*rules))
 
 
-# Names of options that differ from those of their fields.
+# The options whose names are not derived from their field names.
 _NAMES: Final = {"sloppy": "--sloppy/--strict", "ttl_seconds": "--ttl"}
 
 
 def _settings_of(fields: type) -> Iterator[Parameter]:
-    """Return an option for each field of a ``TypedDict``, whose types say what it is for."""
+    """Yield an option for each field of a ``TypedDict``, using the metadata in its type."""
     for name, hint in get_type_hints(fields, include_extras=True).items():
         kind, details = get_args(get_args(hint)[0])
         unit = name.rpartition("_")[2].upper()
@@ -140,15 +142,16 @@ def _settings_of(fields: type) -> Iterator[Parameter]:
         )
 
 
-# No option begins with a digit, so these are numbers, or dates and the like.
+# No option begins with a digit, so a matching argument is data, such as a negative number.
 _NUMBER: Final = re.compile(r"-\.?[0-9]")
 _BEHIND: Final = "; what begins with a dash and is not an option goes behind --"
-_ALIKE: Final = 0.7  # how alike two words are, from 0 to 1, of which one is meant for the other
+# The similarity, from 0 to 1, above which a known name is suggested for a mistyped one.
+_ALIKE: Final = 0.7
 HELP: Final = Parameter("help", bool, False, "--help, -h", "Show this message and exit.")
 
 
 class UsageError(SettingsInvalid):
-    """A command line that no command takes. The kinds below tell programs what is wrong."""
+    """An invalid command line. The subclass names appear as ``kind`` in JSON errors."""
 
 
 class NoSuchOption(UsageError):
@@ -156,17 +159,17 @@ class NoSuchOption(UsageError):
 
 
 class MissingParameter(UsageError):
-    """Something that the command needs was not given."""
+    """A required argument or option is missing."""
 
 
 class BadParameter(UsageError):
-    """A value that an argument or option cannot have."""
+    """An argument or option has an invalid value."""
 
 
 def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any] | None:
-    """Return the arguments to call a command with; None if its help is wanted.
+    """Return the keyword arguments for a command, or None if ``--help`` was given.
 
-    ``words`` are those behind the command's name. Raises ``UsageError``.
+    ``words`` are the arguments after the command's name. Raises ``UsageError``.
     """
     parameters = parameters_of(command)
     options = {name: (one, on) for one in [*parameters, HELP] for name, on in one.options.items()}
@@ -215,9 +218,10 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
 
 
 def _divide(word: str, options: Container[str]) -> tuple[str, str | None]:
-    """Return the name of an option, and the value that stands in the same word, if one does."""
+    """Split a word such as ``--table=t`` or ``-tt`` into the option name and its value, if any."""
     name, equals, text = word.partition("=")
-    if name.startswith("--") or f"-{name}" in options:  # -table is not -t with the value "able".
+    # Treat -table as a misspelling of --table, not as -t with the value "able".
+    if name.startswith("--") or f"-{name}" in options:
         return name, text if equals else None
     return word[:2], word[2:].removeprefix("=") or None
 
@@ -230,10 +234,11 @@ def _no_such_option(
 
 
 def nearest(word: str, known: Collection[str]) -> str:
-    """Return ``; did you mean ...?`` for a mistyped word, or nothing if it is like none."""
-    from difflib import get_close_matches  # Here, as who types well needs none of it.
+    """Return ``; did you mean ...?`` for a mistyped word, or an empty string without a match."""
+    from difflib import get_close_matches  # Imported here because only mistyped commands need it.
 
-    within = [name for name in known if name.endswith(f" {word}")]  # as "table drop", for "drop"
+    # For example, "drop" matches "table drop".
+    within = [name for name in known if name.endswith(f" {word}")]
     close = within or get_close_matches(word, known, 2, _ALIKE)
     return f"; did you mean {' or '.join(close)}?" if close else ""
 
@@ -250,7 +255,7 @@ def _default(one: Parameter, behind: str) -> Any:
 
 
 def _value(one: Parameter, name: str, text: str) -> Any:
-    """Return what a text stands for; ``name`` is where it stands, for the refusal."""
+    """Validate and convert one value. ``name`` identifies its source in error messages."""
     try:
         if one.check is not None:
             one.check(text)
@@ -266,7 +271,7 @@ def _value(one: Parameter, name: str, text: str) -> Any:
 def _number(one: Parameter, text: str) -> float:
     try:
         number: float = one.type(text)
-        if number - number:  # infinite, or none
+        if number - number:  # The difference is NaN, which is true, for infinity and for NaN.
             raise ValueError
     except ValueError:
         raise ValueError(f"must be a {'whole ' if one.type is int else ''}number") from None

@@ -1,4 +1,4 @@
-"""Where each command stands. A command is imported when it is run, or when its help is shown."""
+"""The table of commands. A command's module is imported only to run it or to show its help."""
 
 from collections.abc import Callable, Sequence
 from importlib import import_module
@@ -15,17 +15,20 @@ EXIT_CODES: Final = (
 
 
 class Command(NamedTuple):
-    """A command: a function whose signature declares what may be typed (``parameters``).
+    """A command, implemented by a function whose signature declares its arguments (see ``parser``).
 
-    It may return an exit code.
+    The function may return an exit code.
     """
 
-    place: str  # module:function
-    summary: str = ""  # the first paragraph of its own help; only where that of its group stands
-    needs_posix: bool = False  # It runs nodes, opens their data or forks, so not on Windows.
+    place: str  # The import path of the function, as module:function.
+    # A copy of the first paragraph of the function's docstring, so that the top-level help needs no
+    # imports. Empty for commands within a group.
+    summary: str = ""
+    # Whether the command runs nodes, opens their data or forks, none of which works on Windows.
+    needs_posix: bool = False
 
     def load(self) -> Callable[..., int | None]:
-        """Import and return the function. Raises ``SettingsInvalid`` if it cannot run here."""
+        """Import and return the function. Raises ``SettingsInvalid`` on an unsupported platform."""
         module, _, name = self.place.partition(":")
         if self.needs_posix:
             require_posix(f"kvorum {name.replace('_', '-')}")
@@ -36,7 +39,7 @@ class Command(NamedTuple):
 class Group(NamedTuple):
     """Commands that share their first word."""
 
-    places: dict[str, str]  # module:function, by the second word
+    places: dict[str, str]  # The import path (module:function) of each subcommand, by its name.
     title: str
 
     @property
@@ -44,8 +47,8 @@ class Group(NamedTuple):
         return f"{self.title}: {', '.join(self.places)}."
 
 
-# To add a command, write its function and name it here. What may be typed stands in its signature
-# (``parameters``), and it says what it has to say through ``output.out``.
+# To add a command, write its function and list it here. The function declares its arguments in its
+# signature (see ``parser``), and prints through ``output.out``.
 COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
     "Clusters": {
         "up": Command(
@@ -243,14 +246,14 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
     },
 }
-# What may stand behind kvorum: the commands and groups above, and those within the groups.
+# All commands and groups by their full name, including the commands within groups.
 NAMES: Final = {name: one for panel in COMMANDS.values() for name, one in panel.items()}
 for _name, _group in [(name, one) for name, one in NAMES.items() if isinstance(one, Group)]:
     NAMES.update({f"{_name} {each}": Command(place) for each, place in _group.places.items()})
 
 
 def find_command(words: Sequence[str]) -> tuple[str, Command | Group | None]:
-    """Return the name that a command line begins with, and what that stands for; None: nothing."""
+    """Return the name and entry of the command or group that ``words`` begin with, if any."""
     for count in (2, 1):
         name = " ".join(words[:count])
         if len(words) >= count and name in NAMES:
@@ -258,7 +261,7 @@ def find_command(words: Sequence[str]) -> tuple[str, Command | Group | None]:
     return "", None
 
 
-# What people type who know other stores, and the commands that do it here.
+# Command names from other databases and tools, mapped to the kvorum commands to suggest instead.
 ELSEWHERE: Final = {
     "set": "put", "mset": "import", "put-item": "put", "hset": "add", "hget": "get",
     "exists": "get", "hgetall": "get", "mget": "get", "get-item": "get", "cat": "get",

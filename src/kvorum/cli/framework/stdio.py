@@ -1,7 +1,7 @@
-"""Standard output and standard error, which may be full, closed or read by nobody.
+"""Handles standard output and standard error that are full, closed or no longer read.
 
-What a command did is not undone by that: only a failed write to them is ``OutputLost``, which
-has an exit code of its own, so that it is never taken for a refusal.
+A failed write to these streams does not undo what the command did. It therefore raises
+``OutputLost``, whose separate exit code cannot be mistaken for a refused request.
 """
 
 import os
@@ -13,7 +13,7 @@ from typing import Final, TextIO
 from kvorum.errors import KvorumError
 from kvorum.operating_system import enable_terminal_styles
 
-COLUMNS: Final = 80  # where there is no terminal
+COLUMNS: Final = 80  # The line width to use if the terminal's width is unknown.
 
 
 class OutputLost(KvorumError):
@@ -23,28 +23,31 @@ class OutputLost(KvorumError):
 
     def __init__(self, text: str, is_unwanted: bool = False) -> None:
         super().__init__(text)
-        self.is_unwanted = is_unwanted  # The reader has seen enough and left, as head does.
+        # Whether the reader closed the pipe early, as ``head`` does.
+        self.is_unwanted = is_unwanted
 
 
 def is_terminal(stream: TextIO) -> bool:
-    """Return whether a person reads the stream: it is a terminal, or a variable says so."""
+    """Return whether the stream is a terminal, or an environment variable says to
+    treat it as one.
+    """
     return stream.isatty() or any(map(os.environ.get, ("FORCE_COLOR", "TTY_COMPATIBLE")))
 
 
 def takes_styles(stream: TextIO) -> bool:
-    """Return whether the stream is to have colours."""
+    """Return whether output to the stream should use colors."""
     unwanted = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
     return is_terminal(stream) and not unwanted
 
 
 def columns_of(stream: TextIO) -> int:
-    """Return how many characters a line of a terminal has."""
+    """Return the width of the terminal, in characters."""
     given = os.environ.get("COLUMNS", "")
     columns = int(given) if given.isdecimal() else 0
     if not columns:
         with suppress(OSError, ValueError):
             columns = os.get_terminal_size(stream.fileno()).columns
-    return columns or COLUMNS  # Some terminals do not know.
+    return columns or COLUMNS  # Some terminals report a width of 0.
 
 
 def _lost(stream: TextIO, error: OSError) -> OutputLost:
@@ -63,7 +66,7 @@ def writing(stream: TextIO) -> Iterator[None]:
 
 
 def write_line(stream: TextIO, text: str) -> None:
-    """Write a line, which is seen at once. Raises ``OutputLost``."""
+    """Write and flush a line. Raises ``OutputLost``."""
     with writing(stream):
         stream.write(text + "\n")
         stream.flush()
@@ -71,9 +74,9 @@ def write_line(stream: TextIO, text: str) -> None:
 
 @contextmanager
 def long_output() -> Iterator[Callable[[bytes], None]]:
-    """Yield what writes the lines of a list to standard output while it is made.
+    """Yield a function that streams the lines of a long listing to standard output.
 
-    A reader that has seen enough and leaves, as ``head`` does, ends the list without an error.
+    If the reader closes the pipe early, as ``head`` does, the listing ends without an error.
     """
 
     def write(line: bytes) -> None:
@@ -89,29 +92,31 @@ def long_output() -> Iterator[Callable[[bytes], None]]:
 
 
 def _drop_output(stream: TextIO) -> None:
-    """Let what is still buffered for a stream, and all that follows, go nowhere."""
+    """Redirect the stream to the null device, including any output that is still buffered."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, stream.fileno())
     os.close(nowhere)
 
 
 def open_standard_streams() -> None:
-    """See to it that there is something under the three numbers of the standard streams.
+    """Make sure that the file descriptors 0, 1 and 2 are open.
 
-    Where one was closed (``>&-``), the first file or socket opened would get its number. Nobody
-    who closes an output wants to read it; standard input stays missing, as it is not empty.
+    If one of them was closed (``>&-``), the next file or socket would get its number and receive
+    the output. Closed outputs are therefore redirected to the null device. ``sys.stdin`` stays
+    None, because missing input is not the same as empty input.
     """
     for number in range(3):
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # takes the lowest number that is free: this one
+            # The kernel assigns the lowest free descriptor, which is this one.
+            os.open(os.devnull, os.O_RDWR)
     if sys.stdout is None:
         sys.stdout = _nowhere()
     if sys.stderr is None:
         sys.stderr = _nowhere()
     enable_terminal_styles()
-    # What the locale cannot encode is escaped instead.
+    # Escape characters that the locale cannot encode, instead of failing.
     if hasattr(sys.stdout, "reconfigure"):
         sys.stdout.reconfigure(errors="backslashreplace")
 
@@ -121,9 +126,10 @@ def _nowhere() -> TextIO:
 
 
 def close_standard_streams() -> None:
-    """Write what is still buffered; what cannot be written is dropped, and ``OutputLost`` raised.
+    """Flush both output streams. If that fails, drop the buffered data and raise ``OutputLost``.
 
-    Left in the buffer it would fail once more as the interpreter ends, with an exit code of its.
+    Data that stayed in a buffer would fail again when the interpreter exits, and change the exit
+    code.
     """
     lost: OutputLost | None = None
     for stream in (sys.stdout, sys.stderr):

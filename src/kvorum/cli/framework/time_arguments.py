@@ -1,4 +1,4 @@
-"""Moments and durations as people type them."""
+"""Parses times and durations on the command line."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -11,7 +11,7 @@ DURATION: Final = re.compile(rf"([0-9]{{1,6}}) ?({'|'.join(UNITS)})")
 
 
 class Moment(float):
-    """A moment in seconds since 1970, typed as ``2026-12-20 10:14`` or with its offset."""
+    """A Unix timestamp, parsed from local time (``2026-12-20 10:14``) or a time with an offset."""
 
     def __new__(cls, text: str) -> Self:
         try:
@@ -48,7 +48,7 @@ class BackupChoice(str):
 
 
 class Duration(float):
-    """A duration in seconds, typed as ``90min``, ``1h`` or ``30d``."""
+    """A duration in seconds, parsed from text such as ``90min``, ``1h`` or ``30d``."""
 
     # The number, if it was typed with the unit ``m`` or ``M``, and otherwise 0. That unit is read
     # as minutes, but other backup tools read it as months.
@@ -68,5 +68,5 @@ class Duration(float):
 
 
 def local_text(moment: datetime) -> str:
-    """Return a moment in local time, with the offset, as ``Moment`` takes it."""
+    """Format a time in the local time zone with its offset, so that ``Moment`` can parse it."""
     return moment.astimezone().isoformat(" ", "seconds")
