@@ -76,13 +76,13 @@ def _parsed(
         from kvorum.cli.framework.help import usage_line
 
         error.add_note(f"Usage: {usage_line(name)}")
-        error.add_note(f"kvorum {name} --help says more.")
+        error.add_note(f"Run kvorum {name} --help for details.")
         raise
 
 
 def _no_such_command(group: str, word: str) -> UsageError:
     if word.startswith("-"):
-        return NoSuchOption(f"{word}: options stand behind the name of a command")
+        return NoSuchOption(f"{word}: options must come after the command name")
     within = f"{group} " if group else ""
     known = [name.removeprefix(within) for name in NAMES if name.startswith(within)]
     called = ELSEWHERE.get(f"{within}{word}".lower(), "")
@@ -92,7 +92,7 @@ def _no_such_command(group: str, word: str) -> UsageError:
     error = UsageError(f"there is no command {within}{word}{hint}")
     for name in names:
         error.add_note(f"{name}: {_summary_of(name)}")
-    error.add_note(f"kvorum {within}--help lists all.")
+    error.add_note(f"kvorum {within}--help lists all commands.")
     return error
 
 
@@ -112,7 +112,9 @@ def _show_version() -> None:
 
     text = SOFTWARE
     if ACTIVE.problem:
-        text += f"\nThe libraries are not used, because {ACTIVE.problem}. Run kvorum compile."
+        text += (
+            f"\nThe compiled libraries are not used, because {ACTIVE.problem}. Run kvorum compile."
+        )
     write_line(sys.stdout, text)
 
 

@@ -20,16 +20,20 @@ CLUSTER_FILE: Final = "cluster.pem"
 # clock skew.
 NODE_DAYS: Final = 823
 NODE_DAYS_MAX: Final = 30_000  # Roughly the lifetime of the CA certificate.
-ClusterFile = Annotated[str, "FILE", "The cluster's file."]
-ADVICE: Final = "who has this file owns the cluster. Copy it to every node, and keep one copy safe."
+ClusterFile = Annotated[str, "FILE", "The cluster file, created by kvorum secure init."]
+ADVICE: Final = (
+    "anyone who has this file has full control of the cluster. Copy it to every node, and "
+    "keep a backup in a safe place."
+)
 
 
 def init(
-    file: Annotated[str, "FILE", "The file to make."] = CLUSTER_FILE,
+    file: Annotated[str, "FILE", "The cluster file to create."] = CLUSTER_FILE,
     ca: Annotated[
         str | None,
         "--ca FILE",
-        "Trust this CA, which makes the nodes' certificates (kvorum serve --certificate).",
+        "Trust this external CA instead of creating one. Each node then needs a certificate "
+        "from that CA (kvorum serve --certificate).",
     ] = None,
 ) -> None:
     """Create the cluster file, which contains the CA and the keys that TLS needs.
@@ -43,13 +47,18 @@ def init(
 
 
 def node(
-    name: Annotated[str, "NAME", "The node."],
+    name: Annotated[str, "NAME", "The name of the node."],
     file: ClusterFile = CLUSTER_FILE,
     host: Annotated[
-        list[str] | None, "--host HOST", "Its names and addresses for HTTPS; repeatable."
+        list[str] | None,
+        "--host HOST",
+        ("A host name or IP address that HTTPS clients use to reach the node. Can be repeated."),
     ] = None,
     days: Annotated[
-        int, "--days N", "How long its certificate holds.", {"min": 1, "max": NODE_DAYS_MAX}
+        int,
+        "--days N",
+        "The number of days for which the certificate is valid.",
+        {"min": 1, "max": NODE_DAYS_MAX},
     ] = NODE_DAYS,
 ) -> None:
     """Create NAME.pem, a replacement for the cluster file that lacks the CA's private key.
@@ -63,16 +72,17 @@ def node(
         from kvorum.server.tls.certificates import node_file, read_cluster_file
 
     if MEMBER_NAME.fullmatch(name) is None:
-        raise SettingsInvalid(f"{name!r} is not the name of a node, as a topology has it")
+        raise SettingsInvalid(f"{name!r} is not a valid node name")
     hosts = [_host_of(text) for text in host or ()]
     encoded = node_file(read_cluster_file(Path(file)), name, hosts, days)
     write_whole(Path(f"{name}.pem"), encoded)
     out.json({"file": f"{name}.pem", "node": name, "days": days})
-    out.line(f"{name}.pem: for node {name} alone, for {days} day{'' if days == 1 else 's'}")
+    out.line(f"{name}.pem: created for node {name}, valid for {days} day{'' if days == 1 else 's'}")
     if not hosts:
         out.note(
-            "HTTPS clients on other machines will refuse it: they compare the name or address that "
-            "they ask for. To put these in: --host db1.example --host 10.0.0.1"
+            "HTTPS clients on other machines will reject this certificate, because it does not "
+            "list the node's host name or address. To include them, add for example --host "
+            "db1.example --host 10.0.0.1"
         )
 
 
@@ -81,7 +91,9 @@ def _host_of(text: str) -> str:
     try:
         host = text if text.count(":") > 1 and "[" not in text else parse_address(text).host
         if is_wildcard(host):
-            raise BadRequest(f"{host} stands for all addresses; give each that clients use")
+            raise BadRequest(
+                f"{host} is a wildcard address; list each address that clients use instead"
+            )
         host.encode("idna")
     except (BadRequest, UnicodeError) as error:
         raise SettingsInvalid(f"--host: {error}") from None
@@ -94,7 +106,9 @@ def _naming_the_extra() -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        raise SettingsInvalid(f"this needs a package more: pip install {error.name}") from None
+        raise SettingsInvalid(
+            f"this command needs an additional package: pip install {error.name}"
+        ) from None
 
 
 def make_file(file: str, ca: str | None = None) -> None:
@@ -105,15 +119,24 @@ def make_file(file: str, ca: str | None = None) -> None:
     with _naming_the_extra():
         from kvorum.server.tls.certificates import foreign_file, new_cluster
     encoded = new_cluster().encode() if ca is None else foreign_file(read_ca(ca))
-    exists = f"{file} exists, and may be a running cluster's: give another name, or move it away"
+    exists = (
+        f"{file} already exists, and a running cluster may be using it. Choose another name, "
+        "or move the file away"
+    )
     write_new(file, encoded, exists, 0o600)
 
 
 def rotate(
     file: ClusterFile = CLUSTER_FILE,
-    keys: Annotated[bool, "--keys", "Renew the keys of all users too, as after a theft."] = False,
+    keys: Annotated[
+        bool,
+        "--keys",
+        "Also replace the keys of all users, for example because the file was stolen.",
+    ] = False,
     finish: Annotated[
-        bool, "--finish", "Remove the old CA and keys, once all have the new ones."
+        bool,
+        "--finish",
+        ("Remove the old CA and keys. Do this after all nodes and clients have the new ones."),
     ] = False,
 ) -> None:
     """Replace the CA in the cluster file, without downtime.
@@ -129,25 +152,29 @@ def rotate(
     held = read_cluster_file(path)
     if finish != (held.old_ca is not None):
         raise SettingsInvalid(
-            f"{file} has nothing old to end: rotate it without --finish first"
+            f"no rotation of {file} is in progress; start one by running this command without "
+            "--finish"
             if finish
-            else f"{file} is being rotated: copy it to all nodes and clients, then --finish"
+            else (
+                f"a rotation of {file} is already in progress. Copy the file to all nodes, "
+                "give the new CA to all clients, and then run this command with --finish"
+            )
         )
     made = finished(held) if finish else rotated(held, new_keys=keys)
     write_whole(path, made.encode())
     if finish:
         text = (
-            "the old CA is gone. Copy it to all nodes now: logins and ca.pem files made before the "
-            "rotation end with it"
+            "removed the old CA. Copy this file to all nodes now. Connection URLs and ca.pem "
+            "files from before the rotation then stop working"
         )
     else:
         text = (
-            "has a new CA beside the old one. Copy it to all nodes now. Then give new logins and "
-            "ca.pem files to all clients"
+            "added a new CA beside the old one. Copy this file to all nodes now. Then give all "
+            "clients new connection URLs and ca.pem files"
         )
         if keys:
-            text += ", with kvorum user key NAME --new"
-        text += f", and end the old ones: kvorum secure rotate {file} --finish"
+            text += " (kvorum user key NAME --new prints a URL)"
+        text += f", and finish the rotation with: kvorum secure rotate {file} --finish"
     out.json({"file": file, "finished": finish})
     out.line(f"{file}: {text}")
 
@@ -165,11 +192,13 @@ def local_file(data: Path, wanted: bool) -> str:
 
 
 def ca(
-    file: Annotated[str | None, "FILE", "The cluster's file; else that of KVORUM_SECURE."] = None,
+    file: Annotated[
+        str | None, "FILE", "The cluster file. Defaults to KVORUM_SECURE, and then to cluster.pem."
+    ] = None,
     address: Annotated[
         str | None,
         "--address HOST:PORT,...",
-        "Print a kvorum:// address of these nodes instead, for KVORUM_NODES.",
+        "Instead, print a connection URL with these addresses and the CA, for KVORUM_NODES.",
         {"check": utf8},
     ] = None,
 ) -> None:
@@ -188,12 +217,12 @@ def ca(
 
 
 def key(
-    name: Annotated[str, "NAME", "The user."],
+    name: Annotated[str, "NAME", "The name of the user."],
     file: ClusterFile = CLUSTER_FILE,
     address: Annotated[
         str | None,
         "--address HOST:PORT,...",
-        "Print a whole login for these nodes, for KVORUM_NODES.",
+        "Print a complete connection URL with these addresses, for KVORUM_NODES.",
         {"check": utf8},
     ] = None,
 ) -> None:

@@ -36,18 +36,43 @@ def init(
     node: Annotated[
         list[str],
         "--node NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
-        "A member; give it once for each.",
+        "A node of the cluster. Repeat the option for each node.",
     ],
-    n: Annotated[int | None, "--n N", "Copies of every record; 3, or all members if fewer."] = None,
+    n: Annotated[
+        int | None,
+        "--n N",
+        (
+            "The replication factor: the number of replicas of each record. Defaults to 3, or to "
+            "the number of nodes if that is smaller."
+        ),
+    ] = None,
     partitions: Annotated[
-        int, "--partitions N", "Equal parts of the ring, a power of two, fixed for ever."
+        int,
+        "--partitions N",
+        (
+            "The number of partitions of the ring. It must be a power of two, and cannot be "
+            "changed later."
+        ),
     ] = DEFAULT_PARTITIONS,
-    r: Annotated[int | None, "--r N", "r of the default table; 2, or n if less."] = None,
-    w: Annotated[int | None, "--w N", "w of the default table; 2, or n if less."] = None,
+    r: Annotated[
+        int | None,
+        "--r N",
+        "The read quorum of the default table. Defaults to 2, or to n if that is smaller.",
+    ] = None,
+    w: Annotated[
+        int | None,
+        "--w N",
+        "The write quorum of the default table. Defaults to 2, or to n if that is smaller.",
+    ] = None,
     durability: Annotated[
-        DurabilityName, "--durability", "How many acks of the default table are on disk."
+        DurabilityName,
+        "--durability",
+        (
+            "How many replicas must sync a write to the default table to disk before it is "
+            "acknowledged."
+        ),
     ] = "one",
-    force: Annotated[bool, "--force", "Overwrite FILE."] = False,
+    force: Annotated[bool, "--force", "Overwrite FILE if it exists."] = False,
 ) -> None:
     """Write the topology file for a new cluster.
 
@@ -60,7 +85,7 @@ def init(
     for option, wanted in (("--r", r), ("--w", w)):
         if wanted is not None and not 1 <= wanted <= n:
             raise SettingsInvalid(
-                f"{option} {wanted}: must lie between 1 and n={n}, the copies this cluster keeps"
+                f"{option} {wanted}: must be between 1 and n={n}, the replication factor"
             )
     topology = make_topology(
         members,
@@ -76,7 +101,10 @@ def init(
         from kvorum.server.net.listen import check_reachable
 
         check_reachable(topology.members)
-    exists = f"{file} exists; a new topology makes a new cluster. Overwrite it with --force"
+    exists = (
+        f"{file} already exists. A new topology file defines a different cluster; to "
+        "overwrite the file anyway, add --force"
+    )
     write_new(file, encode_topology(topology), exists, force=force)
     show(file, topology, judge_topology(topology))
 
@@ -87,7 +115,10 @@ def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
         each.name for text, each in zip(node, members, strict=True) if ",region=" not in text
     ]
     if without and len(without) < len(members):
-        raise SettingsInvalid(f"node {without[0]}: has no region, and others have one")
+        raise SettingsInvalid(
+            f"node {without[0]} has no region, but other nodes have one. Give a region to all "
+            "nodes or to none"
+        )
 
 
 def show(file: Path, topology: Topology, report: PlacementReport) -> None:
@@ -139,4 +170,7 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
     if text := uneven_zones(topology.members):
         out.note(text)
     if report.zone_violations:
-        out.note(f"{report.zone_violations} partitions have owners in fewer zones than there are")
+        out.note(
+            f"the replicas of {report.zone_violations} partitions are not spread over as many "
+            "zones as possible"
+        )

@@ -56,16 +56,29 @@ LOOK_SECONDS: Final = 1.0
 LINE_SECONDS: Final = 10.0
 SILENCE_SECONDS: Final = 60.0  # Watching fails if no node responds for this long.
 
-MemberName = Annotated[str, "NAME", "The node's name."]
-FewerCopies = Annotated[bool, "--fewer-copies", "Allow it although too few nodes or disks stay."]
+MemberName = Annotated[str, "NAME", "The name of the node."]
+FewerCopies = Annotated[
+    bool,
+    "--fewer-copies",
+    (
+        "Proceed even if fewer nodes than the replication factor remain, or only nodes without a "
+        "disk."
+    ),
+]
 
 
 def leave(
-    name: Annotated[str | None, "NAME", "The node's name."] = None,
-    region: Annotated[str, "--region NAME", "Let all nodes of a region leave, with it."] = "",
-    undo: Annotated[bool, "--undo", "Let it stay, and take back what has not moved yet."] = False,
+    name: Annotated[str | None, "NAME", "The name of the node."] = None,
+    region: Annotated[
+        str, "--region NAME", "Remove all nodes of this region, and the region itself."
+    ] = "",
+    undo: Annotated[
+        bool, "--undo", "Cancel a removal that is in progress, so that the node or region stays."
+    ] = False,
     fewer_copies: FewerCopies = False,
-    no_wait: Annotated[bool, "--no-wait", "Do not watch until the node has gone."] = False,
+    no_wait: Annotated[
+        bool, "--no-wait", "Return at once instead of waiting until the removal is complete."
+    ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Remove a running node or region from the cluster, without losing data.
@@ -74,7 +87,7 @@ def leave(
     Ctrl-C stops this command but not the removal. To cancel the removal, use --undo.
     """
     if bool(name) == bool(region):
-        raise SettingsInvalid("name a node, or a region with --region")
+        raise SettingsInvalid("specify either a node name or --region NAME")
     who, kind = (region, "region") if region else (name or "", "node")
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
         if region:
@@ -90,11 +103,11 @@ def leave(
             watch_leave(client, who, kind)
         out.json({kind: who, "epoch": epoch, "leaves": not undo})
         if undo:
-            out.line(f"{who} stays")
+            out.line(f"{who} stays in the cluster")
         elif no_wait:
-            out.line(f"{who} leaves: kvorum status shows how far it is")
+            out.line(f"{who} is leaving; kvorum status shows the progress")
         else:
-            out.line(f"{who} has left; the others have all that it had")
+            out.line(f"{who} has left the cluster and handed over all of its data")
 
 
 def watch_leave(client: Client, name: str, kind: str) -> None:
@@ -119,17 +132,17 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
     members = _are_in(topology, region, "region")
     known = dict.fromkeys(region_name(member.region) for member in topology.members)
     if not members:
-        raise BadRequest(f"there is no region {region}; there are {', '.join(known)}")
+        raise BadRequest(f"there is no region {region}; the regions are {', '.join(known)}")
     is_leaving = all(member.state for member in members)
     if undo and not any(member.state for member in members):
         raise BadRequest(f"{region} is not leaving")
     if not undo and is_leaving:
         raise BadRequest(
-            f"{region} is leaving already: kvorum status shows how far it is, and kvorum leave "
-            f"--region {region} --undo takes it back"
+            f"{region} is already leaving. kvorum status shows the progress, and kvorum leave "
+            f"--region {region} --undo cancels the removal"
         )
     if not undo and len(topology.regions) == 1:
-        raise BadRequest(f"{region} is the last region")
+        raise BadRequest(f"{region} is the last region, so it cannot leave")
 
 
 def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
@@ -138,21 +151,22 @@ def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) 
     """
     states = {member.name: member.state for member in topology.members}
     if name not in states:
-        raise BadRequest(f"there is no node {name!r}; there are {', '.join(states)}")
+        raise BadRequest(f"there is no node {name!r}; the nodes are {', '.join(states)}")
     if undo and not states[name]:
         raise BadRequest(f"{name} is not leaving")
     if not undo and states[name] == "leaving":
         raise BadRequest(
-            f"{name} is leaving already: kvorum status shows how far it is, and kvorum leave "
-            f"{name} --undo takes it back"
+            f"{name} is already leaving. kvorum status shows the progress, and kvorum leave "
+            f"{name} --undo cancels the removal"
         )
     disks = {member.name: member.disk for member in topology.staying}
     disk = disks.pop(name, "")
     leaves_memory = disks and all(other.startswith(VOLATILE) for other in disks.values())
     if leaves_memory and disk and disk[0] != VOLATILE and not undo and not fewer_copies:
         raise BadRequest(
-            f"the nodes that stay keep their data in memory alone: {name}'s would be gone once "
-            "they stop. Let a node with a disk join first, or allow it with --fewer-copies"
+            f"the remaining nodes keep their data only in memory, so the data of {name} would be "
+            "lost when they stop. Add a node with a disk first, or accept the risk with "
+            "--fewer-copies"
         )
 
 
@@ -162,7 +176,9 @@ def moves_ahead(client: Client) -> str:
     """
     copies = planned_copies(client.learn_topology())
     seconds = seconds_to_move(copies, client.statuses())
-    return f"{sum(copies.values()):,} copies move, {about_text(seconds)}"
+    return (
+        f"{sum(copies.values()):,} partition replicas will move, which takes {about_text(seconds)}"
+    )
 
 
 def _moving_text(topology: Topology, statuses: Statuses) -> str:
@@ -180,7 +196,7 @@ def watch_moves(
         topology = insist(
             client.learn_topology,
             SILENCE_SECONDS,
-            lambda error: out.progress(f"no answer: {error}"),
+            lambda error: out.progress(f"no response, retrying: {error}"),
         )
         if is_over(topology):
             return topology
@@ -193,10 +209,14 @@ def watch_moves(
 
 
 def remove(
-    name: Annotated[str, "NAME", "The node's name."] = "",
-    region: Annotated[str, "--region REGION", "Give up a whole region instead."] = "",
+    name: Annotated[str, "NAME", "The name of the dead node."] = "",
+    region: Annotated[
+        str, "--region REGION", "Declare this whole region lost, instead of one node."
+    ] = "",
     lost: Annotated[
-        bool, "--lost", "Its disk is gone for good, with all that it alone had."
+        bool,
+        "--lost",
+        "Confirm that the node's disk, or the region, is permanently lost. Required.",
     ] = False,
     fewer_copies: FewerCopies = False,
     incomplete: Incomplete = False,
@@ -212,27 +232,29 @@ def remove(
     requests. 'kvorum region --help' lists the dedicated commands for regions.
     """
     if bool(name) == bool(region):
-        raise SettingsInvalid("name either a node or, with --region, a region")
+        raise SettingsInvalid("specify either a node name or --region REGION")
     if region:
         if not lost:
             raise SettingsInvalid(
-                f"a region that runs leaves with its data: kvorum leave --region {region}. If it "
-                f"is gone for good: kvorum remove --region {region} --lost"
+                f"this command loses the writes that {region} has not replicated. If the region "
+                f"can still run, use kvorum leave --region {region}. If it is permanently lost, "
+                f"run kvorum remove --region {region} --lost"
             )
         with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
             give_up(client, [region], yes, incomplete)
         return
     if not lost:
         raise SettingsInvalid(
-            f"a node that runs, or can still start, leaves with its data: kvorum leave {name}. If "
-            f"its disk is gone for good: kvorum remove {name} --lost"
+            f"this command loses data that is stored only on {name}. If the node can still "
+            f"start, use kvorum leave {name}. If its disk is permanently lost, run kvorum remove "
+            f"{name} --lost"
         )
     with connect_to(nodes) as client:
         _refuse_living(client, name)
         _say_what_stays(client, name)
         epoch = client.change_member(name, "lose", fewer_copies=fewer_copies)
     out.json({"node": name, "epoch": epoch})
-    out.line(f"{name} is given up; the others make new copies of what it had")
+    out.line(f"{name} was declared lost; the remaining nodes are re-creating its replicas")
 
 
 def _say_what_stays(client: Client, name: str) -> None:
@@ -250,17 +272,23 @@ def _refuse_living(client: Client, name: str) -> None:
         raise
     except KvorumError:
         return
-    raise BadRequest(f"{name} is running, and its disk is there: let it leave with kvorum leave")
+    raise BadRequest(
+        f"{name} is still running. Use kvorum leave {name}, which removes it without losing data"
+    )
 
 
 def plan(
-    gone: Annotated[list[str] | None, "--leave NAME", "A node that would leave."] = None,
+    gone: Annotated[
+        list[str] | None, "--leave NAME", "Assume that this node leaves. Can be repeated."
+    ] = None,
     new: Annotated[
         list[str] | None,
         "--join NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
-        "A node that would join.",
+        "Assume that this node joins. Can be repeated.",
     ] = None,
-    zone: Annotated[str, "--zone ZONE", "With --join: the zone of nodes that name none."] = "",
+    zone: Annotated[
+        str, "--zone ZONE", "With --join: the zone of the new nodes that do not specify one."
+    ] = "",
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Preview how much data would move if nodes joined or left, without changing anything."""
@@ -293,10 +321,9 @@ def plan(
     )
     _show_shares(members, now, then, moves, size)
     out.line(
-        f"{moved} of {copies} copies would move, "
-        f"{about_text(seconds)}; balance "
-        f"{now.efficiency:.2f} now, {then.efficiency:.2f} then, {then.after_loss:.2f} after the "
-        "loss of any one node"
+        f"{moved} of {copies} partition replicas would move, which takes {about_text(seconds)}; "
+        f"balance {now.efficiency:.2f} now, {then.efficiency:.2f} afterward, "
+        f"{then.after_loss:.2f} after the loss of any one node"
     )
     if text := uneven_zones(members):
         out.note(text)
@@ -334,13 +361,13 @@ def _members_after(
     known = [member.name for member in topology.members]
     for name in gone:
         if name not in known:
-            raise BadRequest(f"there is no node {name!r}; there are {', '.join(known)}")
+            raise BadRequest(f"there is no node {name!r}; the nodes are {', '.join(known)}")
     first = next_member_id(topology)
     with_zone = [text if ",zone=" in text or not zone else f"{text},zone={zone}" for text in new]
     joining = [member_from_text(text, first + place) for place, text in enumerate(with_zone)]
     staying = [member for member in topology.staying if member.name not in gone]
     if not staying and not joining:
-        raise BadRequest("nobody would be left")
+        raise BadRequest("no node would be left in the cluster")
     return (*staying, *joining)
 
 
@@ -352,19 +379,23 @@ def _with_members(topology: Topology, members: tuple[Member, ...]) -> Topology:
 
 def topology(
     action: Annotated[
-        str | None, "recover|home", "Go on although most voters are lost; or change the home."
+        str | None,
+        "recover|home",
+        "recover: continue after losing most voters. home: change the primary region.",
     ] = None,
-    region: Annotated[str | None, "REGION", "With home: the region that becomes it."] = None,
+    region: Annotated[str | None, "REGION", "With home: the new primary region."] = None,
     without: Annotated[
-        str, "--without NAME,...", "With recover: nodes that are lost for good."
+        str, "--without NAME,...", "With recover: declare these nodes permanently lost."
     ] = "",
     without_region: Annotated[
-        str, "--without-region REGION,...", "With recover: regions that are lost for good."
+        str, "--without-region REGION,...", "With recover: declare these regions permanently lost."
     ] = "",
     incomplete: Incomplete = False,
     yes: Yes = False,
-    file: Annotated[Path | None, "--write FILE", "Write the document to a file."] = None,
-    history: Annotated[bool, "--history", "Show the latest changes: when, by whom, why."] = False,
+    file: Annotated[Path | None, "--write FILE", "Write the current topology to this file."] = None,
+    history: Annotated[
+        bool, "--history", "Show the latest topology changes, with their time, author and reason."
+    ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Show the cluster's nodes and voters, or recover from the loss of most voters.
@@ -384,7 +415,9 @@ def topology(
     """
     _check_action(action, region)
     if without and without_region:
-        raise SettingsInvalid("--without and --without-region: one after the other")
+        raise SettingsInvalid(
+            "--without and --without-region cannot be combined; run one command for each"
+        )
     with connect_to(nodes) as client:
         if region is not None:
             _move_home(client, region)
@@ -396,15 +429,20 @@ def topology(
         if action == "recover":
             lost = [name for name in without.split(",") if name]
             require_consent(
-                "Go on without the votes of nodes that are away"
-                + (f", and give up {', '.join(lost)}" if lost else "")
-                + "? What only they knew is lost.",
+                "Topology changes that only the unreachable voters know about will be lost. "
+                "Continue without their votes"
+                + (
+                    f", and declare {', '.join(lost)} lost, including all data stored only there"
+                    if lost
+                    else ""
+                )
+                + "?",
                 yes,
                 "nothing was changed",
             )
             epoch = client.recover_topology(lost)
             out.json({"epoch": epoch})
-            out.line(f"recovered: the topology has epoch {epoch} now")
+            out.line(f"recovered: the topology now has epoch {epoch}")
             return
         document = client.learn_topology()
     if file is not None:
@@ -418,9 +456,12 @@ def topology(
 
 def _check_action(action: str | None, region: str | None) -> None:
     if action not in (None, "recover", "home"):
-        raise BadRequest(f"{action!r}: all that can be done here is recover, and home REGION")
+        raise BadRequest(f"unknown action {action!r}; the actions are recover and home REGION")
     if (action == "home") != (region is not None):
-        raise BadRequest("say which region becomes home: kvorum topology home REGION")
+        raise BadRequest(
+            "the action home needs a region, and no other action accepts one: kvorum "
+            "topology home REGION"
+        )
 
 
 def _move_home(client: Client, region: str) -> None:
@@ -469,7 +510,7 @@ def _show_history(document: Topology) -> None:
         ],
     )
     if not changes:
-        out.note("the members are as the cluster was founded")
+        out.note("the membership has not changed since the cluster was created")
 
 
 def _show(document: Topology) -> None:
@@ -508,7 +549,7 @@ def _show(document: Topology) -> None:
     moving = sum(bool(entry.others) for entry in document.partitions)
     kept = sum(bool(entry.keepers) for entry in document.partitions)
     out.line(
-        f"cluster {document.cluster_id.hex()}, epoch {document.epoch}, n={document.n}"
-        f"{' in each region' if several else ''}; {document.ring_size} partitions, {moving} "
-        f"on their way to other nodes, {kept} with copies left to hand over"
+        f"cluster {document.cluster_id.hex()}, epoch {document.epoch}, "
+        f"n={document.n}{' in each region' if several else ''}; {document.ring_size} partitions, "
+        f"{moving} moving to other nodes, {kept} still being handed over by former owners"
     )

@@ -17,7 +17,7 @@ def home_text(topology: Topology, statuses: Statuses) -> str:
     name = region_name(change.next)
     silent = [each for each in there if each not in answers]
     if silent:
-        return f"atomic tables move to {name}: waiting for {', '.join(silent)}"
+        return f"moving atomic tables to {name}: waiting for {', '.join(silent)} (unreachable)"
     owned = sum(answers[each].partitions_owned for each in there)
     left = sum(answers[each].logs_behind for each in there)
-    return f"atomic tables move to {name}: {100 * (owned - left) // max(owned, 1)} %"
+    return f"moving atomic tables to {name}: {100 * (owned - left) // max(owned, 1)} %"

@@ -41,7 +41,7 @@ from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
 
 LISTED_MAX = 100  # The default of --limit. A longer table is not useful on a terminal.
 
-Node = Annotated[str, "--node NAME", "Only what this node has set aside.", {"check": utf8}]
+Node = Annotated[str, "--node NAME", "Use only the stale copies on this node.", {"check": utf8}]
 
 
 class Kept(NamedTuple):
@@ -56,7 +56,7 @@ class Kept(NamedTuple):
 
 def list_aside(
     node: Node = "",
-    limit: Annotated[int, "--limit N", "So many copies at the most.", {"min": 1}] = LISTED_MAX,
+    limit: Annotated[int, "--limit N", "List at most this many copies.", {"min": 1}] = LISTED_MAX,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """List the stale copies of records that nodes have set aside.
@@ -75,19 +75,22 @@ def list_aside(
             [_row(one) for one in found[:limit]],
         )
     else:
-        out.line("nothing is set aside")
+        out.line("no stale copies are set aside")
     if len(found) > limit:
-        out.note(f"there are more than {limit}: --limit shows more, export takes all of them")
+        out.note(
+            f"there are more than {limit} copies; raise --limit, or use kvorum aside export "
+            "to get all"
+        )
 
 
 def export(
-    file: Annotated[Path, "FILE", "Must not be there yet."],
+    file: Annotated[Path, "FILE", "The file to create. It must not exist yet."],
     node: Node = "",
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Write all stale copies to a file, with one JSON document per line."""
     if file.exists():
-        raise SettingsInvalid(f"{file}: it exists")
+        raise SettingsInvalid(f"{file} already exists; choose another file name")
     count = 0
     with connect_to(nodes) as client, whole_file(str(file)) as write:
         kept = _KeptBy(client, node)
@@ -95,13 +98,15 @@ def export(
             write(json_line(aside_document(one)))
             count += 1
     out.json({"file": text_document(str(file)), "copies": count, "unanswered": kept.unanswered})
-    out.line(f"{count} copies written to {file}; they are still set aside")
+    out.line(f"{count} copies written to {file}; they remain set aside on the nodes")
 
 
 def restore(
     record: RecordName,
     node: Node = "",
-    keep: Annotated[bool, "--keep", "Let the copy stay set aside as well."] = False,
+    keep: Annotated[
+        bool, "--keep", "Keep the stale copies instead of discarding them afterward."
+    ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Write the stale values of a key back, as siblings of its current values.
@@ -117,15 +122,17 @@ def restore(
         put = _put_back(client, description, kept)
         gone = 0 if keep else _discard(client, kept)
     out.json({"outcome": "ok", "key": text_document(record.key), "put": put, "discarded": gone})
-    out.line(f"ok: {put} values put, {gone} copies discarded")
+    out.line(f"ok: {put} values restored, {gone} copies discarded")
 
 
 def discard(
-    key: Annotated[str, "KEY", "The key, as UTF-8."] = "",
+    key: Annotated[str, "KEY", "The key, as UTF-8 text."] = "",
     table: TableName = DEFAULT_TABLE,
     sort_key: SortKey = "",
     hex_key: HexKey = False,
-    everything: Annotated[bool, "--all", "Whatever the key is."] = False,
+    everything: Annotated[
+        bool, "--all", "Discard the stale copies of all keys in all tables."
+    ] = False,
     node: Node = "",
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
@@ -136,11 +143,11 @@ def discard(
     terminal, it needs --yes.
     """
     if bool(key) == everything:
-        raise SettingsInvalid("give a key or --all: one of them")
-    what = (
-        "all copies that were set aside" if everything else f"what was set aside of {quoted(key)}"
+        raise SettingsInvalid("specify either a key or --all")
+    what = "all stale copies" if everything else f"the stale copies of {quoted(key)}"
+    require_consent(
+        f"Permanently delete {what}? This cannot be undone.", yes, "nothing was discarded"
     )
-    require_consent(f"Forget {what}, for good?", yes, "nothing was discarded")
     with connect_to(nodes) as client:
         if everything:
             gone = _discard(client, _KeptBy(client, node))
@@ -237,7 +244,7 @@ def _copies_of(
         if copy.position == position
     ]
     if not found:
-        raise NotFound(f"no node has set aside a copy of {shown(key)!r}")
+        raise NotFound(f"no node has a stale copy of {shown(key)!r}")
     return found
 
 
@@ -248,8 +255,9 @@ def _put_back(client: Client, table: TableDescription, kept: list[Kept]) -> int:
     found = rows.get(copy.key, sort_key=copy.sort_key)
     if table.resolution == "lww" and found.values:
         raise CommandFailed(
-            f"{shown(copy.key)!r} has a value, and in {table.name} the last write wins: what is "
-            "put back would take its place. Put what you want by hand; export shows what there is"
+            f"{shown(copy.key)!r} has a value, and in table {table.name} the last write wins, so "
+            "a restore would overwrite it. Inspect the stale values with kvorum aside export, "
+            "and write the one that you want with kvorum put"
         )
     there = {(one.value, one.content_type): None for one in found.siblings}
     now = time.time_ns() // 1_000

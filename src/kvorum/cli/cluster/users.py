@@ -18,23 +18,35 @@ from kvorum.errors import SettingsInvalid
 from kvorum.model.rate_limits import limits_text
 from kvorum.model.users import MONITOR
 
-UserName = Annotated[str, "NAME", "The user."]
-NO_TLS = "users need a cluster with TLS: see kvorum secure init, and set KVORUM_SECURE"
+UserName = Annotated[str, "NAME", "The name of the user."]
+NO_TLS = (
+    "users exist only in a cluster with TLS. Set KVORUM_SECURE to the cluster file, or see "
+    "kvorum secure init to enable TLS"
+)
 
 
 class Rights(NamedTuple):
     """The options that grant permissions."""
 
     read: Annotated[
-        list[str] | None, "--read TABLE", "A table to read, or 'prefix*'; may be repeated."
+        list[str] | None,
+        "--read TABLE",
+        "Allow reading this table, or all tables that match 'prefix*'. Can be repeated.",
     ] = None
-    write: Annotated[list[str] | None, "--write TABLE", "The same, to read and write."] = None
+    write: Annotated[
+        list[str] | None,
+        "--write TABLE",
+        "Allow reading and writing this table or 'prefix*'. Can be repeated.",
+    ] = None
     admin: Annotated[
         list[str] | None,
         "--admin TABLE",
-        "The same, to create, change and drop as well; '*' includes users and nodes.",
+        "Also allow creating, changing and dropping this table or 'prefix*'. '*' includes "
+        "managing users and nodes. Can be repeated.",
     ] = None
-    monitor: Annotated[bool, "--monitor", "Status, metrics and the admin page."] = False
+    monitor: Annotated[
+        bool, "--monitor", "Allow viewing the status, the metrics and the admin page."
+    ] = False
 
     def by_table(self) -> dict[str, str]:
         """Return the highest access level that was granted for each table name or prefix."""
@@ -58,7 +70,9 @@ def set_rights(
     rights: Rights,
     limit: Limit = None,
     none: Annotated[
-        list[str] | None, "--none TABLE", "What to take the right away for; or @monitor."
+        list[str] | None,
+        "--none TABLE",
+        "Revoke the permission for this table, 'prefix*' or @monitor. Can be repeated.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -69,8 +83,15 @@ def set_rights(
 
 def key(
     name: UserName,
-    new: Annotated[bool, "--new", "Add a key. The old one holds until it ends."] = False,
-    end: Annotated[int | None, "--end NUMBER", "End this key and older ones.", {"min": 1}] = None,
+    new: Annotated[
+        bool, "--new", "Add a new key. The old key remains valid until you revoke it with --end."
+    ] = False,
+    end: Annotated[
+        int | None,
+        "--end NUMBER",
+        "Revoke the key with this number, and all older keys.",
+        {"min": 1},
+    ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Add or revoke a user's key.
@@ -79,7 +100,7 @@ def key(
     revoke the old key with --end.
     """
     if new == (end is not None):
-        raise SettingsInvalid("give --new to add a key, or --end NUMBER to end one")
+        raise SettingsInvalid("specify either --new to add a key, or --end NUMBER to revoke one")
     _change(nodes, name, "key" if new else "end", serial=end or 0)
 
 
@@ -140,18 +161,24 @@ def _change(
     out.json({"user": name, "rights": rights_now, "known": known, "login": login})
     out.line(_outcome(name, changed, ", ".join(known)))
     if missing:
-        out.note(f"{', '.join(missing)} has not heard yet, and goes by what it knew until it does")
+        out.note(
+            f"Not yet applied on {', '.join(missing)} (unreachable). The previous keys and "
+            "permissions remain in effect there until the change arrives."
+        )
     if login:
         out.line(login)
 
 
 def _outcome(name: str, changed: UserChanged, known: str) -> str:
     if changed.user is None:
-        return f"{name}: removed at {known}"
-    text = f"{name}: may {_said(changed.user)}; known to {known}"
+        return f"{name}: removed; applied on {known}"
+    text = f"{name}: may {_said(changed.user)}; applied on {known}"
     if not changed.key:
         return text
     keys = changed.user.keys
     if len(keys) > 1:
-        text += f". Both keys work until: kvorum user key {name} --end {keys[0]}"
-    return f"{text}. Its login, for KVORUM_NODES:"
+        text += (
+            f". Both keys work until you revoke the old one with kvorum user key {name} --end "
+            f"{keys[0]}"
+        )
+    return f"{text}. Connection URL, for KVORUM_NODES:"

@@ -34,7 +34,7 @@ def utf8(text: str) -> None:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise ValueError("it is not UTF-8") from None
+        raise ValueError("must be valid UTF-8") from None
 
 
 def directory(text: str) -> None:
@@ -46,21 +46,35 @@ def directory(text: str) -> None:
 Nodes = Annotated[
     str,
     "--nodes, -N HOST:PORT,...",
-    "Nodes of the cluster to talk to; one is enough.",
+    "The addresses of one or more nodes of the cluster, or a connection URL.",
     {"variable": NODES_VARIABLE, "check": utf8},
 ]
-Yes = Annotated[bool, "--yes", "Do not ask."]
-KeyArgument = Annotated[str, "KEY", "The key, as UTF-8."]
-TableName = Annotated[str, "--table, -t NAME", "The table.", {"check": utf8}]
-SortKey = Annotated[str, "--sort-key KEY", "The sort key below the key, if any."]
-HexKey = Annotated[bool, "--hex-key", "KEY and --sort-key are hexadecimal."]
-Prefix = Annotated[str, "--prefix TEXT", "Only keys that begin with this text."]
-Via = Annotated[bool, "--via", "Let the nodes of --nodes coordinate, owners of the key or not."]
-Timeout = Annotated[float, "--timeout SECONDS", "How long an answer may take.", {"min": 0.1}]
-R = Annotated[int | None, "--r N", "Answers that a get needs; else the table's.", {"min": 1}]
-W = Annotated[int | None, "--w N", "Acks that a put needs; else the table's.", {"min": 1}]
+Yes = Annotated[bool, "--yes", "Do not ask for confirmation."]
+KeyArgument = Annotated[str, "KEY", "The key, as UTF-8 text."]
+TableName = Annotated[str, "--table, -t NAME", "The name of the table.", {"check": utf8}]
+SortKey = Annotated[str, "--sort-key KEY", "The sort key of the record, if it has one."]
+HexKey = Annotated[bool, "--hex-key", "Read KEY and --sort-key as hexadecimal bytes."]
+Prefix = Annotated[str, "--prefix TEXT", "Include only keys that begin with this text."]
+Via = Annotated[
+    bool, "--via", "Use only the nodes in --nodes as coordinators, even if they do not own the key."
+]
+Timeout = Annotated[float, "--timeout SECONDS", "How long to wait for a response.", {"min": 0.1}]
+R = Annotated[
+    int | None,
+    "--r N",
+    "The read quorum: how many replicas must respond. Defaults to the table's setting.",
+    {"min": 1},
+]
+W = Annotated[
+    int | None,
+    "--w N",
+    "The write quorum: how many replicas must acknowledge. Defaults to the table's setting.",
+    {"min": 1},
+]
 Sloppy = Annotated[
-    bool | None, "--sloppy/--strict", "Whether fallbacks may count; else the table's."
+    bool | None,
+    "--sloppy/--strict",
+    "Whether fallback nodes count toward the quorum. Defaults to the table's setting.",
 ]
 
 
@@ -99,14 +113,15 @@ class Rate(tuple[str, int]):
         found = RATE.fullmatch(text)
         limit = int(found[1]) * UNITS[(found[2] or "").lower()] if found is not None else -1
         if found is None or limit > RATE_MAX:
-            raise ValueError("must be as 500/s, for requests, or as 2MB/s, for bytes")
+            raise ValueError("must be a request rate such as 500/s, or a byte rate such as 2MB/s")
         return super().__new__(cls, ("requests" if found[2] is None else "bytes", limit))
 
 
 Limit = Annotated[
     list[Rate] | None,
     "--limit RATE",
-    "Most requests or bytes a second at each node, as 500/s or 2MB/s; 0/s, 0B/s: any.",
+    "A rate limit per node, in requests (500/s) or bytes (2MB/s). 0/s and 0B/s mean unlimited. "
+    "Repeat the option to set both.",
 ]
 
 
@@ -122,12 +137,17 @@ def engine_name(text: str) -> None:
 EngineName = Annotated[
     str | None,
     "--engine NAME",
-    "lmdb, rocksdb, sqlite, bdb, mysql, or memory, which forgets all when it stops. "
-    "By default the one that has the data, or lmdb.",
+    "The storage engine: lmdb, rocksdb, sqlite, bdb, mysql, or memory, which loses all data "
+    "when the node stops. Defaults to the engine of the existing data, or else to lmdb.",
     {"check": engine_name},
 ]
 Durability = Annotated[
-    DurabilityName | None, "--durability", "How many of the acks must be on disk; else the table's."
+    DurabilityName | None,
+    "--durability",
+    (
+        "How many replicas must sync the write to disk before it is acknowledged. Defaults "
+        "to the table's setting."
+    ),
 ]
 
 
@@ -169,7 +189,9 @@ def connect_to(
     except NoNodeReachable as error:
         if not is_login(nodes) or login.ca or COPIED in str(error):
             raise
-        raise NoNodeReachable(f"{error}; a login ends with ?ca=...: {COPIED}") from None
+        raise NoNodeReachable(
+            f"{error}; a connection URL must end with ?ca=...: {COPIED}"
+        ) from None
 
 
 def tables_named(client: Client, name: str) -> "list[TableDescription]":

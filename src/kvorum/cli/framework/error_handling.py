@@ -61,12 +61,12 @@ _WORDS: Final = {
 
 
 _NO_CLUSTER_ADVICE: Final = (
-    "kvorum up starts a cluster on this machine; one that runs elsewhere is named with --nodes or "
-    "KVORUM_NODES"
+    "Specify the address of your cluster with --nodes or KVORUM_NODES, or start a cluster on "
+    "this machine with kvorum up"
 )
 _REACHED_ADVICE: Final = (
-    "The cluster answered earlier in this command, so nodes or regions that the request needs may "
-    "be unreachable; kvorum status shows which"
+    "The cluster responded earlier in this command, so nodes or regions that the request needs "
+    "may be unreachable; kvorum status shows which"
 )
 
 
@@ -92,11 +92,11 @@ def report(error: KvorumError, as_json: bool) -> int:
     text = str(error)
     if isinstance(error, SiblingsError):
         text = (
-            f"the key has {len(error.values)} values, written concurrently; kvorum get shows all "
-            "of them, kvorum put KEY MERGED_VALUE takes their place"
+            f"the key has {len(error.values)} values that were written concurrently. Show them "
+            "with kvorum get, and replace them with kvorum put KEY MERGED_VALUE"
         )
     if isinstance(error, OutcomeUnknown):
-        text += "; it may have been done or not, so look before you repeat it"
+        text += "; the operation may or may not have been applied, so check before you repeat it"
     if isinstance(error, NoNodeReachable):
         text += f". {_REACHED_ADVICE if _Progress.has_reached_cluster else _NO_CLUSTER_ADVICE}"
     word = _WORDS[code]

@@ -74,7 +74,7 @@ def meaning_of(one: Parameter, quote: str = "") -> str:
     """
     parts = [one.help]
     if one.variable:
-        parts.append(f"Also from {quote}{one.variable}{quote}.")
+        parts.append(f"Can also be set with {quote}{one.variable}{quote}.")
     if one.default is REQUIRED and one.options:
         parts.append("Required.")
     if one.default_text:

@@ -11,7 +11,9 @@ def member_from_text(text: str, member_id: int) -> Member:
     first, *options = text.split(",")
     name, equals, address = first.partition("=")
     if not equals:
-        raise TopologyInvalid(f"node {text!r}: must be NAME=HOST:PORT[,zone=Z][,weight=N]")
+        raise TopologyInvalid(
+            f"node {text!r}: must be NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]"
+        )
     host, port = _host_and_port(name, address)
     region = zone = ""
     weight = 1
@@ -28,7 +30,7 @@ def member_from_text(text: str, member_id: int) -> Member:
         elif key == "weight":
             weight = _whole_number(f"node {name}: weight", setting)
         else:
-            raise TopologyInvalid(f"node {name}: {option!r} must be zone=Z or weight=N")
+            raise TopologyInvalid(f"node {name}: {option!r} must be region=R, zone=Z or weight=N")
     member = Member(member_id, name, host, port, zone, weight, region=region)
     check_member(member)
     return member

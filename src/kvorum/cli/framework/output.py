@@ -152,7 +152,9 @@ def require_consent(question: str, yes: bool, nothing_done: str) -> None:
     if yes:
         return
     if sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
-        raise SettingsInvalid(f"{nothing_done}: there is no terminal to ask at; give --yes")
+        raise SettingsInvalid(
+            f"{nothing_done}: there is no terminal to ask for confirmation; add --yes to proceed"
+        )
     sys.stderr.write(f"{question} [y/N]: ")
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):

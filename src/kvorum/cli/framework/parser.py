@@ -82,7 +82,7 @@ class Parameter(NamedTuple):
         return str(self.default)
 
 
-JSON: Final = Parameter("json", bool, False, "--json", "Print JSON.")
+JSON: Final = Parameter("json", bool, False, "--json", "Print the result as JSON.")
 
 
 def parameters_of(command: Callable[..., object]) -> list[Parameter]:
@@ -144,7 +144,7 @@ def _settings_of(fields: type) -> Iterator[Parameter]:
 
 # No option begins with a digit, so a matching argument is data, such as a negative number.
 _NUMBER: Final = re.compile(r"-\.?[0-9]")
-_BEHIND: Final = "; what begins with a dash and is not an option goes behind --"
+_BEHIND: Final = "; put arguments that begin with a dash after --"
 # The similarity, from 0 to 1, above which a known name is suggested for a mistyped one.
 _ALIKE: Final = 0.7
 HELP: Final = Parameter("help", bool, False, "--help, -h", "Show this message and exit.")
@@ -193,7 +193,7 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
                 continue
             text = next(rest, None) if text is None else text
             if text is None:
-                raise BadParameter(f"{name} needs a value behind it")
+                raise BadParameter(f"{name} needs a value")
             value = _value(one, name, text)
             given[one.name] = [*given.get(one.name, ()), value] if one.is_list else value
     if HELP.name in given:
@@ -208,9 +208,9 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
         elif one.name not in given:
             given[one.name] = _default(one, behind)
     if data:
-        text = f"{data[0]!r} is one word too many; a text with spaces needs quotes"
+        text = f"unexpected argument {data[0]!r}; text with spaces needs quotes"
         if any("--table" in one.options for one in parameters):
-            text += ", and a table stands behind --table"
+            text += ", and a table is selected with --table"
         raise UsageError(text)
     for name, group in groups_of(command).items():
         given[name] = group(**{field: given.pop(field) for field in group.__annotations__})
@@ -250,7 +250,7 @@ def _default(one: Parameter, behind: str) -> Any:
     if one.default is not REQUIRED:
         return one.default
     if one.options:
-        raise MissingParameter(f"{next(iter(one.options))} {one.placeholder} must be given")
+        raise MissingParameter(f"{next(iter(one.options))} {one.placeholder} is required")
     raise MissingParameter(f"{one.placeholder} is missing{behind}")
 
 

@@ -8,9 +8,10 @@ from kvorum.operating_system import require_posix
 
 SUMMARY: Final = "An always-writable, replicated key-value store."
 EXIT_CODES: Final = (
-    "Exit codes: 0 ok, 1 refused, 2 usage or settings, 3 not found, 4 outcome unknown, "
-    "5 siblings where one value was wanted, 6 port or directory in use, 7 output lost, "
-    "70 a node found its own state to be wrong, 130 interrupted."
+    "Exit codes: 0 success, 1 refused or failed, 2 invalid usage or settings, 3 not found, 4 "
+    "outcome unknown, 5 the key has siblings but one value was requested, 6 port or directory "
+    "in use, 7 output could not be written, 70 a node detected an internal inconsistency, 130 "
+    "interrupted."
 )
 
 
@@ -66,7 +67,9 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.",
             needs_posix=True,
         ),
-        "init": Command("kvorum.cli.cluster.init:init", "Write the topology of a new cluster."),
+        "init": Command(
+            "kvorum.cli.cluster.init:init", "Write the topology file for a new cluster."
+        ),
         "serve": Command(
             "kvorum.cli.node.serve:serve",
             "Run one node until SIGTERM or Ctrl-C stops it cleanly.",
@@ -79,22 +82,22 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "leave": Command(
             "kvorum.cli.cluster.members:leave",
-            "Let a node, or a whole region, give its data to the others, and stop.",
+            "Remove a running node or region from the cluster, without losing data.",
         ),
         "remove": Command(
             "kvorum.cli.cluster.members:remove",
-            "Give up a node whose disk is gone, or a region, so that nobody waits for it.",
+            "Force-remove a dead node or region. Data that was stored only there is lost.",
         ),
         "set-node": Command(
             "kvorum.cli.cluster.set_node:set_node", "Change the zone or the weight of a node."
         ),
         "plan": Command(
             "kvorum.cli.cluster.members:plan",
-            "Show what would move if nodes joined or left. Changes nothing.",
+            "Preview how much data would move if nodes joined or left, without changing anything.",
         ),
         "topology": Command(
             "kvorum.cli.cluster.members:topology",
-            "Show the members and voters, or recover from the loss of most voters.",
+            "Show the cluster's nodes and voters, or recover from the loss of most voters.",
         ),
         "region": Group(
             {
@@ -112,17 +115,17 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "migrate-engine": Command(
             "kvorum.cli.node.offline_commands:migrate_engine",
-            "Move the data of a stopped node into another storage engine.",
+            "Move the data of a stopped node to another storage engine.",
             needs_posix=True,
         ),
         "inspect": Command(
             "kvorum.cli.node.offline_commands:inspect",
-            "Show what the data directory of a stopped node has, without changing it.",
+            "Show the contents of a stopped node's data directory, without changing it.",
             needs_posix=True,
         ),
         "settings": Command(
             "kvorum.cli.node.settings:settings",
-            "List the settings of a node with their values here, defaults and meanings.",
+            "List the node settings with their current values, defaults and descriptions.",
         ),
         "simulate": Command(
             "kvorum.cli.tools.simulate:simulate",
@@ -153,10 +156,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "key": "kvorum.cli.cluster.users:key",
                 "remove": "kvorum.cli.cluster.users:remove",
             },
-            "Users and rights",
+            "Manage users and their permissions",
         ),
     },
-    "Talking to a cluster": {
+    "Working with a running cluster": {
         "get": Command(
             "kvorum.cli.data.key_commands:get",
             "Print the value of a key, or all of its siblings, a line each.",
@@ -238,11 +241,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "restore": "kvorum.cli.cluster.stale_copies:restore",
                 "discard": "kvorum.cli.cluster.stale_copies:discard",
             },
-            "Copies that were set aside",
+            "Manage stale copies of records that nodes have set aside",
         ),
         "trace": Group(
             {"get": "kvorum.cli.data.trace:trace_get", "put": "kvorum.cli.data.trace:trace_put"},
-            "Follow one request",
+            "Trace one request through the cluster",
         ),
     },
 }

@@ -52,7 +52,10 @@ def columns_of(stream: TextIO) -> int:
 
 def _lost(stream: TextIO, error: OSError) -> OutputLost:
     name = "standard error" if stream is sys.stderr else "standard output"
-    text = f"{name}: {error.strerror}; what was done stays done"
+    text = (
+        f"cannot write to {name}: {error.strerror}. Any changes that the command made remain "
+        "in effect"
+    )
     return OutputLost(text, isinstance(error, BrokenPipeError))
 
 

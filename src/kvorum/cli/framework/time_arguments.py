@@ -19,13 +19,16 @@ class Moment(float):
             first, second = (typed.replace(fold=fold).astimezone() for fold in (0, 1))
         except (ValueError, OverflowError):
             raise ValueError(
-                'must be as "2026-12-20 10:14", in local time, or as 2026-12-20T10:14+01:00'
+                'must be a local time such as "2026-12-20 10:14", or have an offset as in '
+                "2026-12-20T10:14+01:00"
             ) from None
         if typed.tzinfo is None and first.replace(tzinfo=None) != typed:
-            raise ValueError("there was no such time, as the clocks had been put forward")
+            raise ValueError("this local time does not exist, because the clocks were put forward")
         if first.astimezone(UTC) != second.astimezone(UTC):
             ways = " or ".join(each.isoformat(" ", "minutes") for each in (first, second))
-            raise ValueError(f"there were two such times: give {ways}")
+            raise ValueError(
+                f"this local time is ambiguous, because the clocks were put back; specify {ways}"
+            )
         return super().__new__(cls, first.timestamp())
 
     @property
@@ -57,7 +60,7 @@ class Duration(float):
     def __new__(cls, text: str) -> Self:
         found = DURATION.fullmatch(text.strip().lower())
         if found is None or not int(found[1]):
-            raise ValueError("must be as 90min, 1h, 30d or 4w")
+            raise ValueError("must be a duration such as 90min, 1h, 30d or 4w")
         duration = super().__new__(cls, int(found[1]) * UNITS[found[2]])
         duration.ambiguous_count = int(found[1]) if found[2] == "m" else 0
         return duration
