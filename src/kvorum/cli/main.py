@@ -9,7 +9,7 @@ from itertools import takewhile
 
 from kvorum.cli.framework import error_handling
 from kvorum.cli.framework.parser import HELP, JSON, NoSuchOption, UsageError, nearest, parse
-from kvorum.cli.framework.registry import ELSEWHERE, NAMES, Command, find_command
+from kvorum.cli.framework.registry import NAMES, SUGGESTIONS, Command, find_command
 from kvorum.cli.framework.stdio import (
     OutputLost,
     close_standard_streams,
@@ -44,10 +44,10 @@ def _run(words: Sequence[str]) -> int:
     if words[0] in ("--version", "version"):
         _show_version()
         return error_handling.OK
-    name, found = find_command(words)
+    name, entry = find_command(words)
     rest = words[len(name.split()) :]
-    if isinstance(found, Command):
-        command = found.load()
+    if isinstance(entry, Command):
+        command = entry.load()
         values = _parsed(name, command, rest)
         if values is not None:
             from kvorum.cli.framework.output import (
@@ -85,8 +85,8 @@ def _no_such_command(group: str, word: str) -> UsageError:
         return NoSuchOption(f"{word}: options must come after the command name")
     within = f"{group} " if group else ""
     known = [name.removeprefix(within) for name in NAMES if name.startswith(within)]
-    called = ELSEWHERE.get(f"{within}{word}".lower(), "")
-    names = [f"kvorum {name}" for name in called.split(", ") if name]
+    suggested = SUGGESTIONS.get(f"{within}{word}".lower(), "")
+    names = [f"kvorum {name}" for name in suggested.split(", ") if name]
     use = f"; use {names[0]}" if len(names) == 1 else "; use one of these:"
     hint = use if names else nearest(word, known)
     error = UsageError(f"there is no command {within}{word}{hint}")
@@ -97,13 +97,13 @@ def _no_such_command(group: str, word: str) -> UsageError:
 
 
 def _summary_of(line: str) -> str:
-    _, found = find_command(line.split()[1:])
-    assert found is not None
-    if isinstance(found, Command) and not found.summary:
+    _, entry = find_command(line.split()[1:])
+    assert entry is not None
+    if isinstance(entry, Command) and not entry.summary:
         from kvorum.cli.framework.help import paragraphs_of
 
-        return paragraphs_of(found.load())[0]
-    return found.summary
+        return paragraphs_of(entry.load())[0]
+    return entry.summary
 
 
 def _show_version() -> None:
@@ -132,7 +132,7 @@ def _wants_json(words: Sequence[str]) -> bool:
     return any(word in ("--json", "--log-json") for word in takewhile("--".__ne__, words))
 
 
-def _let_sigterm_end_us() -> None:
+def _exit_on_sigterm_as_pid_1() -> None:
     """Make SIGTERM end the process even if it is process 1, as in a container.
 
     The kernel does not deliver signals without a handler to process 1, and a command installs its
@@ -144,7 +144,7 @@ def _let_sigterm_end_us() -> None:
         signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
 
 
-def _look_here_last() -> None:
+def _search_current_directory_last() -> None:
     """Move the current directory to the end of ``sys.path``.
 
     With ``python -m``, or a PYTHONPATH that contains a dot or an empty entry, a user's file such as
@@ -156,8 +156,8 @@ def _look_here_last() -> None:
 
 
 def main() -> None:
-    _let_sigterm_end_us()
-    _look_here_last()
+    _exit_on_sigterm_as_pid_1()
+    _search_current_directory_last()
     open_standard_streams()
     code = run(sys.argv[1:])
     try:

@@ -117,11 +117,11 @@ def test_every_command_says_in_its_help_what_the_list_says(
     assert (registry.NAMES[name].summary or summary) == summary
 
 
-@pytest.mark.parametrize("word", registry.ELSEWHERE)
+@pytest.mark.parametrize("word", registry.SUGGESTIONS)
 def test_a_word_of_other_stores_leads_to_commands_and_what_they_do(word: str) -> None:
     assert registry.find_command(word.split())[0] != word
     code, _, said = kvorum(*word.split())
-    names = registry.ELSEWHERE[word].split(", ")
+    names = registry.SUGGESTIONS[word].split(", ")
     assert (code, said.count("\nkvorum ")) == (2, len(names) + 1)
     assert all(registry.find_command(name.split())[1] for name in names)
 

@@ -68,7 +68,7 @@ def node(
     before its certificate expires. The node's log and the metric kvorum_certificate_ends_seconds
     show the expiry time.
     """
-    with _naming_the_extra():
+    with _explain_missing_package():
         from kvorum.server.tls.certificates import node_file, read_cluster_file
 
     if MEMBER_NAME.fullmatch(name) is None:
@@ -101,7 +101,7 @@ def _host_of(text: str) -> str:
 
 
 @contextmanager
-def _naming_the_extra() -> Iterator[None]:
+def _explain_missing_package() -> Iterator[None]:
     """Turn a missing certificate library into an error that says how to install it."""
     try:
         yield
@@ -116,7 +116,7 @@ def make_file(file: str, ca: str | None = None) -> None:
 
     Raises ``SettingsInvalid`` if the file already exists.
     """
-    with _naming_the_extra():
+    with _explain_missing_package():
         from kvorum.server.tls.certificates import foreign_file, new_cluster
     encoded = new_cluster().encode() if ca is None else foreign_file(read_ca(ca))
     exists = (
@@ -145,12 +145,12 @@ def rotate(
     load it within seconds, and then accept both the old and the new CA. When all clients have the
     new CA, run the command with --finish, and copy the file to all nodes again.
     """
-    with _naming_the_extra():
+    with _explain_missing_package():
         from kvorum.server.tls.certificates import finished, read_cluster_file, rotated
 
     path = Path(file)
-    held = read_cluster_file(path)
-    if finish != (held.old_ca is not None):
+    current = read_cluster_file(path)
+    if finish != (current.old_ca is not None):
         raise SettingsInvalid(
             f"no rotation of {file} is in progress; start one by running this command without "
             "--finish"
@@ -160,8 +160,8 @@ def rotate(
                 "give the new CA to all clients, and then run this command with --finish"
             )
         )
-    made = finished(held) if finish else rotated(held, new_keys=keys)
-    write_whole(path, made.encode())
+    updated = finished(current) if finish else rotated(current, new_keys=keys)
+    write_whole(path, updated.encode())
     if finish:
         text = (
             "removed the old CA. Copy this file to all nodes now. Connection URLs and ca.pem "
@@ -207,11 +207,11 @@ def ca(
     Save the output as a file to use it with curl --cacert, in a browser, or as KVORUM_SECURE of a
     client.
     """
-    found = read_ca(file or secure_file() or CLUSTER_FILE)
+    certificates = read_ca(file or secure_file() or CLUSTER_FILE)
     if address is None:
-        text = "".join(map(pem_of, found))
+        text = "".join(map(pem_of, certificates))
     else:
-        text = login_url(_checked(address), b"".join(found))
+        text = login_url(_checked_addresses(address), b"".join(certificates))
     out.json({"ca": text})
     out.line(text.rstrip())
 
@@ -237,17 +237,17 @@ def key(
     secret = key_of(read_users_key(file), name, 1)
     login = f"{user}:{secret}"
     if address is not None:
-        login = login_url(_checked(address), b"".join(read_ca(file)), user, secret)
+        login = login_url(_checked_addresses(address), b"".join(read_ca(file)), user, secret)
     out.json({"user": name, "login": login})
     out.line(login)
 
 
-def _checked(address: str) -> str:
+def _checked_addresses(address: str) -> str:
     """Check that other machines can connect to the addresses, and return them normalized."""
     try:
         nodes = parse_addresses(address)
-        for each in nodes:
-            if text := refusal(each.host, [other.host for other in nodes]):
+        for node in nodes:
+            if text := refusal(node.host, [other.host for other in nodes]):
                 raise BadRequest(text)
         return ",".join(map(str, nodes))
     except BadRequest as error:

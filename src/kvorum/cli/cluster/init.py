@@ -28,7 +28,7 @@ from kvorum.model.cluster.topology import (
 from kvorum.model.placement.report import PlacementReport, uneven_zones
 from kvorum.model.quorum import DurabilityName
 
-USUAL_QUORUM: Final = 2
+DEFAULT_QUORUM: Final = 2
 
 
 def init(
@@ -82,21 +82,21 @@ def init(
     members = tuple(member_from_text(text, index) for index, text in enumerate(node, 1))
     _check_regions(node, members)
     n = min(DEFAULT_N, len(members)) if n is None else n
-    for option, wanted in (("--r", r), ("--w", w)):
-        if wanted is not None and not 1 <= wanted <= n:
+    for option, quorum in (("--r", r), ("--w", w)):
+        if quorum is not None and not 1 <= quorum <= n:
             raise SettingsInvalid(
-                f"{option} {wanted}: must be between 1 and n={n}, the replication factor"
+                f"{option} {quorum}: must be between 1 and n={n}, the replication factor"
             )
     topology = make_topology(
         members,
         n,
         partitions,
         os.urandom(ENTROPY_BYTES),
-        USUAL_QUORUM if r is None else r,
-        USUAL_QUORUM if w is None else w,
+        DEFAULT_QUORUM if r is None else r,
+        DEFAULT_QUORUM if w is None else w,
         durability_from_text(durability),
     )
-    if any(is_loopback(each.host) or is_wildcard(each.host) for each in topology.members):
+    if any(is_loopback(member.host) or is_wildcard(member.host) for member in topology.members):
         # Imported here because the module is slow to load.
         from kvorum.server.net.listen import check_reachable
 
@@ -112,7 +112,7 @@ def init(
 def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
     """Require a region for all nodes or for none, so that no node joins ``home`` by accident."""
     without = [
-        each.name for text, each in zip(node, members, strict=True) if ",region=" not in text
+        member.name for text, member in zip(node, members, strict=True) if ",region=" not in text
     ]
     if without and len(without) < len(members):
         raise SettingsInvalid(
@@ -134,12 +134,12 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
             "placement": report,
         }
     )
-    several = len(topology.regions) > 1
+    has_regions = len(topology.regions) > 1
     out.table(
         [
             "node",
             "address",
-            *(["region"] if several else []),
+            *(["region"] if has_regions else []),
             "zone",
             ">weight",
             ">partitions",
@@ -149,7 +149,7 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
             [
                 share.name,
                 member.address,
-                *([region_name(member.region)] if several else []),
+                *([region_name(member.region)] if has_regions else []),
                 member.zone,
                 str(share.weight),
                 str(share.replicas),
@@ -164,7 +164,7 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
     )
     out.line(
         f"{file}: cluster {topology.cluster_id.hex()}, n={topology.n}"
-        f"{' in each region' if several else ''}, {topology.ring_size} partitions; balance "
+        f"{' in each region' if has_regions else ''}, {topology.ring_size} partitions; balance "
         f"{report.efficiency:.2f}, after the loss of any one node {report.after_loss:.2f}"
     )
     if text := uneven_zones(topology.members):

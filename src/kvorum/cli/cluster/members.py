@@ -22,7 +22,7 @@ from kvorum.admin.rebalance_progress import (
     present_placement,
     seconds_to_move,
 )
-from kvorum.cli.cluster.primary_region_progress import home_text
+from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
 from kvorum.cli.cluster.remove_region import Incomplete, give_up
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
@@ -51,10 +51,10 @@ from kvorum.model.placement.report import (
 )
 from kvorum.retry import insist
 
-LOOK_SECONDS: Final = 1.0
+POLL_INTERVAL_SECONDS: Final = 1.0
 # The interval between progress lines when standard error is not a terminal.
-LINE_SECONDS: Final = 10.0
-SILENCE_SECONDS: Final = 60.0  # Watching fails if no node responds for this long.
+PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
+NO_RESPONSE_TIMEOUT_SECONDS: Final = 60.0  # Watching fails if no node responds for this long.
 
 MemberName = Annotated[str, "NAME", "The name of the node."]
 FewerCopies = Annotated[
@@ -88,26 +88,26 @@ def leave(
     """
     if bool(name) == bool(region):
         raise SettingsInvalid("specify either a node name or --region NAME")
-    who, kind = (region, "region") if region else (name or "", "node")
+    target, kind = (region, "region") if region else (name or "", "node")
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
         if region:
             refuse_region_leave(client.learn_topology(), region, undo)
         else:
-            refuse_leave(client.learn_topology(), who, undo, fewer_copies)
+            refuse_leave(client.learn_topology(), target, undo, fewer_copies)
             if not undo:
-                _say_what_stays(client, who)
+                _warn_of_too_few_nodes(client, target)
         epoch = client.change_member(
-            who, "stay" if undo else "leave", fewer_copies=fewer_copies, of_region=bool(region)
+            target, "stay" if undo else "leave", fewer_copies=fewer_copies, of_region=bool(region)
         )
         if not undo and not no_wait:
-            watch_leave(client, who, kind)
-        out.json({kind: who, "epoch": epoch, "leaves": not undo})
+            watch_leave(client, target, kind)
+        out.json({kind: target, "epoch": epoch, "leaves": not undo})
         if undo:
-            out.line(f"{who} stays in the cluster")
+            out.line(f"{target} stays in the cluster")
         elif no_wait:
-            out.line(f"{who} is leaving; kvorum status shows the progress")
+            out.line(f"{target} is leaving; kvorum status shows the progress")
         else:
-            out.line(f"{who} has left the cluster and handed over all of its data")
+            out.line(f"{target} has left the cluster and handed over all of its data")
 
 
 def watch_leave(client: Client, name: str, kind: str) -> None:
@@ -117,19 +117,19 @@ def watch_leave(client: Client, name: str, kind: str) -> None:
         f"{name} is leaving: {moves_ahead(client)}. Ctrl-C stops this command but not the "
         f"removal; to cancel the removal, run {undo}"
     )
-    watch_moves(client, lambda topology: not _are_in(topology, name, kind))
+    watch_moves(client, lambda topology: not _members_named(topology, name, kind))
 
 
-def _are_in(topology: Topology, who: str, kind: str) -> list[Member]:
+def _members_named(topology: Topology, name: str, kind: str) -> list[Member]:
     """Return the node with this name, or all nodes of this region, depending on ``kind``."""
     if kind == "node":
-        return [member for member in topology.members if member.name == who]
-    return [member for member in topology.members if member.region == region_from_text(who)]
+        return [member for member in topology.members if member.name == name]
+    return [member for member in topology.members if member.region == region_from_text(name)]
 
 
 def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
     """Raise if the region cannot leave or, with ``undo``, is not leaving."""
-    members = _are_in(topology, region, "region")
+    members = _members_named(topology, region, "region")
     known = dict.fromkeys(region_name(member.region) for member in topology.members)
     if not members:
         raise BadRequest(f"there is no region {region}; the regions are {', '.join(known)}")
@@ -191,21 +191,24 @@ def watch_moves(
     text_of: Callable[[Topology, Statuses], str] = _moving_text,
 ) -> Topology:
     """Show the progress of rebalancing until ``is_over`` accepts the topology, and return it."""
-    told_at = time.monotonic()
+    printed_at = time.monotonic()
     while True:
         topology = insist(
             client.learn_topology,
-            SILENCE_SECONDS,
+            NO_RESPONSE_TIMEOUT_SECONDS,
             lambda error: out.progress(f"no response, retrying: {error}"),
         )
         if is_over(topology):
             return topology
         text = text_of(topology, client.statuses()) or "preparing"
         out.progress(text)
-        if not sys.stderr.isatty() and time.monotonic() - told_at > LINE_SECONDS:
-            told_at = time.monotonic()
+        if (
+            not sys.stderr.isatty()
+            and time.monotonic() - printed_at > PROGRESS_LINE_INTERVAL_SECONDS
+        ):
+            printed_at = time.monotonic()
             out.note(text)
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
 def remove(
@@ -250,21 +253,21 @@ def remove(
             f"{name} --lost"
         )
     with connect_to(nodes) as client:
-        _refuse_living(client, name)
-        _say_what_stays(client, name)
+        _refuse_running_node(client, name)
+        _warn_of_too_few_nodes(client, name)
         epoch = client.change_member(name, "lose", fewer_copies=fewer_copies)
     out.json({"node": name, "epoch": epoch})
     out.line(f"{name} was declared lost; the remaining nodes are re-creating its replicas")
 
 
-def _say_what_stays(client: Client, name: str) -> None:
+def _warn_of_too_few_nodes(client: Client, name: str) -> None:
     """Warn if removing the node leaves fewer nodes than the replication factor needs."""
     margin = margin_without(client.learn_topology(), client.tables(), name)
     if margin.lacking:
         out.note(Styled(f"Without {name}: {margin.text}", YELLOW))
 
 
-def _refuse_living(client: Client, name: str) -> None:
+def _refuse_running_node(client: Client, name: str) -> None:
     """Raise if the node responds, because it can then leave without losing data."""
     try:
         client.status(name)
@@ -303,8 +306,8 @@ def plan(
         planned = rebalance(view.members, view.n, present_placement(view))
         moves |= copies_to_move(view, planned)
         copies += sum(len(placed.owners) for placed in planned)
-        most = max(len(placed.owners) for placed in planned)
-        reports.append(judge_placement(view.members, planned, most))
+        replication_factor = max(len(placed.owners) for placed in planned)
+        reports.append(judge_placement(view.members, planned, replication_factor))
     seconds = seconds_to_move(moves, statuses)
     size = per_copy(statuses, "used_bytes")
     now, then = judge_topology(topology), joined_report(reports)
@@ -336,7 +339,7 @@ def _show_shares(
     moves: dict[int, int],
     size: float,
 ) -> None:
-    held = {share.id: share.replicas for share in now.shares}
+    current_replicas = {share.id: share.replicas for share in now.shares}
     addresses = {member.id: member.address for member in members}
     out.table(
         ["node", "address", ">copies now", ">then", ">new here", ">size"],
@@ -344,7 +347,7 @@ def _show_shares(
             [
                 share.name,
                 addresses[share.id],
-                str(held.get(share.id, 0)),
+                str(current_replicas.get(share.id, 0)),
                 str(share.replicas),
                 str(moves.get(share.id, 0)),
                 size_text(round(moves.get(share.id, 0) * size)),
@@ -364,7 +367,7 @@ def _members_after(
             raise BadRequest(f"there is no node {name!r}; the nodes are {', '.join(known)}")
     first = next_member_id(topology)
     with_zone = [text if ",zone=" in text or not zone else f"{text},zone={zone}" for text in new]
-    joining = [member_from_text(text, first + place) for place, text in enumerate(with_zone)]
+    joining = [member_from_text(text, first + index) for index, text in enumerate(with_zone)]
     staying = [member for member in topology.staying if member.name not in gone]
     if not staying and not joining:
         raise BadRequest("no node would be left in the cluster")
@@ -451,7 +454,7 @@ def topology(
     if history:
         _show_history(document)
     else:
-        _show(document)
+        _show_topology(document)
 
 
 def _check_action(action: str | None, region: str | None) -> None:
@@ -482,7 +485,7 @@ def move_primary_region(client: Client, region: str) -> int:
 def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
     """Request the change, wait until it ends, and return its epoch and the resulting primary."""
     epoch = client.change_member(region, "home")
-    watch_moves(client, lambda topology: not is_changing(topology), home_text)
+    watch_moves(client, lambda topology: not is_changing(topology), promotion_progress_text)
     topology = client.learn_topology()
     return epoch, region_name(home_of(topology.members, topology.voters))
 
@@ -513,19 +516,19 @@ def _show_history(document: Topology) -> None:
         out.note("the membership has not changed since the cluster was created")
 
 
-def _show(document: Topology) -> None:
+def _show_topology(document: Topology) -> None:
     out.json(json.loads(encode_topology(document)))
     voters = document.voters or choose_voters(document.members, ())
     owned = {
         member.id: sum(member.id in entry.owners for entry in document.partitions)
         for member in document.members
     }
-    several = len(document.regions) > 1
+    has_regions = len(document.regions) > 1
     out.table(
         [
             "node",
             "!address",
-            *(["region"] if several else []),
+            *(["region"] if has_regions else []),
             "zone",
             ">weight",
             ">partitions",
@@ -536,7 +539,7 @@ def _show(document: Topology) -> None:
             [
                 member.name,
                 member.address,
-                *([region_name(member.region)] if several else []),
+                *([region_name(member.region)] if has_regions else []),
                 member.zone,
                 str(member.weight),
                 str(owned[member.id]),
@@ -547,9 +550,9 @@ def _show(document: Topology) -> None:
         ],
     )
     moving = sum(bool(entry.others) for entry in document.partitions)
-    kept = sum(bool(entry.keepers) for entry in document.partitions)
+    draining = sum(bool(entry.keepers) for entry in document.partitions)
     out.line(
         f"cluster {document.cluster_id.hex()}, epoch {document.epoch}, "
-        f"n={document.n}{' in each region' if several else ''}; {document.ring_size} partitions, "
-        f"{moving} moving to other nodes, {kept} still being handed over by former owners"
+        f"n={document.n}{' in each region' if has_regions else ''}; {document.ring_size} partitions, "
+        f"{moving} moving to other nodes, {draining} still being handed over by former owners"
     )

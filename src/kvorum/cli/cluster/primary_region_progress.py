@@ -5,7 +5,7 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 
 
-def home_text(topology: Topology, statuses: Statuses) -> str:
+def promotion_progress_text(topology: Topology, statuses: Statuses) -> str:
     """Describe how much of the atomic tables the next primary region has, if a
     change is running.
     """
@@ -13,11 +13,11 @@ def home_text(topology: Topology, statuses: Statuses) -> str:
     if change is None or change.next is None:
         return ""
     answers = answers_in(statuses)
-    there = [each.name for each in topology.members if each.region == change.next]
+    nodes = [node.name for node in topology.members if node.region == change.next]
     name = region_name(change.next)
-    silent = [each for each in there if each not in answers]
-    if silent:
-        return f"moving atomic tables to {name}: waiting for {', '.join(silent)} (unreachable)"
-    owned = sum(answers[each].partitions_owned for each in there)
-    left = sum(answers[each].logs_behind for each in there)
-    return f"moving atomic tables to {name}: {100 * (owned - left) // max(owned, 1)} %"
+    unreachable = [node for node in nodes if node not in answers]
+    if unreachable:
+        return f"moving atomic tables to {name}: waiting for {', '.join(unreachable)} (unreachable)"
+    owned = sum(answers[node].partitions_owned for node in nodes)
+    lagging = sum(answers[node].logs_behind for node in nodes)
+    return f"moving atomic tables to {name}: {100 * (owned - lagging) // max(owned, 1)} %"

@@ -39,12 +39,12 @@ from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
 
-LISTED_MAX = 100  # The default of --limit. A longer table is not useful on a terminal.
+DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer table is not useful on a terminal.
 
 Node = Annotated[str, "--node NAME", "Use only the stale copies on this node.", {"check": utf8}]
 
 
-class Kept(NamedTuple):
+class StaleCopyOnNode(NamedTuple):
     """A stale copy and the node that stores it."""
 
     node: str
@@ -56,7 +56,9 @@ class Kept(NamedTuple):
 
 def list_aside(
     node: Node = "",
-    limit: Annotated[int, "--limit N", "List at most this many copies.", {"min": 1}] = LISTED_MAX,
+    limit: Annotated[
+        int, "--limit N", "List at most this many copies.", {"min": 1}
+    ] = DEFAULT_LIST_LIMIT,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """List the stale copies of records that nodes have set aside.
@@ -65,18 +67,18 @@ def list_aside(
     keys. Stale copies are never served to clients.
     """
     with connect_to(nodes) as client:
-        kept = _KeptBy(client, node)
-        found = [one for _, one in zip(range(limit + 1), kept, strict=False)]
-    copies = [aside_document(one) for one in found[:limit]]
-    out.json({"copies": copies, "more": len(found) > limit, "unanswered": kept.unanswered})
-    if found:
+        scan = _StaleCopyScan(client, node)
+        entries = [entry for _, entry in zip(range(limit + 1), scan, strict=False)]
+    copies = [aside_document(entry) for entry in entries[:limit]]
+    out.json({"copies": copies, "more": len(entries) > limit, "unanswered": scan.unanswered})
+    if entries:
         out.table(
             ["node", "table", "key", "sort key", ">values", "written at", "kept for"],
-            [_row(one) for one in found[:limit]],
+            [_row(entry) for entry in entries[:limit]],
         )
     else:
         out.line("no stale copies are set aside")
-    if len(found) > limit:
+    if len(entries) > limit:
         out.note(
             f"there are more than {limit} copies; raise --limit, or use kvorum aside export "
             "to get all"
@@ -93,11 +95,11 @@ def export(
         raise SettingsInvalid(f"{file} already exists; choose another file name")
     count = 0
     with connect_to(nodes) as client, whole_file(str(file)) as write:
-        kept = _KeptBy(client, node)
-        for one in kept:
-            write(json_line(aside_document(one)))
+        scan = _StaleCopyScan(client, node)
+        for entry in scan:
+            write(json_line(aside_document(entry)))
             count += 1
-    out.json({"file": text_document(str(file)), "copies": count, "unanswered": kept.unanswered})
+    out.json({"file": text_document(str(file)), "copies": count, "unanswered": scan.unanswered})
     out.line(f"{count} copies written to {file}; they remain set aside on the nodes")
 
 
@@ -118,11 +120,13 @@ def restore(
     keys = record.keys
     with connect_to(nodes) as client:
         description = table_named(client, record.table)
-        kept = _copies_of(client, node, description, *keys)
-        put = _put_back(client, description, kept)
-        gone = 0 if keep else _discard(client, kept)
-    out.json({"outcome": "ok", "key": text_document(record.key), "put": put, "discarded": gone})
-    out.line(f"ok: {put} values restored, {gone} copies discarded")
+        copies = _copies_of(client, node, description, *keys)
+        restored = _restore_values(client, description, copies)
+        discarded = 0 if keep else _discard(client, copies)
+    out.json(
+        {"outcome": "ok", "key": text_document(record.key), "put": restored, "discarded": discarded}
+    )
+    out.line(f"ok: {restored} values restored, {discarded} copies discarded")
 
 
 def discard(
@@ -144,28 +148,30 @@ def discard(
     """
     if bool(key) == everything:
         raise SettingsInvalid("specify either a key or --all")
-    what = "all stale copies" if everything else f"the stale copies of {quoted(key)}"
+    description = "all stale copies" if everything else f"the stale copies of {quoted(key)}"
     require_consent(
-        f"Permanently delete {what}? This cannot be undone.", yes, "nothing was discarded"
+        f"Permanently delete {description}? This cannot be undone.", yes, "nothing was discarded"
     )
     with connect_to(nodes) as client:
         if everything:
-            gone = _discard(client, _KeptBy(client, node))
+            discarded = _discard(client, _StaleCopyScan(client, node))
         else:
-            wanted = RecordName(key, table, sort_key, hex_key).keys
-            gone = _discard(client, _copies_of(client, node, table_named(client, table), *wanted))
-    out.json({"outcome": "ok", "discarded": gone})
-    out.line(f"ok: {gone} copies discarded")
+            keys = RecordName(key, table, sort_key, hex_key).keys
+            discarded = _discard(
+                client, _copies_of(client, node, table_named(client, table), *keys)
+            )
+    out.json({"outcome": "ok", "discarded": discarded})
+    out.line(f"ok: {discarded} copies discarded")
 
 
-def aside_document(one: Kept) -> dict[str, object]:
+def aside_document(entry: StaleCopyOnNode) -> dict[str, object]:
     """Convert a stale copy to a JSON document."""
     return {
-        "node": one.node,
-        "table": one.table,
-        "table_id": one.copy.table_id.hex(),
-        "key": bytes_document(one.copy.key),
-        "sort_key": bytes_document(one.copy.sort_key),
+        "node": entry.node,
+        "table": entry.table,
+        "table_id": entry.copy.table_id.hex(),
+        "key": bytes_document(entry.copy.key),
+        "sort_key": bytes_document(entry.copy.sort_key),
         "siblings": [
             {
                 "deleted": sibling.value is None,
@@ -174,101 +180,103 @@ def aside_document(one: Kept) -> dict[str, object]:
                 "expires_at": instant_text(sibling.expiry),
                 "content_type": sibling.content_type,
             }
-            for sibling in one.copy.siblings
+            for sibling in entry.copy.siblings
         ],
-        "hint_for": one.owners,
+        "hint_for": entry.owners,
     }
 
 
-def _row(one: Kept) -> list[str]:
-    copy = one.copy
+def _row(entry: StaleCopyOnNode) -> list[str]:
+    copy = entry.copy
     written = max((sibling.clock for sibling in copy.siblings), default=0)
     values = str(len(copy.values)) if copy.values else "deleted"
     return [
-        one.node,
-        one.table,
+        entry.node,
+        entry.table,
         shown(copy.key),
         shown(copy.sort_key),
         values,
         instant_text(written),
-        ", ".join(one.owners),
+        ", ".join(entry.owners),
     ]
 
 
-class _KeptBy:
+class _StaleCopyScan:
     """Iterates over the stale copies of one node, or of all nodes that respond, page by page."""
 
     def __init__(self, client: Client, node: str) -> None:
         self.client = client
         self.names = [node] if node else [member.name for member in client.topology.members]
-        self.demanded = bool(node)
+        self.is_single_node = bool(node)
         # The error of each node that could not be queried, by node name.
         self.unanswered: dict[str, str] = {}
         self.tables = {table.table_id: table.name for table in client.tables()}
 
-    def __iter__(self) -> Iterator[Kept]:
+    def __iter__(self) -> Iterator[StaleCopyOnNode]:
         for name in self.names:
             start = b""
             while page := self.page(name, start):
                 for copy in page:
-                    yield self.kept(name, copy)
+                    yield self.describe(name, copy)
                 start = page[-1].position + b"\0"
 
     def page(self, name: str, start: bytes, limit: int = ASIDE_PAGE_MAX) -> list[AsideCopy]:
         try:
             return self.client.list_aside(name, start=start, limit=limit)
         except KvorumError as error:
-            if self.demanded:
+            if self.is_single_node:
                 raise
             self.unanswered[name] = str(error)
             out.note(f"{name}: {error}")
             return []
 
-    def kept(self, name: str, copy: AsideCopy) -> Kept:
+    def describe(self, name: str, copy: AsideCopy) -> StaleCopyOnNode:
         topology = self.client.topology
         owners = [member_name(topology, owner) for owner in copy.hint_for]
-        return Kept(name, self.tables.get(copy.table_id, copy.table_id.hex()), owners, copy)
+        return StaleCopyOnNode(
+            name, self.tables.get(copy.table_id, copy.table_id.hex()), owners, copy
+        )
 
 
 def _copies_of(
     client: Client, node: str, table: TableDescription, key: bytes, sort_key: bytes
-) -> list[Kept]:
+) -> list[StaleCopyOnNode]:
     """Return the stale copies of one key, both from nodes' own replicas and from their hints."""
-    own = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
-    by_node = _KeptBy(client, node)
-    found = [
-        by_node.kept(name, copy)
-        for name in by_node.names
-        for position in (own, SPACE_HINTS + own[1:])
-        for copy in by_node.page(name, position, 1)
+    record_key = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
+    scan = _StaleCopyScan(client, node)
+    copies = [
+        scan.describe(name, copy)
+        for name in scan.names
+        for position in (record_key, SPACE_HINTS + record_key[1:])
+        for copy in scan.page(name, position, 1)
         if copy.position == position
     ]
-    if not found:
+    if not copies:
         raise NotFound(f"no node has a stale copy of {shown(key)!r}")
-    return found
+    return copies
 
 
-def _put_back(client: Client, table: TableDescription, kept: list[Kept]) -> int:
+def _restore_values(client: Client, table: TableDescription, copies: list[StaleCopyOnNode]) -> int:
     """Write the stale values that the key lacks, and return how many were written."""
-    rows = client.table(table.name)
-    copy = kept[0].copy
-    found = rows.get(copy.key, sort_key=copy.sort_key)
-    if table.resolution == "lww" and found.values:
+    handle = client.table(table.name)
+    copy = copies[0].copy
+    current = handle.get(copy.key, sort_key=copy.sort_key)
+    if table.resolution == "lww" and current.values:
         raise CommandFailed(
             f"{shown(copy.key)!r} has a value, and in table {table.name} the last write wins, so "
             "a restore would overwrite it. Inspect the stale values with kvorum aside export, "
             "and write the one that you want with kvorum put"
         )
-    there = {(one.value, one.content_type): None for one in found.siblings}
+    present = {(version.value, version.content_type): None for version in current.siblings}
     now = time.time_ns() // 1_000
     missing: dict[tuple[bytes | None, str], Sibling] = {}
-    siblings = [sibling for each in kept for sibling in each.copy.siblings]
-    for sibling in sorted(siblings, key=lambda one: one.clock):
-        named = (sibling.value, sibling.content_type)
-        if sibling.value is not None and named not in there and _lasts(sibling, now):
-            missing[named] = sibling
+    siblings = [sibling for entry in copies for sibling in entry.copy.siblings]
+    for sibling in sorted(siblings, key=lambda version: version.clock):
+        identity = (sibling.value, sibling.content_type)
+        if sibling.value is not None and identity not in present and _is_unexpired(sibling, now):
+            missing[identity] = sibling
     for sibling in missing.values():
-        rows.put(
+        handle.put(
             copy.key,
             sibling.value or b"",
             sort_key=copy.sort_key,
@@ -278,14 +286,14 @@ def _put_back(client: Client, table: TableDescription, kept: list[Kept]) -> int:
     return len(missing)
 
 
-def _lasts(sibling: Sibling, now: int) -> bool:
+def _is_unexpired(sibling: Sibling, now: int) -> bool:
     return not sibling.expiry or sibling.expiry > now
 
 
-def _discard(client: Client, kept: Iterable[Kept]) -> int:
+def _discard(client: Client, entries: Iterable[StaleCopyOnNode]) -> int:
     """Discard the copies on their nodes in batches, and return how many were discarded."""
-    gone = 0
-    for node, copies in groupby(kept, attrgetter("node")):
-        while some := [one.copy for one in islice(copies, ASIDE_PAGE_MAX)]:
-            gone += client.discard_aside(node, some)
-    return gone
+    discarded = 0
+    for node, copies in groupby(entries, attrgetter("node")):
+        while batch := [entry.copy for entry in islice(copies, ASIDE_PAGE_MAX)]:
+            discarded += client.discard_aside(node, batch)
+    return discarded

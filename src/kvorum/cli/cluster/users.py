@@ -112,9 +112,9 @@ def remove(name: UserName, nodes: Nodes = DEFAULT_NODES) -> None:
 def list_users(nodes: Nodes = DEFAULT_NODES) -> None:
     """List all users with their permissions and key numbers."""
     with _connect(nodes) as client:
-        found = client.users()
-    out.json([user._asdict() for user in found])
-    rows = [[user.name, _said(user), ", ".join(map(str, user.keys))] for user in found]
+        users = client.users()
+    out.json([user._asdict() for user in users])
+    rows = [[user.name, _permissions_text(user), ", ".join(map(str, user.keys))] for user in users]
     out.table(["user", "may", "keys"], rows)
 
 
@@ -124,7 +124,7 @@ def _connect(nodes: str) -> Client:
     return connect_to(nodes)
 
 
-def _said(user: User) -> str:
+def _permissions_text(user: User) -> str:
     """Describe a user's permissions, highest access level first, and its rate limits."""
     strongest_first = sorted(user.rights.items(), key=lambda item: -LEVELS[item[1]])
     parts = [
@@ -148,8 +148,8 @@ def _change(
         )
         members = {member.id: member.name for member in client.topology.members}
         # Clients prefer the region of their first address, so this command's region comes first.
-        near = {member.id for member in client._near.members}
-        in_order = sorted(client.topology.members, key=lambda member: member.id not in near)
+        local_ids = {member.id for member in client._near.members}
+        in_order = sorted(client.topology.members, key=lambda member: member.id not in local_ids)
         addresses = ",".join(member.address for member in in_order)
     login = ""
     if changed.key and changed.user is not None:
@@ -172,7 +172,7 @@ def _change(
 def _outcome(name: str, changed: UserChanged, known: str) -> str:
     if changed.user is None:
         return f"{name}: removed; applied on {known}"
-    text = f"{name}: may {_said(changed.user)}; applied on {known}"
+    text = f"{name}: may {_permissions_text(changed.user)}; applied on {known}"
     if not changed.key:
         return text
     keys = changed.user.keys

@@ -98,8 +98,8 @@ class RecordName(NamedTuple):
 
     def __str__(self) -> str:
         """Describe the record for use in a message."""
-        below = f" with sort key {quoted(self.sort_key)}" if self.sort_key else ""
-        return quoted(self.key) + below
+        suffix = f" with sort key {quoted(self.sort_key)}" if self.sort_key else ""
+        return quoted(self.key) + suffix
 
 
 RATE: Final = re.compile(r"([0-9]{1,18})(?:([kMG]?)B)?(?:/s)?", re.IGNORECASE)
@@ -110,11 +110,11 @@ class Rate(tuple[str, int]):
     """A rate limit such as ``500/s`` or ``2MB/s``, parsed into its kind and amount per second."""
 
     def __new__(cls, text: str) -> Self:
-        found = RATE.fullmatch(text)
-        limit = int(found[1]) * UNITS[(found[2] or "").lower()] if found is not None else -1
-        if found is None or limit > RATE_MAX:
+        match = RATE.fullmatch(text)
+        limit = int(match[1]) * UNITS[(match[2] or "").lower()] if match is not None else -1
+        if match is None or limit > RATE_MAX:
             raise ValueError("must be a request rate such as 500/s, or a byte rate such as 2MB/s")
-        return super().__new__(cls, ("requests" if found[2] is None else "bytes", limit))
+        return super().__new__(cls, ("requests" if match[2] is None else "bytes", limit))
 
 
 Limit = Annotated[
@@ -172,7 +172,7 @@ def connect_to(
     except BadRequest as error:
         raise SettingsInvalid(f"--nodes or {NODES_VARIABLE}: {error}") from None
     try:
-        with warnings.catch_warnings(record=True, action="always") as doubts:
+        with warnings.catch_warnings(record=True, action="always") as caught:
             client = Client(
                 nodes,
                 only_given=only_given,
@@ -182,9 +182,9 @@ def connect_to(
                 region=region,
             )
         note_cluster_reached(True)
-        for doubt in doubts:
-            is_region = str(doubt.message).startswith("the client's region")
-            out.note(f"{REGION_VARIABLE if is_region else ZONE_VARIABLE}: {doubt.message}")
+        for warning in caught:
+            is_region = str(warning.message).startswith("the client's region")
+            out.note(f"{REGION_VARIABLE if is_region else ZONE_VARIABLE}: {warning.message}")
         return client
     except NoNodeReachable as error:
         if not is_login(nodes) or login.ca or COPIED in str(error):

@@ -49,7 +49,7 @@ def using(file: object, failure: type[KvorumError] = SettingsInvalid) -> Iterato
         raise failure(f"{file}: {error.strerror}") from None
 
 
-_WORDS: Final = {
+_LABELS_BY_EXIT_CODE: Final = {
     1: "refused",
     2: "settings",
     3: "not found",
@@ -99,23 +99,23 @@ def report(error: KvorumError, as_json: bool) -> int:
         text += "; the operation may or may not have been applied, so check before you repeat it"
     if isinstance(error, NoNodeReachable):
         text += f". {_REACHED_ADVICE if _Progress.has_reached_cluster else _NO_CLUSTER_ADVICE}"
-    word = _WORDS[code]
+    label = _LABELS_BY_EXIT_CODE[code]
     if isinstance(error, CommandFailed | NodeFailed | NotNow):
-        word = "failed"
+        label = "failed"
     elif isinstance(error, UsageError):
-        word = "usage"
+        label = "usage"
     # If standard error cannot be written either, only the exit code reports the error.
     with contextlib.suppress(OSError):
-        _say(error, word, text, code, as_json)
+        _print_error(error, label, text, code, as_json)
     return code
 
 
-def _say(error: KvorumError, word: str, text: str, code: int, as_json: bool) -> None:
+def _print_error(error: KvorumError, label: str, text: str, code: int, as_json: bool) -> None:
     if as_json:
         import json  # Imported here so that successful commands start faster.
 
         document: dict[str, object] = {
-            "error": word,
+            "error": label,
             "kind": type(error).__name__,
             "message": text,
             "exit_code": code,
@@ -126,4 +126,4 @@ def _say(error: KvorumError, word: str, text: str, code: int, as_json: bool) -> 
         return
     text = "\n".join([text, *getattr(error, "__notes__", ())])
     name = "\x1b[1;31mkvorum:\x1b[0m" if takes_styles(sys.stderr) else "kvorum:"
-    sys.stderr.write(f"{name} {word}: {text}\n")
+    sys.stderr.write(f"{name} {label}: {text}\n")

@@ -10,9 +10,9 @@ from kvorum.cli.framework.registry import COMMANDS, EXIT_CODES, NAMES, SUMMARY, 
 from kvorum.cli.framework.stdio import columns_of, takes_styles, write_line
 
 VERSION: Final = "--version"
-COLUMNS_MOST: Final = 100  # Longer lines are hard to read.
+MAX_LINE_WIDTH: Final = 100  # Longer lines are hard to read.
 # The maximum width of the first column. A longer name gets a line of its own.
-NAMES_MOST: Final = 26
+MAX_NAME_WIDTH: Final = 26
 BOLD: Final = "\x1b[1m{}\x1b[0m"
 
 Rows = Mapping[str, str]  # The description of each command, argument or option, by its syntax.
@@ -21,7 +21,7 @@ Rows = Mapping[str, str]  # The description of each command, argument or option,
 def show_overview() -> None:
     """Print the top-level help: the summary, exit codes, commands and options."""
     panels = {
-        title: {name: found.summary for name, found in commands.items()}
+        title: {name: command.summary for name, command in commands.items()}
         for title, commands in COMMANDS.items()
     }
     options = {VERSION: "Print the version and exit.", **_described([HELP])}
@@ -30,17 +30,18 @@ def show_overview() -> None:
 
 def show_help(name: str) -> None:
     """Print the help of a command or group."""
-    found = NAMES[name]
-    if isinstance(found, Group):
-        below = {
-            each: paragraphs_of(Command(place).load())[0] for each, place in found.places.items()
+    command = NAMES[name]
+    if isinstance(command, Group):
+        subcommands = {
+            subcommand: paragraphs_of(Command(target).load())[0]
+            for subcommand, target in command.places.items()
         }
-        _show(usage_line(name), [found.summary], {"Commands": below})
+        _show(usage_line(name), [command.summary], {"Commands": subcommands})
         return
-    function = found.load()
-    parameters = [one for one in parameters_of(function) if not one.hidden]
-    arguments = [one for one in parameters if not one.options]
-    options = [one for one in parameters if one.options]
+    function = command.load()
+    parameters = [parameter for parameter in parameters_of(function) if not parameter.hidden]
+    arguments = [parameter for parameter in parameters if not parameter.options]
+    options = [parameter for parameter in parameters if parameter.options]
     _show(
         usage_line(name),
         paragraphs_of(function),
@@ -50,16 +51,16 @@ def show_help(name: str) -> None:
 
 def usage_line(name: str) -> str:
     """Return the syntax of a command, such as ``kvorum get [OPTIONS] KEY``."""
-    found = NAMES.get(name)
-    if not isinstance(found, Command):
+    command = NAMES.get(name)
+    if not isinstance(command, Command):
         return " ".join(["kvorum", *name.split(), "COMMAND", "..."])
-    arguments = [one for one in parameters_of(found.load()) if not one.options]
+    arguments = [parameter for parameter in parameters_of(command.load()) if not parameter.options]
     return " ".join(["kvorum", name, "[OPTIONS]", *map(argument_text, arguments)])
 
 
-def argument_text(one: Parameter) -> str:
+def argument_text(parameter: Parameter) -> str:
     """Return an argument's placeholder for the usage line, in brackets if it is optional."""
-    return one.placeholder if one.default is REQUIRED else f"[{one.placeholder}]"
+    return parameter.placeholder if parameter.default is REQUIRED else f"[{parameter.placeholder}]"
 
 
 def paragraphs_of(function: Callable[..., object]) -> list[str]:
@@ -67,30 +68,31 @@ def paragraphs_of(function: Callable[..., object]) -> list[str]:
     return [" ".join(part.split()) for part in (function.__doc__ or "").split("\n\n")]
 
 
-def meaning_of(one: Parameter, quote: str = "") -> str:
+def meaning_of(parameter: Parameter, quote: str = "") -> str:
     """Return the description of an argument or option, including its variable and default.
 
     ``quote`` is put around literal text, for example backticks in Markdown.
     """
-    parts = [one.help]
-    if one.variable:
-        parts.append(f"Can also be set with {quote}{one.variable}{quote}.")
-    if one.default is REQUIRED and one.options:
+    parts = [parameter.help]
+    if parameter.variable:
+        parts.append(f"Can also be set with {quote}{parameter.variable}{quote}.")
+    if parameter.default is REQUIRED and parameter.options:
         parts.append("Required.")
-    if one.default_text:
-        parts.append(f"Default: {quote}{one.default_text}{quote}.")
+    if parameter.default_text:
+        parts.append(f"Default: {quote}{parameter.default_text}{quote}.")
     return " ".join(parts)
 
 
 def _described(parameters: list[Parameter]) -> dict[str, str]:
     return {
-        f"{', '.join(one.options)} {one.placeholder}".strip(): meaning_of(one) for one in parameters
+        f"{', '.join(parameter.options)} {parameter.placeholder}".strip(): meaning_of(parameter)
+        for parameter in parameters
     }
 
 
 def _show(usage: str, paragraphs: list[str], sections: Mapping[str, Rows]) -> None:
     styled = takes_styles(sys.stdout)
-    columns = min(columns_of(sys.stdout), COLUMNS_MOST)
+    columns = min(columns_of(sys.stdout), MAX_LINE_WIDTH)
     lines = [
         BOLD.format(line) if styled and line.rstrip(":") in sections else line
         for line in _lines(usage, paragraphs, sections, columns)
@@ -104,14 +106,16 @@ def _lines(
     yield f"Usage: {usage}"
     for paragraph in paragraphs:
         yield ""
-        yield from _folded(paragraph, columns)
-    width = max(len(name) for rows in sections.values() for name in rows if len(name) <= NAMES_MOST)
+        yield from _wrap(paragraph, columns)
+    width = max(
+        len(name) for rows in sections.values() for name in rows if len(name) <= MAX_NAME_WIDTH
+    )
     for title, rows in sections.items():
         if rows:
             yield ""
             yield f"{title}:"
         for name, text in rows.items():
-            first, *others = _folded(text, max(columns - width - 4, NAMES_MOST))
+            first, *others = _wrap(text, max(columns - width - 4, MAX_NAME_WIDTH))
             if len(name) <= width:
                 yield f"  {name:{width}}  {first}"
             else:
@@ -120,5 +124,5 @@ def _lines(
             yield from (" " * (width + 4) + line for line in others)
 
 
-def _folded(text: str, columns: int) -> list[str]:
+def _wrap(text: str, columns: int) -> list[str]:
     return wrap(text, columns, break_on_hyphens=False)

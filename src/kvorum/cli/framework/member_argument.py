@@ -17,18 +17,18 @@ def member_from_text(text: str, member_id: int) -> Member:
     host, port = _host_and_port(name, address)
     region = zone = ""
     weight = 1
-    given: dict[str, None] = {}
+    seen_keys: dict[str, None] = {}
     for option in options:
         key, _, setting = option.partition("=")
-        if key in given:
+        if key in seen_keys:
             raise TopologyInvalid(f"node {name}: {key} is given twice")
-        given[key] = None
+        seen_keys[key] = None
         if key == "zone" and setting:
             zone = setting
         elif key == "region" and setting:
             region = region_from_text(setting)
         elif key == "weight":
-            weight = _whole_number(f"node {name}: weight", setting)
+            weight = _parse_int(f"node {name}: weight", setting)
         else:
             raise TopologyInvalid(f"node {name}: {option!r} must be region=R, zone=Z or weight=N")
     member = Member(member_id, name, host, port, zone, weight, region=region)
@@ -47,10 +47,10 @@ def _host_and_port(name: str, address: str) -> tuple[str, int]:
             raise TopologyInvalid(f"node {name}: {address!r} must be HOST:PORT")
         if ":" in host:
             raise TopologyInvalid(f"node {name}: put the IPv6 address of {address!r} in brackets")
-    return host, _whole_number(f"node {name}: port", port)
+    return host, _parse_int(f"node {name}: port", port)
 
 
-def _whole_number(what: str, text: str) -> int:
+def _parse_int(field: str, text: str) -> int:
     if re.fullmatch("[0-9]{1,6}", text) is None:
-        raise TopologyInvalid(f"{what} {text!r} must be a whole number")
+        raise TopologyInvalid(f"{field} {text!r} must be a whole number")
     return int(text)

@@ -27,7 +27,7 @@ from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.text_encoding import cut_text
 
-LEAST_CELLS: Final = 4  # A wrapped column is never narrower than this.
+MIN_COLUMN_WIDTH: Final = 4  # A wrapped column is never narrower than this.
 COUNTED_EVERY_SECONDS: Final = 0.2
 GAP: Final = "  "
 BOLD, DIM, GREEN, YELLOW, RED = "1", "2", "32", "33", "1;31"  # ANSI style codes.
@@ -37,9 +37,9 @@ class Styled(str):
     """A string with a style, which is applied only on a terminal."""
 
     def __new__(cls, text: str, style: str) -> "Styled":
-        made = super().__new__(cls, text)
-        made.style = style
-        return made
+        styled = super().__new__(cls, text)
+        styled.style = style
+        return styled
 
     style: str
 
@@ -60,14 +60,14 @@ class Output:
         """Print a line."""
         if not self.as_json:
             self.clear_progress()
-            write_line(sys.stdout, _drawn(text, sys.stdout))
+            write_line(sys.stdout, _apply_style(text, sys.stdout))
 
     def note(self, text: str) -> None:
         """Print an explanation or warning to standard error."""
         if not self.as_json:
             self.clear_progress()
             styled = text if isinstance(text, Styled) else Styled(text, DIM)
-            write_line(sys.stderr, _drawn(styled, sys.stderr))
+            write_line(sys.stderr, _apply_style(styled, sys.stderr))
 
     def table(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
         """Print a table.
@@ -82,7 +82,7 @@ class Output:
         names = [column.lstrip(">!") for column in columns]
         lines = [names, *rows] if any(names) else rows
         if is_terminal(sys.stdout):
-            widths = _fitted(columns, lines, columns_of(sys.stdout))
+            widths = _column_widths(columns, lines, columns_of(sys.stdout))
             if any(names):
                 lines = [[Styled(name, BOLD) for name in names], *rows]
             text = "\n".join(line for cells in lines for line in _row(columns, cells, widths))
@@ -127,7 +127,7 @@ class Output:
 
     def value(self, data: bytes) -> None:
         """Print a value on its own line. On a terminal, unprintable bytes are escaped."""
-        if not _is_showable(data) and is_terminal(sys.stdout):
+        if not _is_printable(data) and is_terminal(sys.stdout):
             self.line(Styled(repr(data)[2:-1], YELLOW))
         else:
             self.raw(data + b"\n")
@@ -168,82 +168,84 @@ def json_line(document: object) -> bytes:
     return text.encode("utf-8", "backslashreplace")
 
 
-def _drawn(text: str, stream: TextIO) -> str:
+def _apply_style(text: str, stream: TextIO) -> str:
     """Add the text's ANSI style, if it has one and the stream supports styles."""
     if isinstance(text, Styled) and text and takes_styles(stream):
         return f"\x1b[{text.style}m{text}\x1b[0m"
     return text
 
 
-def _fitted(
+def _column_widths(
     columns: Sequence[str], lines: Sequence[Sequence[str]], terminal_width: int
 ) -> list[int]:
     """Return the width of each column, narrowing the widest columns until the table fits."""
-    whole = [column.startswith("!") for column in columns]
+    unwrappable = [column.startswith("!") for column in columns]
     texts = [[_plain(cell) for cell in cells] for cells in zip(*lines, strict=True)]
-    widths = [max(map(_cells, cells)) for cells in texts]
-    words = [max(map(_cells, " ".join(cells).split()), default=0) for cells in texts]
-    room = terminal_width - len(GAP) * (len(columns) - 1)
-    for least in (words, [LEAST_CELLS] * len(columns)):
-        while sum(widths) > room:
-            folded = [
+    widths = [max(map(_display_width, cells)) for cells in texts]
+    words = [max(map(_display_width, " ".join(cells).split()), default=0) for cells in texts]
+    available = terminal_width - len(GAP) * (len(columns) - 1)
+    for minimum in (words, [MIN_COLUMN_WIDTH] * len(columns)):
+        while sum(widths) > available:
+            shrinkable = [
                 (width, index)
                 for index, width in enumerate(widths)
-                if width > least[index] and not whole[index]
+                if width > minimum[index] and not unwrappable[index]
             ]
-            if not folded:
+            if not shrinkable:
                 break
-            widths[max(folded)[1]] -= 1
+            widths[max(shrinkable)[1]] -= 1
     return widths
 
 
 def _row(columns: Sequence[str], cells: Sequence[str], widths: Sequence[int]) -> list[str]:
     """Render one row, using as many lines as its tallest cell needs."""
-    folded = [_folded(cell, width) for cell, width in zip(cells, widths, strict=True)]
+    wrapped = [_wrap(cell, width) for cell, width in zip(cells, widths, strict=True)]
     lines = []
-    for number in range(max(map(len, folded))):
+    for number in range(max(map(len, wrapped))):
         line = []
-        for column, cell, parts, width in zip(columns, cells, folded, widths, strict=True):
+        for column, cell, parts, width in zip(columns, cells, wrapped, widths, strict=True):
             part = parts[number] if number < len(parts) else ""
-            space = " " * (width - _cells(part))
+            space = " " * (width - _display_width(part))
             if isinstance(cell, Styled):
-                part = _drawn(Styled(part, cell.style), sys.stdout)
+                part = _apply_style(Styled(part, cell.style), sys.stdout)
             line.append(space + part if column.startswith(">") else part + space)
         lines.append(GAP.join(line).rstrip())
     return lines
 
 
-def _folded(text: str, width: int) -> list[str]:
+def _wrap(text: str, width: int) -> list[str]:
     """Wrap text to ``width``, between words if possible and otherwise within a word."""
     lines = [""]
     for word in _plain(text).split(" "):
         joined = f"{lines[-1]} {word}" if lines[-1] else word
-        if _cells(joined) <= width:
+        if _display_width(joined) <= width:
             lines[-1] = joined
             continue
         if lines[-1]:
             lines.append("")
         for character in word:
-            if lines[-1] and _cells(lines[-1] + character) > width:
+            if lines[-1] and _display_width(lines[-1] + character) > width:
                 lines.append("")
             lines[-1] += character
     return lines
 
 
-def _cells(text: str) -> int:
+def _display_width(text: str) -> int:
     """Return the width of the text on a terminal, in character cells."""
     if text.isascii():
         return len(text)
     from unicodedata import combining, east_asian_width  # Imported here because most text is ASCII.
 
-    return sum(2 if east_asian_width(each) in "WF" else not combining(each) for each in text)
+    return sum(
+        2 if east_asian_width(character) in "WF" else not combining(character) for character in text
+    )
 
 
 def _plain(cell: str) -> str:
     return cell.replace("\t", " ").replace("\n", " ")
 
 
-def _is_showable(data: bytes) -> bool:
+def _is_printable(data: bytes) -> bool:
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -254,7 +256,7 @@ def _is_showable(data: bytes) -> bool:
 def shown(data: bytes, length: int = 40) -> str:
     """Return bytes as a short single-line text, truncated and escaped as needed."""
     cut = cut_text(data, length)
-    text = cut.decode() if _is_showable(cut) and b"\n" not in cut else repr(cut)[2:-1]
+    text = cut.decode() if _is_printable(cut) and b"\n" not in cut else repr(cut)[2:-1]
     return text + ("..." if len(data) > length else "")
 
 

@@ -41,7 +41,7 @@ class Parameter(NamedTuple):
     type: Any  # The type of a single value, without the surrounding ``list`` or ``| None``.
     default: Any  # ``REQUIRED`` if the parameter has no default.
     # The syntax as shown in the help, such as "KEY", "--table, -t NAME" or "--yes/--no".
-    typed: str
+    syntax: str
     help: str
     is_list: bool = False
     min: float | None = None
@@ -55,7 +55,7 @@ class Parameter(NamedTuple):
     def options(self) -> dict[str, bool]:
         """Map each option name to whether it turns a flag on. Empty for a positional argument."""
         names: dict[str, bool] = {}
-        for word in self.typed.split():
+        for word in self.syntax.split():
             if word.startswith("-"):
                 yes, _, no = word.rstrip(",").partition("/")
                 names |= {yes: True, no: False} if no else {yes: True}
@@ -69,7 +69,7 @@ class Parameter(NamedTuple):
     @property
     def placeholder(self) -> str:
         """The placeholder for the value in the help, or an empty string for a flag."""
-        last = self.typed.rpartition(" ")[2]
+        last = self.syntax.rpartition(" ")[2]
         return "|".join(self.choices) if last.startswith("-") else last
 
     @property
@@ -91,14 +91,18 @@ def parameters_of(command: Callable[..., object]) -> list[Parameter]:
     defaults = command.__defaults__ or ()
     names = command.__code__.co_varnames[: command.__code__.co_argcount]
     groups = groups_of(command)
-    found: list[Parameter] = []
-    for place, name in enumerate(names, len(defaults) - len(names)):
+    parameters: list[Parameter] = []
+    for index, name in enumerate(names, len(defaults) - len(names)):
         if name in groups:
-            found += _fields_of(groups[name])
+            parameters += _fields_of(groups[name])
         else:
-            default = REQUIRED if place < 0 else defaults[place]
-            found.append(_parameter(name, hints[name], default))
-    return found if any("--json" in one.options for one in found) else [*found, JSON]
+            default = REQUIRED if index < 0 else defaults[index]
+            parameters.append(_parameter(name, hints[name], default))
+    return (
+        parameters
+        if any("--json" in parameter.options for parameter in parameters)
+        else [*parameters, JSON]
+    )
 
 
 def groups_of(command: Callable[..., object]) -> dict[str, Any]:
@@ -108,22 +112,22 @@ def groups_of(command: Callable[..., object]) -> dict[str, Any]:
 
 
 def _fields_of(group: Any) -> Iterator[Parameter]:
-    usual = getattr(group, "_field_defaults", None)
-    if usual is None:
+    defaults = getattr(group, "_field_defaults", None)
+    if defaults is None:
         yield from _settings_of(group)
     else:
         for name, hint in group.__annotations__.items():
-            yield _parameter(name, hint, usual.get(name, REQUIRED))
+            yield _parameter(name, hint, defaults.get(name, REQUIRED))
 
 
 def _parameter(name: str, annotation: Any, default: object) -> Parameter:
-    hint, typed, meaning, *rules = get_args(annotation)
+    hint, syntax, meaning, *rules = get_args(annotation)
     if get_origin(hint) in (Union, UnionType):
-        [hint] = [each for each in get_args(hint) if each is not NoneType]
+        [hint] = [member for member in get_args(hint) if member is not NoneType]
     is_list = get_origin(hint) is list
     if is_list:
         [hint] = get_args(hint)
-    return Parameter(name, hint, default, typed, meaning, is_list, **dict(*rules))
+    return Parameter(name, hint, default, syntax, meaning, is_list, **dict(*rules))
 
 
 # The options whose names are not derived from their field names.
@@ -136,17 +140,17 @@ def _settings_of(fields: type) -> Iterator[Parameter]:
         kind, details = get_args(get_args(hint)[0])
         unit = name.rpartition("_")[2].upper()
         value = unit if unit in ("BYTES", "SECONDS") else "N" if kind is int else ""
-        typed = f"{_NAMES.get(name) or '--' + name.replace('_', '-')} {value}".strip()
+        syntax = f"{_NAMES.get(name) or '--' + name.replace('_', '-')} {value}".strip()
         yield Parameter(
-            name, kind, None, typed, details.description, min=details.ge, max=details.le
+            name, kind, None, syntax, details.description, min=details.ge, max=details.le
         )
 
 
 # No option begins with a digit, so a matching argument is data, such as a negative number.
 _NUMBER: Final = re.compile(r"-\.?[0-9]")
-_BEHIND: Final = "; put arguments that begin with a dash after --"
+_DASH_HINT: Final = "; put arguments that begin with a dash after --"
 # The similarity, from 0 to 1, above which a known name is suggested for a mistyped one.
-_ALIKE: Final = 0.7
+_SUGGESTION_CUTOFF: Final = 0.7
 HELP: Final = Parameter("help", bool, False, "--help, -h", "Show this message and exit.")
 
 
@@ -172,52 +176,60 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
     ``words`` are the arguments after the command's name. Raises ``UsageError``.
     """
     parameters = parameters_of(command)
-    options = {name: (one, on) for one in [*parameters, HELP] for name, on in one.options.items()}
-    given: dict[str, Any] = {}
-    data: list[str] = []
+    options = {
+        name: (parameter, on)
+        for parameter in [*parameters, HELP]
+        for name, on in parameter.options.items()
+    }
+    values: dict[str, Any] = {}
+    positional: list[str] = []
     rest = iter(words)
     for word in rest:
         if word == "--":
-            data += map(Verbatim, rest)
+            positional += map(Verbatim, rest)
         elif word == "-" or not word.startswith("-") or _NUMBER.match(word):
-            data.append(word)
+            positional.append(word)
         else:
-            name, text = _divide(word, options)
+            name, text = _split_option(word, options)
             if name not in options:
                 raise _no_such_option(name, parameters, options)
-            one, on = options[name]
-            if one.type is bool:
+            parameter, on = options[name]
+            if parameter.type is bool:
                 if text is not None:
                     raise BadParameter(f"{name} takes no value")
-                given[one.name] = on
+                values[parameter.name] = on
                 continue
             text = next(rest, None) if text is None else text
             if text is None:
                 raise BadParameter(f"{name} needs a value")
-            value = _value(one, name, text)
-            given[one.name] = [*given.get(one.name, ()), value] if one.is_list else value
-    if HELP.name in given:
+            value = _value(parameter, name, text)
+            values[parameter.name] = (
+                [*values.get(parameter.name, ()), value] if parameter.is_list else value
+            )
+    if HELP.name in values:
         return None
-    behind = _BEHIND if given else ""
-    for one in parameters:
-        if data and not one.options and one.is_list:
-            given[one.name] = [_value(one, one.placeholder, word) for word in data]
-            data = []
-        elif data and not one.options:
-            given[one.name] = _value(one, one.placeholder, data.pop(0))
-        elif one.name not in given:
-            given[one.name] = _default(one, behind)
-    if data:
-        text = f"unexpected argument {data[0]!r}; text with spaces needs quotes"
-        if any("--table" in one.options for one in parameters):
+    dash_hint = _DASH_HINT if values else ""
+    for parameter in parameters:
+        if positional and not parameter.options and parameter.is_list:
+            values[parameter.name] = [
+                _value(parameter, parameter.placeholder, word) for word in positional
+            ]
+            positional = []
+        elif positional and not parameter.options:
+            values[parameter.name] = _value(parameter, parameter.placeholder, positional.pop(0))
+        elif parameter.name not in values:
+            values[parameter.name] = _default(parameter, dash_hint)
+    if positional:
+        text = f"unexpected argument {positional[0]!r}; text with spaces needs quotes"
+        if any("--table" in parameter.options for parameter in parameters):
             text += ", and a table is selected with --table"
         raise UsageError(text)
     for name, group in groups_of(command).items():
-        given[name] = group(**{field: given.pop(field) for field in group.__annotations__})
-    return given
+        values[name] = group(**{field: values.pop(field) for field in group.__annotations__})
+    return values
 
 
-def _divide(word: str, options: Container[str]) -> tuple[str, str | None]:
+def _split_option(word: str, options: Container[str]) -> tuple[str, str | None]:
     """Split a word such as ``--table=t`` or ``-tt`` into the option name and its value, if any."""
     name, equals, text = word.partition("=")
     # Treat -table as a misspelling of --table, not as -t with the value "able".
@@ -229,8 +241,8 @@ def _divide(word: str, options: Container[str]) -> tuple[str, str | None]:
 def _no_such_option(
     name: str, parameters: Iterable[Parameter], options: Collection[str]
 ) -> NoSuchOption:
-    behind = "" if all(one.options for one in parameters) else _BEHIND
-    return NoSuchOption(f"there is no option {name}{nearest(name, options) or behind}")
+    dash_hint = "" if all(parameter.options for parameter in parameters) else _DASH_HINT
+    return NoSuchOption(f"there is no option {name}{nearest(name, options) or dash_hint}")
 
 
 def nearest(word: str, known: Collection[str]) -> str:
@@ -239,44 +251,46 @@ def nearest(word: str, known: Collection[str]) -> str:
 
     # For example, "drop" matches "table drop".
     within = [name for name in known if name.endswith(f" {word}")]
-    close = within or get_close_matches(word, known, 2, _ALIKE)
+    close = within or get_close_matches(word, known, 2, _SUGGESTION_CUTOFF)
     return f"; did you mean {' or '.join(close)}?" if close else ""
 
 
-def _default(one: Parameter, behind: str) -> Any:
-    variable = one.variable
+def _default(parameter: Parameter, dash_hint: str) -> Any:
+    variable = parameter.variable
     if variable and (text := os.environ.get(variable)):
-        return _value(one, variable, text)
-    if one.default is not REQUIRED:
-        return one.default
-    if one.options:
-        raise MissingParameter(f"{next(iter(one.options))} {one.placeholder} is required")
-    raise MissingParameter(f"{one.placeholder} is missing{behind}")
+        return _value(parameter, variable, text)
+    if parameter.default is not REQUIRED:
+        return parameter.default
+    if parameter.options:
+        raise MissingParameter(
+            f"{next(iter(parameter.options))} {parameter.placeholder} is required"
+        )
+    raise MissingParameter(f"{parameter.placeholder} is missing{dash_hint}")
 
 
-def _value(one: Parameter, name: str, text: str) -> Any:
+def _value(parameter: Parameter, name: str, text: str) -> Any:
     """Validate and convert one value. ``name`` identifies its source in error messages."""
     try:
-        if one.check is not None:
-            one.check(text)
-        if one.choices and text not in one.choices:
-            raise ValueError(f"must be {' or '.join(one.choices)}")
-        if one.choices or one.type is str:
+        if parameter.check is not None:
+            parameter.check(text)
+        if parameter.choices and text not in parameter.choices:
+            raise ValueError(f"must be {' or '.join(parameter.choices)}")
+        if parameter.choices or parameter.type is str:
             return text
-        return _number(one, text) if one.type in (int, float) else one.type(text)
+        return _number(parameter, text) if parameter.type in (int, float) else parameter.type(text)
     except ValueError as error:
         raise BadParameter(f"{name} {text!r}: {error}") from None
 
 
-def _number(one: Parameter, text: str) -> float:
+def _number(parameter: Parameter, text: str) -> float:
     try:
-        number: float = one.type(text)
+        number: float = parameter.type(text)
         if number - number:  # The difference is NaN, which is true, for infinity and for NaN.
             raise ValueError
     except ValueError:
-        raise ValueError(f"must be a {'whole ' if one.type is int else ''}number") from None
-    if one.min is not None and number < one.min:
-        raise ValueError(f"must be at least {one.min}")
-    if one.max is not None and number > one.max:
-        raise ValueError(f"must be at most {one.max}")
+        raise ValueError(f"must be a {'whole ' if parameter.type is int else ''}number") from None
+    if parameter.min is not None and number < parameter.min:
+        raise ValueError(f"must be at least {parameter.min}")
+    if parameter.max is not None and number > parameter.max:
+        raise ValueError(f"must be at most {parameter.max}")
     return number

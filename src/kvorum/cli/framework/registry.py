@@ -265,7 +265,7 @@ def find_command(words: Sequence[str]) -> tuple[str, Command | Group | None]:
 
 
 # Command names from other databases and tools, mapped to the kvorum commands to suggest instead.
-ELSEWHERE: Final = {
+SUGGESTIONS: Final = {
     "set": "put", "mset": "import", "put-item": "put", "hset": "add", "hget": "get",
     "exists": "get", "hgetall": "get", "mget": "get", "get-item": "get", "cat": "get",
     "update": "put, add", "update-item": "put, add", "del": "delete", "rm": "delete",

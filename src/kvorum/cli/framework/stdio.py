@@ -42,15 +42,15 @@ def takes_styles(stream: TextIO) -> bool:
 
 def columns_of(stream: TextIO) -> int:
     """Return the width of the terminal, in characters."""
-    given = os.environ.get("COLUMNS", "")
-    columns = int(given) if given.isdecimal() else 0
+    configured = os.environ.get("COLUMNS", "")
+    columns = int(configured) if configured.isdecimal() else 0
     if not columns:
         with suppress(OSError, ValueError):
             columns = os.get_terminal_size(stream.fileno()).columns
     return columns or COLUMNS  # Some terminals report a width of 0.
 
 
-def _lost(stream: TextIO, error: OSError) -> OutputLost:
+def _output_lost_error(stream: TextIO, error: OSError) -> OutputLost:
     name = "standard error" if stream is sys.stderr else "standard output"
     text = (
         f"cannot write to {name}: {error.strerror}. Any changes that the command made remain "
@@ -65,7 +65,7 @@ def writing(stream: TextIO) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise _lost(stream, error) from None
+        raise _output_lost_error(stream, error) from None
 
 
 def write_line(stream: TextIO, text: str) -> None:
@@ -91,14 +91,14 @@ def long_output() -> Iterator[Callable[[bytes], None]]:
     except BrokenPipeError:
         _drop_output(sys.stdout)
     except OSError as error:
-        raise _lost(sys.stdout, error) from None
+        raise _output_lost_error(sys.stdout, error) from None
 
 
 def _drop_output(stream: TextIO) -> None:
     """Redirect the stream to the null device, including any output that is still buffered."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, stream.fileno())
-    os.close(nowhere)
+    null_device = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(null_device, stream.fileno())
+    os.close(null_device)
 
 
 def open_standard_streams() -> None:
@@ -115,16 +115,16 @@ def open_standard_streams() -> None:
             # The kernel assigns the lowest free descriptor, which is this one.
             os.open(os.devnull, os.O_RDWR)
     if sys.stdout is None:
-        sys.stdout = _nowhere()
+        sys.stdout = _open_null_device()
     if sys.stderr is None:
-        sys.stderr = _nowhere()
+        sys.stderr = _open_null_device()
     enable_terminal_styles()
     # Escape characters that the locale cannot encode, instead of failing.
     if hasattr(sys.stdout, "reconfigure"):
         sys.stdout.reconfigure(errors="backslashreplace")
 
 
-def _nowhere() -> TextIO:
+def _open_null_device() -> TextIO:
     return open(os.devnull, "w", encoding="utf-8")
 
 

@@ -15,19 +15,21 @@ class Moment(float):
 
     def __new__(cls, text: str) -> Self:
         try:
-            typed = datetime.fromisoformat(text)
-            first, second = (typed.replace(fold=fold).astimezone() for fold in (0, 1))
+            parsed = datetime.fromisoformat(text)
+            first, second = (parsed.replace(fold=fold).astimezone() for fold in (0, 1))
         except (ValueError, OverflowError):
             raise ValueError(
                 'must be a local time such as "2026-12-20 10:14", or have an offset as in '
                 "2026-12-20T10:14+01:00"
             ) from None
-        if typed.tzinfo is None and first.replace(tzinfo=None) != typed:
+        if parsed.tzinfo is None and first.replace(tzinfo=None) != parsed:
             raise ValueError("this local time does not exist, because the clocks were put forward")
         if first.astimezone(UTC) != second.astimezone(UTC):
-            ways = " or ".join(each.isoformat(" ", "minutes") for each in (first, second))
+            alternatives = " or ".join(
+                candidate.isoformat(" ", "minutes") for candidate in (first, second)
+            )
             raise ValueError(
-                f"this local time is ambiguous, because the clocks were put back; specify {ways}"
+                f"this local time is ambiguous, because the clocks were put back; specify {alternatives}"
             )
         return super().__new__(cls, first.timestamp())
 
@@ -58,11 +60,11 @@ class Duration(float):
     ambiguous_count: int
 
     def __new__(cls, text: str) -> Self:
-        found = DURATION.fullmatch(text.strip().lower())
-        if found is None or not int(found[1]):
+        match = DURATION.fullmatch(text.strip().lower())
+        if match is None or not int(match[1]):
             raise ValueError("must be a duration such as 90min, 1h, 30d or 4w")
-        duration = super().__new__(cls, int(found[1]) * UNITS[found[2]])
-        duration.ambiguous_count = int(found[1]) if found[2] == "m" else 0
+        duration = super().__new__(cls, int(match[1]) * UNITS[match[2]])
+        duration.ambiguous_count = int(match[1]) if match[2] == "m" else 0
         return duration
 
     @property
