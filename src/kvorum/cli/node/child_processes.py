@@ -1,10 +1,10 @@
-"""A cluster of node processes on this machine: started, watched, stopped, and never orphaned.
+"""Starts, watches and stops the node processes of a local cluster, without leaving orphans.
 
-``kvorum up``, the demo and the tests all run their nodes through this. Each node is a separate
-``kvorum serve`` in a process group of its own, so that Ctrl-C reaches only the one who started
-them, who then stops them in order. All of them hold the reading end of one pipe whose writing
-end nobody but the starter has: however the starter ends, killed even, the pipe does too, and the
-nodes stop by themselves.
+``kvorum up``, the demo and the tests all run their nodes through this module. Each node is a
+separate ``kvorum serve`` process in its own process group, so that Ctrl-C reaches only the parent,
+which then stops the nodes cleanly. Every node holds the read end of a pipe whose write end only the
+parent has. When the parent exits, even by SIGKILL, the pipe closes and the nodes stop by
+themselves.
 """
 
 import contextlib
@@ -47,7 +47,7 @@ ASK_SECONDS: Final = 3.0
 
 
 class NodePorts(msgspec.Struct, frozen=True):
-    """The ports of a node beside its native one; 0: it has no such port."""
+    """A node's ports other than the native port. 0 means that the port is disabled."""
 
     admin: int = 0
     http: int = 0
@@ -55,7 +55,7 @@ class NodePorts(msgspec.Struct, frozen=True):
 
 
 class NodeProcess:
-    """One node of a local cluster; between its starts and stops there is no process."""
+    """One node of a local cluster, which can be started and stopped repeatedly."""
 
     def __init__(
         self, member: Member, command: Sequence[str], data: Path, parent: int, ports: NodePorts
@@ -69,13 +69,17 @@ class NodeProcess:
         self.data = data
         self.log = data.with_name(f"{member.name}.log")
         self.pid_file = data.with_name(f"{member.name}.pid")
-        self.wanted = False  # started, and neither stopped nor killed by us since
+        # Whether the node should be running: it was started, and not stopped or killed through this
+        # object since.
+        self.wanted = False
         self._command = list(command)
         self._parent = parent
         self._process: subprocess.Popen[bytes] | None = None
         self._log_offset = 0
         self._listens = False
-        self._ready = -1  # where a process says that it listens; open until it has, or has ended
+        # The pipe on which the process reports that it is listening, or -1 once it has reported or
+        # exited.
+        self._ready = -1
 
     @property
     def address(self) -> str:
@@ -83,12 +87,12 @@ class NodeProcess:
 
     @property
     def typed(self) -> str:
-        """The command with which a person starts the node by hand."""
+        """The command line that starts this node manually."""
         return shlex.join(self._command[self._command.index("kvorum") :])
 
     @property
     def pid(self) -> int:
-        """The process id; 0 if there is none."""
+        """The id of the latest process, or 0 if the node was never started."""
         return self._process.pid if self._process is not None else 0
 
     @property
@@ -97,18 +101,19 @@ class NodeProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code of the last process, negative for a signal; None while it runs."""
+        """The latest process's exit code (negative for a signal), or None while it runs."""
         return self._process.poll() if self._process is not None else None
 
     def start(self, founding: bool = False) -> None:
-        """Start the node; it is ready a moment later, see ``LocalCluster.wait_until_ready``.
+        """Start the process without waiting for it (see ``LocalCluster.wait_until_ready``).
 
-        ``founding`` says that it has never run before, on any disk.
+        ``founding`` means that the node has never run before, on any disk.
         """
         assert not self.running, f"node {self.name} runs already"
         self._forget()
         if self.pid_file.exists() and not self.runs_elsewhere():
-            self.pid_file.unlink(missing_ok=True)  # After a crash of the machine it names anybody.
+            # After a machine crash, the stale pid could belong to any process.
+            self.pid_file.unlink(missing_ok=True)
         self._ready, told = os.pipe()
         try:
             with self.log.open("ab") as log:
@@ -128,9 +133,11 @@ class NodeProcess:
         self.wanted = True
 
     def listens(self) -> bool:
-        """Return whether this very process has its port: another cluster's node may answer there.
+        """Return whether this process has reported that it is listening, and is still running.
 
-        From then on its id stands in a file, which is so of the one that has the folder, too.
+        Probing the port would not be enough, because a node of another cluster could respond there.
+        The pid file is written only after the report, when the process is known to own the data
+        directory.
         """
         if self._ready >= 0:
             try:
@@ -144,24 +151,26 @@ class NodeProcess:
         return self._listens and self.running
 
     def _forget(self) -> None:
-        """Let go of what the last process has said, or has yet to say."""
+        """Reset the listening state and close the readiness pipe of the latest process."""
         self._listens = False
         if self._ready >= 0:
             os.close(self._ready)
             self._ready = -1
 
     def stop(self) -> int:
-        """Stop the node cleanly and return its exit code; one that hangs is killed."""
+        """Stop the node cleanly and return its exit code. A node that hangs is killed."""
         self.ask_to_stop()
         return self.wait()
 
     def ask_to_stop(self) -> None:
         self.wanted = False
         self.signal(signal.SIGTERM)
-        self.signal(signal.SIGCONT)  # One that is paused would never hear of it.
+        self.signal(signal.SIGCONT)  # A paused process handles SIGTERM only after it is resumed.
 
     def wait(self) -> int:
-        """Return the exit code once the process has ended; one that does nothing is killed."""
+        """Wait for the process to exit and return its exit code. Kill it if it stops making
+        progress.
+        """
         if self._process is None:
             return 0
         patience = Patience(STOP_PATIENCE_SECONDS)
@@ -178,11 +187,13 @@ class NodeProcess:
         return code
 
     def runs_elsewhere(self) -> bool:
-        """Return whether somebody has started this node by hand, after its process here has ended.
+        """Return whether the node was restarted manually after this object's process exited.
 
-        The file then has the id of that process.
+        If it was, and the node has a data directory, the pid file is updated to name the new
+        process.
         """
-        if not self.data.exists():  # Its data is in memory, so only its port shows that it runs.
+        # An in-memory node has no directory lock, so probe its port instead.
+        if not self.data.exists():
             with contextlib.suppress(OSError):
                 address = (self.member.host, self.member.port)
                 socket.create_connection(address, ANSWER_SECONDS).close()
@@ -196,7 +207,7 @@ class NodeProcess:
         return True
 
     def kill(self) -> None:
-        """End the process with SIGKILL: it gets no chance to write anything more."""
+        """Kill the process with SIGKILL, so that it cannot write anything more."""
         self.wanted = False
         self.signal(signal.SIGKILL)
         self.wait()
@@ -212,31 +223,32 @@ class NodeProcess:
             self._process.send_signal(number)
 
     def said(self) -> str:
-        """Return the end of what the node wrote to its log since it was started last."""
+        """Return the end of the log that the node has written since its latest start."""
         if not self.log.exists():
             return ""
         with self.log.open("rb") as log:
             size = log.seek(0, os.SEEK_END)
-            began = self._log_offset if self._log_offset <= size else 0  # It may be a new file.
+            # The log file may have been rotated.
+            began = self._log_offset if self._log_offset <= size else 0
             log.seek(max(began, size - TAIL_BYTES))
             return log.read().decode("utf-8", "replace")
 
     def check(self) -> None:
-        """Raise ``NodeFailed`` if the process has ended."""
+        """Raise ``NodeFailed`` if the process has exited."""
         if self.exit_code is not None:
             raise NodeFailed(f"{self.ended()}\n{self.said()}".rstrip(), self.exit_code)
 
     def ended(self) -> str:
-        """Return in words how the last process has ended."""
+        """Describe how the latest process exited."""
         code = self.exit_code or 0
         how = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"
         return f"node {self.name} {how}"
 
 
 class LocalCluster:
-    """Node processes of one topology, with their data side by side in ``folder``.
+    """The node processes of one topology, with their data directories side by side in ``folder``.
 
-    Leaving the context stops every node, and waits until all are gone.
+    Leaving the context stops all nodes and waits until they have exited.
     """
 
     def __init__(
@@ -248,10 +260,11 @@ class LocalCluster:
         ports: Sequence[NodePorts] = (),
         secure: str = "",
     ) -> None:
-        """Write the topology; nothing runs yet.
+        """Write the topology file, without starting any node.
 
-        ``engine`` may be empty: it is then the one that has the data. ``ports`` are those of the
-        nodes in their order. ``secure`` is the file by which they speak TLS; empty: they do not.
+        An empty ``engine`` selects the engine of the existing data. ``ports`` has the extra ports
+        of each node, in the order of the members. ``secure`` is the cluster file for TLS, or empty
+        for no TLS.
         """
         require_posix("Starting nodes")
         self.secure = secure
@@ -261,7 +274,7 @@ class LocalCluster:
         file = folder / TOPOLOGY_FILE
         with using(file):
             if not file.exists():
-                # Without it nobody can read what the nodes are to keep.
+                # The file must be durable, because the nodes' data is unusable without it.
                 write_whole(file, encode_topology(topology))
         self._parent, self._lifeline = os.pipe()
         self._options = [*options, *(["--secure", secure] if secure else [])]
@@ -269,13 +282,15 @@ class LocalCluster:
         for index, member in enumerate(own_members(topology, folder)):
             own = ports[index] if ports else NodePorts()
             self._add(member, ["--topology", str(file)], own)
-        # No member has ever kept anything, so none lacks anything.
+        # In a new cluster no node has ever stored data, so no node has to catch up.
         self._founding = not topology.previous and not any(
             has_data(node.data) for node in self.processes.values()
         )
 
     def _add(self, member: Member, origin: list[str], ports: NodePorts) -> NodeProcess:
-        """Return a new node that is started with the topology of ``origin``."""
+        """Register a node without starting it. ``origin`` has the options that
+        locate its cluster.
+        """
         data = self.folder / member.name
         command = [*started_by("kvorum"), "serve", *origin, "--name", member.name]
         command += self._options
@@ -292,9 +307,9 @@ class LocalCluster:
     def add_node(
         self, name: str, address: Address, ports: NodePorts | None = None, region: str = ""
     ) -> NodeProcess:
-        """Start one more node, which joins through those that run; ``region`` as it is typed."""
+        """Start an additional node, which joins the cluster through the running nodes."""
         running = ",".join(node.address for node in self.processes.values() if node.running)
-        # As the cluster is going to number it, if no others come and go.
+        # Predict the member id. This is correct unless other nodes join or leave in the meantime.
         number = 1 + max(node.member.id for node in self.processes.values())
         member = Member(number, name, address.host, address.port, region=region_from_text(region))
         origin = ["--join", running, "--listen", str(address)]
@@ -304,19 +319,21 @@ class LocalCluster:
         return node
 
     def keep_topology(self) -> Topology | None:
-        """Keep the cluster's topology for the next start, and return it; None if nobody answers."""
+        """Fetch the current topology and save it for the next start. Return None if no node
+        responds.
+        """
         running = [node.address for node in self.processes.values() if node.running]
         try:
             with Client(running, timeout_seconds=ASK_SECONDS, secure=self.secure) as client:
                 topology = client.learn_topology()
         except KvorumError:
-            return None  # The nodes themselves know it, too.
+            return None  # This is harmless, because the nodes store the topology themselves.
         is_newer = topology.epoch > self.topology.epoch
         self.topology = topology
         for member in topology.members:
             if member.name in self.processes:
                 self.processes[member.name].member = member
-        # Nodes that forget all begin anew as the first ones.
+        # In-memory nodes lose their state, so they must restart from the initial topology.
         if is_newer and self.engine != "memory":
             write_whole(self.folder / TOPOLOGY_FILE, encode_topology(topology))
         return topology
@@ -333,11 +350,11 @@ class LocalCluster:
     def wait_until_ready(
         self, while_waiting: Callable[[str], None] | None = None, *, whole: bool = False
     ) -> None:
-        """Return when every node that runs answers and is connected to all others that run.
+        """Wait until every started node responds and is connected to all other started nodes.
 
-        With ``whole``, when each has also caught up with all others, and counts for r.
-        ``while_waiting`` is called again and again with what is still missing. Raises
-        ``NodeFailed`` if a node ends, or if nothing has changed for ``START_PATIENCE_SECONDS``.
+        With ``whole``, also wait until every node has caught up and counts toward read quorums.
+        ``while_waiting`` is called repeatedly with the reason for waiting. Raises ``NodeFailed`` if
+        a node exits, or if there is no progress for ``START_TIMEOUT_SECONDS``.
         """
         patience = Patience(START_PATIENCE_SECONDS)
         expected = [node for node in self.processes.values() if node.wanted]
@@ -347,7 +364,7 @@ class LocalCluster:
             problem = self._problem_of(expected, whole)
             if not problem:
                 return
-            # A node that listens idles; before that, its work is all that shows its progress.
+            # Until a node listens, only its resource usage shows that it is making progress.
             work = [0 if node.listens() else work_done(node.pid) for node in expected]
             if patience.is_over((problem, work)):
                 said = "".join(node.said() for node in expected)
@@ -360,7 +377,7 @@ class LocalCluster:
             time.sleep(PAUSE_SECONDS)
 
     def _problem_of(self, expected: list[NodeProcess], whole: bool) -> str:
-        """Return what is not ready yet; empty if all is."""
+        """Return the reason why the cluster is not ready, or an empty string if it is ready."""
         for node in expected:
             if not node.listens():
                 return f"node {node.name} does not listen on {node.address} yet"
@@ -384,7 +401,7 @@ class LocalCluster:
         return ""
 
     def stop(self) -> None:
-        """Stop every node cleanly, all at the same time."""
+        """Stop all nodes cleanly and in parallel."""
         for node in self.processes.values():
             node.ask_to_stop()
         for node in self.processes.values():
@@ -413,19 +430,19 @@ class LocalCluster:
     ) -> None:
         if kind is not None and issubclass(kind, KeyboardInterrupt):
             for node in self.processes.values():
-                node.kill()  # Whoever interrupts does not want to wait for a clean stop.
+                node.kill()  # A user who interrupts does not want to wait for a clean shutdown.
         self.close()
 
 
 class Stop:
-    """Takes SIGINT and SIGTERM as a wish to stop, while inside.
+    """A context manager that records SIGINT and SIGTERM as a request to stop.
 
-    Who asks twice does not want to wait for a clean end. SIGHUP asks for it only where our terminal
-    was closed.
+    A second signal raises ``KeyboardInterrupt``, so that the user does not have to wait for a clean
+    shutdown. SIGHUP requests a stop only if the terminal was closed.
     """
 
     def __init__(self) -> None:
-        self.number = 0  # of the signal that has asked
+        self.number = 0  # The signal that requested the stop, or 0 if there was none.
         self._hung_up = False
         self._terminal = Terminal()
         self._before: dict[int, Any] = {}
@@ -448,7 +465,7 @@ class Stop:
             self.number = number
 
     def take_hangup(self) -> bool:
-        """Return whether a SIGHUP has come for the nodes, which are to open their logs anew."""
+        """Consume a pending SIGHUP, and return whether the nodes should reopen their log files."""
         hung_up, self._hung_up = self._hung_up, False
         if hung_up and self._terminal.is_closed:
             self.number = signal.SIGHUP
@@ -456,17 +473,19 @@ class Stop:
         return hung_up
 
     def check(self) -> None:
-        """Raise ``KeyboardInterrupt`` if we were asked to stop."""
+        """Raise ``KeyboardInterrupt`` if a stop was requested."""
         if self.take_hangup():
-            self._hung_up = True  # The nodes have yet to be told.
+            # Keep the signal pending, because it has not been forwarded to the nodes yet.
+            self._hung_up = True
         if self.number:
             raise KeyboardInterrupt
 
 
 def own_members(topology: Topology, folder: Path) -> list[Member]:
-    """Return the members whose nodes run here: all that founded the cluster, and later ones.
+    """Return the members that run on this machine, excluding those that joined from elsewhere.
 
-    Others may have joined from elsewhere. Whoever has run here has left a log or data.
+    In an initial topology, all members are local. Later, a member is local if ``folder`` has its
+    log or its data.
     """
     return [
         member
@@ -478,7 +497,7 @@ def own_members(topology: Topology, folder: Path) -> list[Member]:
 
 
 def node_document(node: NodeProcess) -> dict[str, object]:
-    """Return where a node is to be found, for JSON."""
+    """Return a node's addresses, process id and log file as a JSON document."""
     return {
         "address": node.address,
         "http": f"http://{node.http}" if node.http else None,
@@ -490,12 +509,12 @@ def node_document(node: NodeProcess) -> dict[str, object]:
 
 
 def port_problem(name: str, host: str, port: int) -> str:
-    """Return why node ``name`` could not listen on an address now; empty if it can."""
+    """Return why node ``name`` cannot listen on the address, or an empty string if it can."""
     if port > PORT_MAX:
         return f"there is no port {port}, for node {name}"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as trial:
-        # As the nodes do: a port whose last connections only linger is free.
+        # Bind as the nodes do, so that connections in TIME_WAIT do not make the port look taken.
         trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             trial.bind((host, port))
@@ -505,7 +524,7 @@ def port_problem(name: str, host: str, port: int) -> str:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports that the kernel picks, all different."""
+    """Return distinct free ports, chosen by the kernel."""
     trials = [socket.socket(socket.AF_INET, socket.SOCK_STREAM) for _ in range(count)]
     try:
         for trial in trials:

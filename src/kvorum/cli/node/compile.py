@@ -36,7 +36,8 @@ def compile(jobs: Jobs = None) -> None:
     def show(step: str) -> None:
         line = f"[{time.monotonic() - started:3.0f} s] {step}"
         if out.as_json:
-            out.progress(line)  # Only on a terminal, so that errors remain pure JSON.
+            # Progress is shown only on a terminal, so that piped errors remain pure JSON.
+            out.progress(line)
         else:
             out.note(line)
 

@@ -1,8 +1,8 @@
-"""Brings a new node into a running cluster, before it starts.
+"""Adds a new node to a running cluster, before the node starts.
 
-The node asks any member to let it in, and starts with the topology that it gets as the answer. A
-copy stays beside the data, as that of each node does, so that the next start needs nobody. A node
-that has data is a member already: it only tells the others its address, where that has changed.
+The node sends a join request to any member, and starts with the topology in the response. The
+topology is saved in the data directory, so that the next start does not depend on other nodes. A
+node that has data is already a member, and only announces its address if that has changed.
 """
 
 import contextlib
@@ -37,12 +37,14 @@ from kvorum.server.net.listen import check_reachable
 from kvorum.storage.engine import StorageError
 from kvorum.storage.identity import Identity, read_identity
 
-ALIKE: Final = 0.7  # how alike two regions are, from 0 to 1, of which one is meant for the other
-PATIENCE_SECONDS: Final = 60  # for some member to answer: the cluster may be starting, too
+# The similarity, from 0 to 1, above which a new region name is reported as a possible typo.
+ALIKE: Final = 0.7
+# How long to wait for any member to respond. The cluster may still be starting.
+PATIENCE_SECONDS: Final = 60
 
 
 class Place(NamedTuple):
-    """The options that say where a node joins."""
+    """The options that place a joining node in the cluster."""
 
     zone: Annotated[str, "--zone ZONE", "With --join: what fails together with this node."] = ""
     weight: Annotated[
@@ -70,7 +72,7 @@ def joined_topology(
     data: Path | None,
     secure: Path | None,
 ) -> Topology:
-    """Return the topology of a node that joins a cluster now, or has data of one."""
+    """Return the topology to start with, joining the cluster first if that is necessary."""
     kept = data / TOPOLOGY_FILE if data is not None else None
     if kept is not None and kept.exists():
         topology = read_topology(kept)
@@ -87,7 +89,7 @@ def joined_topology(
 
     def enter() -> tuple[bytes, str]:
         file = str(secure or "")
-        # KVORUM_REGION is ignored: it may name the region that this node is about to found.
+        # Ignore KVORUM_REGION, because it may name the region that this node is about to create.
         with connect_to(
             join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=""
         ) as client:
@@ -104,13 +106,14 @@ def joined_topology(
     except BadRequest as error:
         raise SettingsInvalid(f"cannot join: {error}") from None
     if data is not None:
-        write_whole(data / TOPOLOGY_FILE, document)  # The next start needs it.
+        # The next start reads the topology from this file.
+        write_whole(data / TOPOLOGY_FILE, document)
     out.note(told)
     return decode_topology(document)
 
 
 def _which_cluster(data: Path | None) -> str:
-    """Return the message for a person who starts a node without naming a cluster."""
+    """Return the error message for a node that was started without a way to find its cluster."""
     found = "which cluster?"
     if data is not None and has_data(data) and (owner := _owner_of(data)) is not None:
         found = f"{data} is of node {owner.name} in cluster {owner.cluster}."
@@ -123,7 +126,7 @@ def _which_cluster(data: Path | None) -> str:
 
 
 def _check_addresses(join: str, listen: str) -> None:
-    """Refuse addresses that are of no use to the other side."""
+    """Reject a ``--listen`` address that peers cannot use, and a ``--join`` to this node itself."""
     own = read_address("--listen", listen)
     if text := refusal(own.host, ()):
         raise SettingsInvalid(f"--listen: {text}")
@@ -139,13 +142,13 @@ def _check_addresses(join: str, listen: str) -> None:
 
 
 def _check_reachable(name: str, listen: str, topology: Topology) -> None:
-    """Refuse an address that only this machine can use if others are elsewhere."""
+    """Reject a loopback address if other members run on other machines."""
     own = Member(MAX_MEMBER_ID, name, *read_address("--listen", listen))
     check_reachable([own, *(each for each in topology.members if each.name != name)])
 
 
 def _check_region(topology: Topology, name: str, region: str) -> None:
-    """Raise ``SettingsInvalid`` if a member belongs to another region than was typed, if any."""
+    """Raise ``SettingsInvalid`` if ``--region`` contradicts the region of an existing member."""
     member = topology.named(name)
     if region and member is not None and member.region != region_from_text(region):
         raise SettingsInvalid(
@@ -172,7 +175,7 @@ def warn_of_ignored_place(topology: Topology, name: str, place: Place) -> None:
 
 
 def _region_to_join(topology: Topology, typed: str) -> str:
-    """Return the name of the region that a new node is to be in."""
+    """Return the name of the region that the new node joins."""
     regions = [region_name(region) for region in topology.regions]
     if typed or HOME in regions:
         return typed or HOME
@@ -182,8 +185,8 @@ def _region_to_join(topology: Topology, typed: str) -> str:
 
 
 def _mistaken(region: str, known: Sequence[str]) -> str:
-    """Return the region that somebody may have meant who has named a new one; empty if none is."""
-    from difflib import get_close_matches  # Here, as few nodes join in a new region.
+    """Return the existing region of which ``region`` may be a misspelling, or an empty string."""
+    from difflib import get_close_matches  # Imported here because few nodes create a region.
 
     def without_number(name: str) -> str:
         return name.rstrip("0123456789")
@@ -193,17 +196,19 @@ def _mistaken(region: str, known: Sequence[str]) -> str:
 
 
 def _enter(name: str, listen: str, place: Place, client: Client) -> tuple[bytes, str]:
-    """Become a member; return the topology, and a note of what comes here for how long."""
+    """Join the cluster, and return the encoded topology and a message about the data transfer."""
     before = client.learn_topology()
     region = _region_to_join(before, place.region)
     known = [region_name(each) for each in before.regions]
     _check_reachable(name, listen, before)
-    statuses = client.statuses()  # Before this node is one of those that are asked.
+    # Fetch the statuses before joining, because this node could not respond yet.
+    statuses = client.statuses()
     wall = time.time_ns() // 1000
     wanted = place._replace(region=region)
     answer = client.add_member(name, listen, wall=wall, **wanted._asdict())
     topology = decode_topology(answer.document)
-    # The first member of a region owns everything there at once, and has yet to get it.
+    # The first member of a region owns all of its partitions at once, but still has to receive
+    # them.
     owned = sum(answer.member in entry.owners for entry in topology.partitions)
     copies = owned or planned_copies(topology).get(answer.member, 0)
     took = seconds_to_move({answer.member: copies}, statuses)
@@ -225,7 +230,10 @@ def _enter(name: str, listen: str, place: Place, client: Client) -> tuple[bytes,
 
 
 def _owner_of(data: Path) -> Identity | None:
-    """Return whose data a directory has, and make it if there is none: it must not fail later."""
+    """Return the identity in a data directory, if any.
+
+    A missing directory is created now, so that an unusable path fails before the node joins.
+    """
     try:
         with contextlib.closing(DiskFolder(str(data / STORE_FOLDER))) as folder:
             return read_identity(folder)
@@ -234,7 +242,7 @@ def _owner_of(data: Path) -> Identity | None:
 
 
 def _move(name: str, listen: str, owner: Identity, client: Client) -> tuple[bytes, str]:
-    """Tell the others this node's new address; return the topology that has it, and a note."""
+    """Announce this node's new address, and return the updated topology and a message."""
     topology = client.learn_topology()
     if topology.cluster_id.hex() != owner.cluster:
         raise BadRequest(

@@ -1,8 +1,8 @@
-"""``kvorum serve --cores N``: a member for each core of a machine, as one command.
+"""``kvorum serve --cores N``: runs one node for each CPU core from a single command.
 
-A node serves its requests on one core. So this process only starts as many nodes, each with a
-port, a folder and a name of its own, and passes signals on to them. They stand in one zone: no two
-of them own copies of the same record as long as there are enough other machines.
+A node serves requests on one core. This process therefore starts several nodes, each with its own
+name, ports and data directory, and forwards signals to them. The nodes share one zone, so that two
+of them never hold replicas of the same record as long as there are enough other machines.
 """
 
 import os
@@ -21,17 +21,18 @@ from kvorum.client.net.addresses import Address
 from kvorum.errors import SettingsInvalid
 
 LOOK_SECONDS: Final = 0.2
-PAUSE_SECONDS: Final = 2.0  # before a node that has failed is started again
-FINAL: Final = (USAGE, IN_USE)  # exit codes after which another start would not help
+PAUSE_SECONDS: Final = 2.0  # The delay before a failed node is restarted.
+FINAL: Final = (USAGE, IN_USE)  # The exit codes after which a restart would fail in the same way.
 
 
 def run_nodes(commands: Mapping[str, list[str]]) -> int:
-    """Run the nodes of this machine as child processes; return the exit code when all have ended.
+    """Run the nodes as child processes, and return an exit code when all have exited.
 
-    ``commands`` has the words behind ``kvorum``, by the name of the member. A node that fails is
-    started again; one that has left, or was told to stop, is done.
+    ``commands`` has the arguments for ``kvorum``, by node name. A node that fails is restarted,
+    unless it has left the cluster or was asked to stop.
     """
-    parent, _ = os.pipe()  # The other end is nobody else's, so nodes notice when this process ends.
+    # Only this process holds the write end, so the nodes notice when it exits.
+    parent, _ = os.pipe()
     running: dict[str, subprocess.Popen[bytes]] = {}
     start_at = dict.fromkeys(commands, 0.0)
     code, stops = 0, False
@@ -41,7 +42,7 @@ def run_nodes(commands: Mapping[str, list[str]]) -> int:
                 del start_at[name]
                 running[name] = _start(commands[name], parent)
             if stop.take_hangup():
-                _tell(running, signal.SIGHUP)  # They open their logs anew.
+                _tell(running, signal.SIGHUP)  # The nodes reopen their log files.
             if (stop.number or code) and not stops:
                 stops = True
                 start_at.clear()
@@ -78,9 +79,9 @@ def commands_of(
     shared: list[str],
     addresses: Mapping[str, Address],
 ) -> dict[str, list[str]]:
-    """Return the command of each member, by its name.
+    """Return the command-line arguments of each node, by node name.
 
-    Each has the next port of every one of ``addresses``, which stand by their options.
+    ``addresses`` has the first node's address for each option. Later nodes use the following ports.
     """
     found: dict[str, list[str]] = {}
     listeners: list[Listener] = []

@@ -1,4 +1,4 @@
-"""``kvorum inspect`` and ``migrate-engine``: the data directory of a node that does not run."""
+"""``kvorum inspect`` and ``kvorum migrate-engine``, which open the data of a stopped node."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -15,12 +15,13 @@ NodeDirectory = Annotated[Path, "DIR", "The node's data directory.", {"check": d
 
 
 def inspect(data: NodeDirectory, config: SettingsFile = None) -> None:
-    """Show what the data directory of a stopped node has, without changing it.
+    """Show the contents of a stopped node's data directory, without changing it.
 
-    All records are read and their checksums verified. Files of other engines than LMDB are copied
-    to the temporary folder for that.
+    The command reads all records and verifies their checksums. For engines other than LMDB, it
+    first copies the files to the temporary directory.
     """
-    from kvorum.server.disk.inspect import look_into  # after what is wrong with the words was said
+    # Imported here so that usage errors are reported quickly.
+    from kvorum.server.disk.inspect import look_into
 
     found = look_into(data, read_config(config))
     identity = found.identity
@@ -74,13 +75,13 @@ def migrate_engine(
     to: Annotated[str, "--to NAME", "The new engine.", {"check": engine_name}],
     config: SettingsFile = None,
 ) -> None:
-    """Move the data of a stopped node into another storage engine.
+    """Move the data of a stopped node to another storage engine.
 
-    The node must not run. If the move is interrupted, the same command goes on with it, or the node
-    starts with the engine that it had. There must be room for the data in both.
+    The disk needs enough space for the data in both engines. If the migration is interrupted, run
+    the same command again to resume it, or start the node, which then uses its previous engine.
     """
     from kvorum.server.disk.engine_migration import (
-        migrate,  # after what is wrong with the words was said
+        migrate,  # Imported here so that usage errors are reported quickly.
     )
 
     moved = migrate(

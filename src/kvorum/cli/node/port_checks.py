@@ -1,10 +1,10 @@
-"""The ports of one command that runs nodes: held against each other before anything starts.
+"""Checks the ports of a node or a local cluster for conflicts before anything starts.
 
-Two listeners of one process, or of one local cluster, on one port are a mistake in the command
-line and no other program's doing, so they are told as such and both are named.
+If two listeners of one process or one local cluster have the same port, the command line is wrong
+and no other program is to blame. The error says so, and names both listeners.
 
-The topology has the native ports. Those that ``kvorum up`` has chosen beside them are kept in its
-folder, so that every node has the same ones again, whoever has joined or left.
+The topology contains only the native ports. ``kvorum up`` saves the other ports in its directory,
+so that every node keeps its ports across restarts, even after other nodes have joined or left.
 """
 
 import errno
@@ -23,24 +23,24 @@ from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Member
 
 ANY_HOST: Final = ("0.0.0.0", "::")
-HTTP_DISTANCE: Final = 80  # of a node's HTTP port from its native one
-ADMIN_DISTANCE: Final = 90  # and of its administration port
+HTTP_DISTANCE: Final = 80  # The default offset of a node's HTTP port from its native port.
+ADMIN_DISTANCE: Final = 90  # The default offset of a node's admin port from its native port.
 PORTS_FILE: Final = "ports.json"
 
 
 class PortInUse(InUse):
-    """Another process has a port of the cluster. Programs know the error by this name."""
+    """Another process is using a port of the cluster. The class name appears in JSON errors."""
 
 
 class Listener(NamedTuple):
-    """A port and what it is for; ``use`` is its name for people."""
+    """An address to listen on. ``use`` describes its purpose in error messages."""
 
     use: str
     address: Address
 
 
 def check_apart(listeners: Iterable[Listener]) -> None:
-    """Raise ``SettingsInvalid`` if two of them want the same port."""
+    """Raise ``SettingsInvalid`` if two listeners need the same port."""
     before: list[Listener] = []
     for one in listeners:
         for other in before:
@@ -57,7 +57,7 @@ def _meet(one: Address, other: Address) -> bool:
 
 
 def check_native_ports(members: Sequence[Member]) -> None:
-    """Raise ``PortInUse`` if a port of the cluster is another process's."""
+    """Raise ``PortInUse`` if another process is using one of the members' native ports."""
     try:
         _check_free(members, [member.port for member in members])
     except PortInUse as error:
@@ -68,14 +68,14 @@ def check_native_ports(members: Sequence[Member]) -> None:
 
 
 def _check_free(members: Sequence[Member], ports: Sequence[int]) -> None:
-    """Raise ``PortInUse`` if a node could not listen on its port now."""
+    """Raise ``PortInUse`` if a node cannot listen on its port."""
     for member, port in zip(members, ports, strict=True):
         if problem := port_problem(member.name, member.host, port):
             raise PortInUse(problem)
 
 
 def usual_ports(port: int, nodes: int) -> tuple[int, int]:
-    """Return the first node's HTTP port and administration port if nobody names any."""
+    """Return the default HTTP port and the default admin port of the first node."""
     http = port + max(HTTP_DISTANCE, nodes)
     return http, max(port + ADMIN_DISTANCE, http + nodes)
 
@@ -88,9 +88,10 @@ def further_ports(
     admin_port: int | None,
     dynamodb_port: int,
 ) -> list[NodePorts]:
-    """Return the ports of all nodes beside the native ones; those from port 0 on are not wanted.
+    """Choose the HTTP, admin and DynamoDB ports of all nodes. A first port of 0 disables a service.
 
-    Those that nobody asked for are not worth failing for: if one is taken, there are none.
+    If a default port is in use, that service is disabled on all nodes with a note. Only a conflict
+    on a port that was explicitly requested is an error.
     """
     first_http, first_admin = usual_ports(port, len(members))
     kept = _kept_ports(folder)
@@ -123,7 +124,7 @@ def further_ports(
 
 
 def _listeners(members: Sequence[Member], ports: Sequence[int], kind: str) -> list[Listener]:
-    """Return one port of every node."""
+    """Return one listener for each node, on the corresponding port."""
     return [
         Listener(f"the {kind} of node {member.name}", Address(member.host, port))
         for member, port in zip(members, ports, strict=True)
@@ -131,7 +132,7 @@ def _listeners(members: Sequence[Member], ports: Sequence[int], kind: str) -> li
 
 
 def keep_ports(folder: Path, nodes: Iterable[NodeProcess]) -> None:
-    """Keep the ports of these nodes for the next start."""
+    """Save the ports of these nodes for the next start."""
     ports = {node.name: node.ports for node in nodes}
     write_whole(folder / PORTS_FILE, msgspec.json.encode(ports))
 
@@ -140,4 +141,4 @@ def _kept_ports(folder: Path) -> dict[str, NodePorts]:
     try:
         return msgspec.json.decode((folder / PORTS_FILE).read_bytes(), type=dict[str, NodePorts])
     except (OSError, msgspec.DecodeError):
-        return {}  # They are chosen anew.
+        return {}  # The caller then chooses new ports.

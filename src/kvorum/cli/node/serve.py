@@ -143,9 +143,9 @@ def serve(
 ) -> int:
     """Run one node until SIGTERM or Ctrl-C stops it cleanly.
 
-    It listens on the address that the topology has for it. A node that has data needs no --topology
-    any more, and goes on with the newest one that it knows. Settings can also be given as
-    environment variables, KVORUM_ and the setting's name in capitals.
+    The node listens on its address in the topology. A node that already has data does not need
+    --topology, because it continues with the newest topology that it has stored. Each setting can
+    also be given as an environment variable: KVORUM_ followed by the setting's name in uppercase.
     """
     addresses = _addresses(listen, http, admin, dynamodb)
     same = {
@@ -193,7 +193,7 @@ def serve(
         warn_of_ignored_place(document, name, place)
         _check_ports(document, name, services)
         return run_node(options, document, signals)
-    return 0  # It was stopped before it had begun.
+    return 0  # A signal stopped the node during startup.
 
 
 def _secure_options(
@@ -212,7 +212,7 @@ def _secure_options(
 
 
 def _given(**options: object) -> list[str]:
-    """Return options as they are typed; those that are not set are left out."""
+    """Convert keyword arguments to command-line options, omitting those that are not set."""
     words: list[str] = []
     for name, value in options.items():
         option = f"--{name.replace('_', '-')}"
@@ -224,7 +224,7 @@ def _given(**options: object) -> list[str]:
 
 
 def _origin(topology: Path | None, join: str | None, place: Place) -> list[str]:
-    """Return the options by which a node finds its cluster, without what may be a login."""
+    """Return the options that locate the node's cluster, with any credentials removed."""
     if topology is not None:
         return _given(topology=topology.absolute())
     nodes = (join or "").rpartition("@")[2].partition("/")[0]
@@ -232,9 +232,10 @@ def _origin(topology: Path | None, join: str | None, place: Place) -> list[str]:
 
 
 def _command(origin: list[str], addresses: dict[str, Address], **options: object) -> str:
-    """Return the command that starts a node again, from whatever folder it is typed in.
+    """Return a command line that restarts this node from any working directory.
 
-    Others show it, so the URL of a database, which has a password, is left for people to fill in.
+    Other nodes display this command, so URL settings, which can contain a database password, are
+    replaced with ``...``.
     """
     variables = [
         f"{name}={'...' if name.endswith('URL') else shlex.quote(os.environ[name])}"
@@ -256,7 +257,7 @@ def _command(origin: list[str], addresses: dict[str, Address], **options: object
 def _addresses(
     listen: str | None, http: str | None, admin: str | None, dynamodb: str | None
 ) -> dict[str, Address]:
-    """Return the addresses that were given, by their options."""
+    """Parse the addresses that were given, and return them by option name."""
     given = {"--listen": listen, "--http": http, "--admin": admin, "--dynamodb": dynamodb}
     return {
         option: read_address(option, text) for option, text in given.items() if text is not None
@@ -265,7 +266,7 @@ def _addresses(
 
 @contextmanager
 def _naming_who_runs(data: Path | None) -> Iterator[None]:
-    """Say of a port in use that the node itself is running, where that is so."""
+    """If a port is in use because this node is already running, report that instead."""
     try:
         yield
     except InUse:
@@ -277,7 +278,7 @@ def _naming_who_runs(data: Path | None) -> Iterator[None]:
 def _say_ready(ready_fd: int) -> None:
     if ready_fd < 0:
         return
-    with suppress(BrokenPipeError):  # Whoever started us may have gone.
+    with suppress(BrokenPipeError):  # The parent process may have exited.
         os.write(ready_fd, b"\n")
     os.close(ready_fd)
 
@@ -294,9 +295,8 @@ def _check_ports(topology: Topology, name: str, services: dict[str, Service]) ->
 
 
 def _services(addresses: dict[str, Address]) -> dict[str, Service]:
-    """Return the services beside the native port, by the option that asked for each."""
-    # Imported only now: a node without these ports, and every other command, starts without
-    # their libraries.
+    """Return the requested HTTP services, by option name."""
+    # The services are imported only when needed, so that other nodes and commands start faster.
     made: dict[str, Callable[[RunningNode, Address], HttpServer]] = {}
     if "--http" in addresses:
         from kvorum.rest.api import RestApi

@@ -1,8 +1,8 @@
-"""``kvorum settings``, and where files and environment variables become settings.
+"""``kvorum settings``, and the loading of settings from files and environment variables.
 
-A node's settings come from its TOML file (``--config FILE``), and over them from environment
-variables, ``KVORUM_`` and the name in capitals. An error names the file or variable, the setting
-and the reason.
+A node reads its settings from a TOML file (``--config FILE``). Environment variables, named
+``KVORUM_`` followed by the setting in uppercase, override the file. An error names the file or
+variable, the setting and the reason.
 """
 
 import os
@@ -28,20 +28,21 @@ SettingsFile = Annotated[
     Path | None, "--config FILE", "Settings as TOML; kvorum settings lists them."
 ]
 VARIABLE_PREFIX: Final = "KVORUM_"
-# Where a node listens if an option names a host alone.
+# The port to use if an option specifies only a host.
 DEFAULT_PORTS: Final = {
     "--listen": DEFAULT_PORT,
     "--http": 7480,
     "--admin": 7490,
     "--dynamodb": 8000,
 }
-NEARLY: Final = 0.8  # how alike two names are, from 0 to 1, of which one is meant for the other
+# The similarity, from 0 to 1, above which a variable counts as a misspelled setting.
+NEARLY: Final = 0.8
 
 _FIELDS: Final = {field.name: field.type for field in msgspec.structs.fields(NodeConfig)}
 
 
 def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) -> NodeConfig:
-    """Return a node's settings; those of the environment override its file."""
+    """Load a node's settings. Environment variables override the file."""
     given: dict[str, Any] = {}
     origin: dict[str, str] = {}
     if file is not None:
@@ -51,7 +52,7 @@ def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) 
     _refuse_misspelt(environment)
     for key in _FIELDS:
         variable = VARIABLE_PREFIX + key.upper()
-        if text := bare(environment.get(variable, "")):  # An empty one is not set.
+        if text := bare(environment.get(variable, "")):  # An empty variable counts as unset.
             given[key] = _converted(variable, key, text, strict=False)
             origin[key] = f"{variable}: "
     config = NodeConfig(**given)
@@ -59,18 +60,18 @@ def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) 
         check_config(config)
         _check_engine(config.engine)
     except SettingsInvalid as error:
-        # The text begins with the setting's name.
+        # Validation errors begin with the name of the setting.
         key = str(error).partition(" ")[0]
         raise SettingsInvalid(f"{origin.get(key, 'settings: ')}{error}") from None
     return config
 
 
 def _check_engine(name: str) -> None:
-    """Raise ``SettingsInvalid`` if the setting names an engine that no node could start with."""
+    """Raise ``SettingsInvalid`` if the setting names an unknown storage engine."""
     if not name:
         return
     from kvorum.server.disk.engine_registry import (
-        check_name,  # Most commands do not need the storage code.
+        check_name,  # Imported here because most commands do not need the storage code.
     )
 
     try:
@@ -80,10 +81,10 @@ def _check_engine(name: str) -> None:
 
 
 def _refuse_misspelt(environment: Mapping[str, str]) -> None:
-    """Raise if a variable is nearly a setting, and so would be passed over by mistake.
+    """Raise if a variable looks like a misspelled setting, which would otherwise be ignored.
 
-    Others that begin alike are none of ours: ``KVORUM_NODES``, those of the tests, and what an
-    orchestrator sets for a service of this name.
+    Other ``KVORUM_`` variables are allowed, for example ``KVORUM_NODES``, the variables of the
+    tests, and those that an orchestrator sets for a service named kvorum.
     """
     for variable in environment:
         name = variable.removeprefix(VARIABLE_PREFIX).lower()
@@ -97,7 +98,7 @@ def _refuse_misspelt(environment: Mapping[str, str]) -> None:
 
 
 def _read_text(file: Path) -> bytes:
-    """Return a file's UTF-8 text; ``SettingsInvalid`` says how to save it if it has none."""
+    """Return a text file as UTF-8. Raises ``SettingsInvalid`` if it cannot be read or decoded."""
     try:
         with using(file):
             text = as_utf8(file.read_bytes())
@@ -114,7 +115,7 @@ def _read_text(file: Path) -> bytes:
 
 
 def _read_toml(file: Path) -> dict[str, Any]:
-    import tomllib  # Here, as most commands read no file.
+    import tomllib  # Imported here because most commands do not read a settings file.
 
     try:
         return tomllib.loads(_read_text(file).decode())
@@ -132,7 +133,8 @@ def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
             raise SettingsInvalid(
                 f'{where}: a text is wanted, got {setting!r}; write {key} = "{setting}"'
             ) from None
-        # All others are whole numbers; what the file has in quotes or as 5.0 may be one too.
+        # All other settings are integers. Suggest the right form if the value was quoted or written
+        # as 5.0.
         hint = ""
         with suppress(msgspec.ValidationError):
             hint = f"; write {key} = {msgspec.convert(setting, int, strict=False)}"
@@ -155,9 +157,10 @@ def write_whole(file: Path, data: bytes) -> None:
 def write_new(
     file: Path | str, data: bytes, exists: str, mode: int = 0o666, force: bool = False
 ) -> None:
-    """Write a file, which is on the disk when this returns. Raises ``SettingsInvalid``.
+    """Create a file and sync it to disk. Raises ``SettingsInvalid``.
 
-    ``exists`` is the text of the error if there is one already; ``force`` replaces it.
+    ``exists`` is the error message to use if the file already exists. With ``force``, the file is
+    overwritten instead.
     """
     with using(file):
         try:
@@ -172,7 +175,7 @@ def write_new(
 
 
 def read_topology(file: Path) -> Topology:
-    """Return the topology in a file; ``SettingsInvalid`` names the file and the cause."""
+    """Read a topology file. Raises ``SettingsInvalid`` with the file name and the cause."""
     try:
         return decode_topology(_read_text(file))
     except TopologyInvalid as error:
@@ -180,7 +183,7 @@ def read_topology(file: Path) -> Topology:
 
 
 def read_address(option: str, text: str) -> Address:
-    """Return the address that stands behind an option. Raises ``SettingsInvalid``."""
+    """Parse the value of an address option. Raises ``SettingsInvalid``."""
     try:
         return parse_address(text, DEFAULT_PORTS[option])
     except BadRequest as error:
@@ -188,10 +191,10 @@ def read_address(option: str, text: str) -> Address:
 
 
 def settings(config: SettingsFile = None) -> None:
-    """List the settings of a node with their values here, defaults and meanings.
+    """List the node settings with their current values, defaults and descriptions.
 
-    The values are those that kvorum serve would take from FILE and the environment. Exit code 2 if
-    one is wrong.
+    The values are those that 'kvorum serve' would use, given the --config file and the environment.
+    The exit code is 2 if a setting is invalid.
     """
     now, usual = read_config(config), NodeConfig()
     rows = [(name, getattr(now, name), getattr(usual, name)) for name in MEANINGS]
