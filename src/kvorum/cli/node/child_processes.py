@@ -109,7 +109,7 @@ class NodeProcess:
 
         ``founding`` means that the node has never run before, on any disk.
         """
-        assert not self.running, f"node {self.name} runs already"
+        assert not self.running, f"node {self.name} is already running"
         self._forget()
         if self.pid_file.exists() and not self.runs_elsewhere():
             # After a machine crash, the stale pid could belong to any process.
@@ -241,7 +241,7 @@ class NodeProcess:
     def ended(self) -> str:
         """Describe how the latest process exited."""
         code = self.exit_code or 0
-        how = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"
+        how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
         return f"node {self.name} {how}"
 
 
@@ -369,8 +369,8 @@ class LocalCluster:
             if patience.is_over((problem, work)):
                 said = "".join(node.said() for node in expected)
                 raise NodeFailed(
-                    f"the cluster is not ready, and for {START_PATIENCE_SECONDS:.0f} s nothing "
-                    f"has changed: {problem}\n{said}"
+                    "the cluster is not ready, and has made no progress for "
+                    f"{START_PATIENCE_SECONDS:.0f} s: {problem}\n{said}"
                 )
             if while_waiting is not None:
                 while_waiting(problem)
@@ -380,7 +380,7 @@ class LocalCluster:
         """Return the reason why the cluster is not ready, or an empty string if it is ready."""
         for node in expected:
             if not node.listens():
-                return f"node {node.name} does not listen on {node.address} yet"
+                return f"node {node.name} is not listening on {node.address} yet"
         ids = {node.member.id for node in expected}
         try:
             addresses = [node.address for node in expected]
@@ -389,10 +389,10 @@ class LocalCluster:
                     status = client.status(node.name)
                     if status.partitions_not_ready:
                         count = status.partitions_not_ready
-                        return f"node {node.name} has yet to learn where {count} partitions stand"
+                        return f"node {node.name} is still initializing {count} partitions"
                     if whole and status.partitions_behind:
                         count = status.partitions_behind
-                        return f"node {node.name} has yet to catch up in {count} partitions"
+                        return f"node {node.name} is still catching up on {count} partitions"
                     for peer in status.peers:
                         if peer.member in ids and not peer.connected:
                             return f"node {node.name} is not connected to {peer.name}"
@@ -511,7 +511,7 @@ def node_document(node: NodeProcess) -> dict[str, object]:
 def port_problem(name: str, host: str, port: int) -> str:
     """Return why node ``name`` cannot listen on the address, or an empty string if it can."""
     if port > PORT_MAX:
-        return f"there is no port {port}, for node {name}"
+        return f"port {port} for node {name} is out of range"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as trial:
         # Bind as the nodes do, so that connections in TIME_WAIT do not make the port look taken.
@@ -519,7 +519,7 @@ def port_problem(name: str, host: str, port: int) -> str:
         try:
             trial.bind((host, port))
         except OSError as error:
-            return f"port {port} of {host}, for node {name}: {error.strerror}"
+            return f"node {name} cannot listen on port {port} of {host}: {error.strerror}"
     return ""
 
 

@@ -15,7 +15,8 @@ from kvorum.errors import CommandFailed
 Jobs = Annotated[
     int | None,
     "--jobs N",
-    "Run this many C compilers at once; by default one per core. Each needs about 500 MB.",
+    "Run this many C compilers at once. Defaults to one per core. Each needs about 500 MB of "
+    "memory.",
     {"min": 1},
 ]
 

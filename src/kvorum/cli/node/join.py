@@ -46,18 +46,20 @@ PATIENCE_SECONDS: Final = 60
 class Place(NamedTuple):
     """The options that place a joining node in the cluster."""
 
-    zone: Annotated[str, "--zone ZONE", "With --join: what fails together with this node."] = ""
+    zone: Annotated[
+        str, "--zone ZONE", "With --join: the node's failure domain, such as a rack."
+    ] = ""
     weight: Annotated[
         int,
         "--weight N",
-        "With --join: its share of the data, relative to the others.",
+        "With --join: the node's share of the data, relative to the other nodes.",
         {"min": 1},
     ] = 1
     region: Annotated[
         str,
         "--region NAME",
-        "With --join: the region of the node, which has a copy of everything of its own. A new "
-        "name makes a new region.",
+        "With --join: the node's region. Each region has its own replicas of all data. An "
+        "unknown name creates a new region.",
     ] = ""
 
 
@@ -83,7 +85,9 @@ def joined_topology(
     if join is None:
         raise SettingsInvalid(_which_cluster(data))
     if listen is None:
-        raise SettingsInvalid("--join needs --listen HOST:PORT, where the others reach this node")
+        raise SettingsInvalid(
+            "--join needs --listen HOST:PORT, the address at which other nodes can reach this node"
+        )
     _check_addresses(join, listen)
     owner = _owner_of(data) if data is not None else None
 
@@ -98,8 +102,8 @@ def joined_topology(
             return _enter(name, listen, place, client)
 
     def tell(error: KvorumError) -> None:
-        waits = "no answer yet" if isinstance(error, NoNodeReachable) else str(error)
-        out.note(f"waiting for {join} to let {name} in: {waits}")
+        waits = "no response yet" if isinstance(error, NoNodeReachable) else str(error)
+        out.note(f"waiting to join {name} to the cluster at {join}: {waits}")
 
     try:
         document, told = insist(enter, PATIENCE_SECONDS, tell)
@@ -114,14 +118,14 @@ def joined_topology(
 
 def _which_cluster(data: Path | None) -> str:
     """Return the error message for a node that was started without a way to find its cluster."""
-    found = "which cluster?"
+    found = "no cluster was specified."
     if data is not None and has_data(data) and (owner := _owner_of(data)) is not None:
-        found = f"{data} is of node {owner.name} in cluster {owner.cluster}."
+        found = f"{data} belongs to node {owner.name} in cluster {owner.cluster}."
     elif data is not None:
-        found = f"{data} has no data of a node, so which cluster?"
+        found = f"{data} contains no node data, and no cluster was specified."
     return (
-        f"{found} Give --topology FILE, the file that the cluster's first nodes were started with, "
-        "or --join HOST:PORT, the address of any of its nodes, and --listen HOST:PORT"
+        f"{found} Use --topology FILE with the file from which the cluster was created, or "
+        "--join HOST:PORT with the address of any of its nodes, together with --listen HOST:PORT"
     )
 
 
@@ -136,8 +140,8 @@ def _check_addresses(join: str, listen: str) -> None:
         raise SettingsInvalid(f"--join: {error}") from None
     if nodes == [own]:
         raise SettingsInvalid(
-            f"--join {own} is this node's own address: give that of another node, which is in the "
-            "cluster already"
+            f"--join {own} is this node's own address; specify a node that is already in the "
+            "cluster"
         )
 
 
@@ -152,7 +156,8 @@ def _check_region(topology: Topology, name: str, region: str) -> None:
     member = topology.named(name)
     if region and member is not None and member.region != region_from_text(region):
         raise SettingsInvalid(
-            f"{name} belongs to region {region_name(member.region)}; let it leave, and join anew"
+            f"{name} belongs to region {region_name(member.region)}, and a node cannot change "
+            "its region. Remove it with kvorum leave, and join it again as a new node"
         )
 
 
@@ -180,7 +185,9 @@ def _region_to_join(topology: Topology, typed: str) -> str:
     if typed or HOME in regions:
         return typed or HOME
     if len(regions) > 1:
-        raise BadRequest(f"which region? There are {', '.join(regions)}: give one with --region")
+        raise BadRequest(
+            f"the cluster has several regions ({', '.join(regions)}); choose one with --region"
+        )
     return regions[0]
 
 
@@ -219,12 +226,13 @@ def _enter(name: str, listen: str, place: Place, client: Client) -> tuple[bytes,
         where = f", in the new region {region}"
         if meant := _mistaken(region, known):
             lines = [
-                f"{region} is a new region; did you mean {meant}? Then stop this node, and run "
+                f"{region} is a new region; did you mean {meant}? If so, stop this node and run "
                 f"kvorum leave {name}"
             ]
     text = (
-        f"joined cluster {topology.cluster_id.hex()} as {name}{where}; {copies:,} of "
-        f"{topology.ring_size * topology.n:,} copies come here, {about_text(took)}"
+        f"joined cluster {topology.cluster_id.hex()} as {name}{where}; this node will receive "
+        f"{copies:,} of {topology.ring_size * topology.n:,} partition replicas, which takes "
+        f"{about_text(took)}"
     )
     return answer.document, "\n".join([text, *lines, *([uneven] if uneven else [])])
 
@@ -246,17 +254,17 @@ def _move(name: str, listen: str, owner: Identity, client: Client) -> tuple[byte
     topology = client.learn_topology()
     if topology.cluster_id.hex() != owner.cluster:
         raise BadRequest(
-            f"the data directory belongs to cluster {owner.cluster}, and this is cluster "
-            f"{topology.cluster_id.hex()}: give another --data, or the address of a node of the "
-            "first one"
+            f"the data directory belongs to cluster {owner.cluster}, but --join leads to cluster "
+            f"{topology.cluster_id.hex()}. Use another --data directory, or the address of a "
+            "node in the original cluster"
         )
     if all(member.id != owner.member for member in topology.members):
         raise BadRequest(
-            f"the data directory is that of {owner.name}, which has left this cluster. Move it "
-            "away, and let the node join anew"
+            f"the data directory belongs to {owner.name}, which has left this cluster. Move the "
+            "directory away, and join again as a new node"
         )
     _check_reachable(name, listen, topology)
     epoch = client.change_member(name, "set", address=listen)
     while (topology := client.learn_topology()).epoch < epoch:
         time.sleep(AGAIN_SECONDS)
-    return encode_topology(topology), f"{name} is known at {listen} now"
+    return encode_topology(topology), f"the address of {name} is now {listen}"

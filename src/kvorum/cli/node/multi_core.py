@@ -92,7 +92,9 @@ def commands_of(
             words += ["--data", str(data / own)]
         for option, first in addresses.items():
             if first.port + core > PORT_MAX:
-                raise SettingsInvalid(f"{option}: there is no port {first.port + core}, for {own}")
+                raise SettingsInvalid(
+                    f"{option}: port {first.port + core} for {own} is out of range"
+                )
             address = Address(first.host, first.port + core)
             listeners.append(Listener(f"the {option} of {own}", address))
             words += [option, str(address)]

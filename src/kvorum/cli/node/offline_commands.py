@@ -72,7 +72,9 @@ def _document(found: "Found") -> dict[str, object]:
 
 def migrate_engine(
     data: NodeDirectory,
-    to: Annotated[str, "--to NAME", "The new engine.", {"check": engine_name}],
+    to: Annotated[
+        str, "--to NAME", "The storage engine to move the data to.", {"check": engine_name}
+    ],
     config: SettingsFile = None,
 ) -> None:
     """Move the data of a stopped node to another storage engine.
@@ -92,7 +94,7 @@ def migrate_engine(
     )
     out.json({"from": moved.engine, "to": to, "records": moved.records})
     if moved.engine == to:
-        out.line(f"ok: {data} has its data in {to}")
+        out.line(f"ok: {data} already uses {to}")
     else:
-        again = ", going on with an earlier move" if moved.resumed else ""
+        again = " (resumed an earlier migration)" if moved.resumed else ""
         out.line(f"ok: {records_text(moved.records)} moved from {moved.engine} to {to}{again}")

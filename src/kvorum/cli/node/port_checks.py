@@ -46,7 +46,7 @@ def check_apart(listeners: Iterable[Listener]) -> None:
         for other in before:
             if other.address.port == one.address.port and _meet(other.address, one.address):
                 raise SettingsInvalid(
-                    f"{one.use} and {other.use} are both to listen on {one.address}"
+                    f"{one.use} and {other.use} cannot both listen on {one.address}"
                 )
         before.append(one)
 
@@ -63,7 +63,10 @@ def check_native_ports(members: Sequence[Member]) -> None:
     except PortInUse as error:
         if os.strerror(errno.EADDRINUSE) not in str(error):
             raise
-        text = "is this cluster running already? Otherwise give --port and --data"
+        text = (
+            "is this cluster already running? To start another cluster, use a different "
+            "--port and --data"
+        )
         raise PortInUse(f"{error}; {text}") from None
 
 
@@ -113,7 +116,7 @@ def further_ports(
         except SettingsInvalid as error:
             if first is not None:
                 raise
-            out.note(f"none of the ports of --{name}-port, since {error}")
+            out.note(f"--{name}-port is disabled, because {error}")
             continue
         taken += wanted
         chosen[name] = ports

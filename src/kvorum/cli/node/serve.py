@@ -38,82 +38,95 @@ from kvorum.server.signals import Signals
 if TYPE_CHECKING:
     from kvorum.http.server import HttpServer
 
-Name = Annotated[str, "--name NAME", "Which member of the topology this node is."]
+Name = Annotated[str, "--name NAME", "The name of this node in the cluster."]
 DataDirectory = Annotated[
     Path | None,
     "--data DIR",
-    "Where the node keeps its data; made if missing. Required but with memory.",
+    "The data directory, which is created if it is missing. Required unless the engine is memory.",
     {"check": directory},
 ]
 FoundingTopology = Annotated[
-    Path | None, "--topology FILE", "The cluster's first topology, from kvorum init."
+    Path | None,
+    "--topology FILE",
+    "The initial topology file of the cluster, created by kvorum init.",
 ]
 JoinAddresses = Annotated[
     str | None,
     "--join HOST:PORT,...",
-    "Join the cluster of these nodes; with --topology too if that does not name the node.",
+    "Join the running cluster that these nodes belong to. Ignored if the --topology file lists "
+    "this node.",
 ]
 ListenAddress = Annotated[
-    str | None, "--listen HOST:PORT", "With --join: where the other nodes reach this one."
+    str | None,
+    "--listen HOST:PORT",
+    "With --join: the address at which other nodes and clients can reach this node.",
 ]
 CoreCount = Annotated[
     int,
     "--cores N",
-    "Run so many members, NAME-1 and so on, in one zone, each on a core of its own and with "
-    "the next ports.",
+    "Use this many CPU cores by running as many nodes in one zone. They are named NAME-1, "
+    "NAME-2 and so on, and use consecutive ports.",
     {"min": 1, "max": 256},
 ]
 HttpAddress = Annotated[
-    str | None, "--http HOST[:PORT]", "Serve the HTTP API there, on port 7480 if none is given."
+    str | None,
+    "--http HOST[:PORT]",
+    "Serve the HTTP API at this address. The default port is 7480.",
 ]
 AdminAddress = Annotated[
     str | None,
     "--admin HOST[:PORT]",
-    "Serve health, metrics and the admin page there, on port 7490 if none is given.",
+    "Serve health checks, metrics and the admin page at this address. The default port is 7490.",
 ]
 DynamodbAddress = Annotated[
     str | None,
     "--dynamodb HOST[:PORT]",
-    "Serve DynamoDB's API there, on port 8000 if none is given.",
+    "Serve the DynamoDB API at this address. The default port is 8000.",
 ]
 InsecureNetwork = Annotated[
     bool,
     "--allow-insecure-network",
-    "Listen beyond this machine although anybody there could read and write. With "
-    "--secure: take what is not encrypted, too.",
+    "Allow listening on a non-loopback address without TLS, so that anyone on the network can "
+    "read and write. With --secure: also accept plaintext connections.",
 ]
 ClusterFile = Annotated[
-    Path | None, "--secure FILE", "Speak TLS on all ports, by the file of kvorum secure init."
+    Path | None,
+    "--secure FILE",
+    "Use TLS on all ports, with this cluster file from kvorum secure init.",
 ]
 NodeCertificate = Annotated[
     Path | None,
     "--certificate FILE",
-    "With --secure: this node's certificate from another CA, with its chain.",
+    "With --secure: this node's certificate from an external CA, including its chain.",
 ]
-NodeKey = Annotated[Path | None, "--key FILE", "The key of --certificate."]
+NodeKey = Annotated[Path | None, "--key FILE", "The private key for --certificate."]
 AuditLog = Annotated[
     Path | None,
     "--audit FILE",
-    "With --secure: append who was refused, and who has asked for which change, as JSON.",
+    "With --secure: append rejected access and requested changes to this audit log, as JSON.",
 ]
 LogJson = Annotated[
-    bool, "--log-json, --json", "Log one JSON document a line, errors of the start too."
+    bool,
+    "--log-json, --json",
+    "Write the log, including startup errors, as one JSON document per line.",
 ]
 CutFile = Annotated[
     Path | None,
     "--cut-file FILE",
-    "On one machine: be cut off from other regions as this file says, which kvorum up --cut "
-    "writes.",
+    "Simulate the network partitions between regions that kvorum up --cut writes to this file.",
     {"hidden": True},
 ]
 Founding = Annotated[
     bool, "--founding", "This node has never run before, on any disk.", {"hidden": True}
 ]
 ParentDescriptor = Annotated[
-    int, "--parent-fd N", "Stop when this file descriptor comes to its end.", {"hidden": True}
+    int, "--parent-fd N", "Stop when this file descriptor reaches end of file.", {"hidden": True}
 ]
 ReadyDescriptor = Annotated[
-    int, "--ready-fd N", "Write a line to this file descriptor when it listens.", {"hidden": True}
+    int,
+    "--ready-fd N",
+    "Write a line to this file descriptor when the node is listening.",
+    {"hidden": True},
 ]
 
 
@@ -202,11 +215,13 @@ def _secure_options(
     if secure is None:
         if certificate is not None or key is not None:
             raise SettingsInvalid(
-                "--certificate and --key need --secure FILE, which has the CA and the key for "
-                "users: kvorum secure init --ca FILE makes it"
+                "--certificate and --key need --secure FILE, which contains the CA and the "
+                "master key for users. Create the file with kvorum secure init --ca FILE"
             )
         if audit is not None:
-            raise SettingsInvalid("--audit needs --secure FILE: without it nobody has a name")
+            raise SettingsInvalid(
+                "--audit needs --secure FILE, because a cluster without TLS has no users to record"
+            )
         return None
     return SecureOptions(secure, certificate, key, audit)
 

@@ -25,7 +25,9 @@ from kvorum.server.disk.filesystem import make_folder
 from kvorum.text_encoding import as_utf8, bare
 
 SettingsFile = Annotated[
-    Path | None, "--config FILE", "Settings as TOML; kvorum settings lists them."
+    Path | None,
+    "--config FILE",
+    "A TOML file with node settings. kvorum settings lists all settings.",
 ]
 VARIABLE_PREFIX: Final = "KVORUM_"
 # The port to use if an option specifies only a host.
@@ -104,8 +106,8 @@ def _read_text(file: Path) -> bytes:
             text = as_utf8(file.read_bytes())
         if b"\0" in text:
             raise SettingsInvalid(
-                f"{file}: has zero bytes, as UTF-16 without a byte-order mark has; save the file "
-                "as UTF-8"
+                f"{file}: contains zero bytes, so it may be UTF-16 without a byte-order mark; "
+                "save the file as UTF-8"
             )
         text.decode()
     except UnicodeDecodeError as error:
@@ -120,25 +122,27 @@ def _read_toml(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(_read_text(file).decode())
     except tomllib.TOMLDecodeError as error:
-        raise SettingsInvalid(f"{file}: not TOML: {error}") from None
+        raise SettingsInvalid(f"{file}: invalid TOML: {error}") from None
 
 
 def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
     if key not in _FIELDS:
-        raise SettingsInvalid(f"{where}: there is no such setting; kvorum settings lists all")
+        raise SettingsInvalid(
+            f"{where}: there is no such setting; kvorum settings lists all settings"
+        )
     try:
         return msgspec.convert(setting, _FIELDS[key], strict=strict)
     except msgspec.ValidationError:
         if _FIELDS[key] is str:
             raise SettingsInvalid(
-                f'{where}: a text is wanted, got {setting!r}; write {key} = "{setting}"'
+                f'{where}: expected a string, got {setting!r}; write {key} = "{setting}"'
             ) from None
         # All other settings are integers. Suggest the right form if the value was quoted or written
         # as 5.0.
         hint = ""
         with suppress(msgspec.ValidationError):
             hint = f"; write {key} = {msgspec.convert(setting, int, strict=False)}"
-        raise SettingsInvalid(f"{where}: a whole number is wanted, got {setting!r}{hint}") from None
+        raise SettingsInvalid(f"{where}: expected an integer, got {setting!r}{hint}") from None
 
 
 def write_whole(file: Path, data: bytes) -> None:
