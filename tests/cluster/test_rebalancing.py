@@ -22,7 +22,7 @@ def join(cluster: RunningCluster, name: str) -> NodeProcess:
             lambda: name in [member.name for member in client.learn_topology().members],
             f"{name} is not let in",
         )
-    cluster.keep_topology()
+    cluster.save_topology()
     return node
 
 
@@ -89,7 +89,7 @@ def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write(
                 delete_some()
                 gone = cluster.processes[old]
                 wait_until(lambda gone=gone: not gone.running, f"{old} does not leave", 60)
-                assert gone.exit_code == 0, gone.said()
+                assert gone.exit_code == 0, gone.log_tail()
                 del cluster.processes[old]
             wait_until_settled(cluster, "d", "e", "f")
         with cluster.connect() as client:
@@ -134,7 +134,7 @@ def test_removed_node_exits_when_it_is_started_again() -> None:
         wait_until(lambda: client.learn_topology().named("d") is None, "d is still a member")
         removed.start()
         wait_until(lambda: not removed.running, "d keeps running")
-        assert "was removed from the cluster" in removed.said()
+        assert "was removed from the cluster" in removed.log_tail()
 
 
 def test_set_node_changes_the_zone_of_a_member() -> None:

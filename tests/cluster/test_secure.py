@@ -221,7 +221,7 @@ def test_only_the_member_itself_is_taken_for_it(
 
 
 def log_has(cluster: RunningCluster, text: str) -> bool:
-    return text in cluster.processes["a"].said()
+    return text in cluster.processes["a"].log_tail()
 
 
 def test_certificates_that_do_not_hold_are_refused_and_named_in_the_log(

@@ -25,7 +25,7 @@ def test_the_port_does_what_its_document_says(tmp_path: Path) -> None:
         node = cluster.processes["a"]
         run_schemathesis(f"http://{node.admin}/openapi.json", OPERATIONS, tmp_path)
         assert node.running
-        assert "admin_failed" not in node.said()
+        assert "admin_failed" not in node.log_tail()
         assert "Traceback" not in node.log.read_text()
 
 

@@ -479,8 +479,8 @@ def test_many_large_values_come_back_as_they_went() -> None:
                 table.put_many(values.items())
                 assert [found.value for found in table.get_many(values)] == list(values.values())
         for node in cluster.processes.values():
-            assert "client_cut_off" not in node.said()
-            assert "bad_frames" not in node.said()
+            assert "client_cut_off" not in node.log_tail()
+            assert "bad_frames" not in node.log_tail()
 
 
 def test_reads_and_retried_writes_go_on_when_a_node_is_killed(

@@ -174,7 +174,7 @@ class Processes:
     def trace(self) -> str:
         """The ends of the nodes' logs."""
         nodes = self._cluster.processes.values()
-        return "\n".join(f"--- log of {node.name}\n{node.said()}" for node in nodes)
+        return "\n".join(f"--- log of {node.name}\n{node.log_tail()}" for node in nodes)
 
     def _named(self, nodes: str) -> list[NodeProcess]:
         known = self._cluster.processes

@@ -81,8 +81,8 @@ def test_a_data_directory_that_is_removed_while_the_node_runs(
         with pytest.raises((kvorum.QuorumNotMet, kvorum.OutcomeUnknown)):
             to_a.table("default").put("all", b"v", w=3, sloppy=False)
     assert cluster.processes["c"].stop() == 0
-    assert reason in cluster.processes["c"].said()
-    assert "Traceback" not in cluster.processes["c"].said()
+    assert reason in cluster.processes["c"].log_tail()
+    assert "Traceback" not in cluster.processes["c"].log_tail()
 
 
 def test_a_data_directory_that_was_moved_is_whole_once_it_is_put_back() -> None:
@@ -212,7 +212,7 @@ def test_an_engine_without_space() -> None:
                     with pytest.raises(kvorum.Overloaded, match="the write buffer is full"):
                         to_c.table("default").put("to c", b"value")
                     assert to_c.table("default").get("key-0").value == written["key-0"]
-                assert "engine_full" in node.said()
+                assert "engine_full" in node.log_tail()
                 subprocess.run(["mount", "-o", "remount,size=64m", str(engine)], check=True)
                 wait_for("c writes again", lambda: cluster_writable(cluster, "c"))
                 with Client(node.address, only_given=True) as to_c:

@@ -32,10 +32,10 @@ def test_a_client_that_never_reads_is_cut_off(at_once: bool) -> None:
                 for _ in range(6):
                     stranger.send(get)
                     time.sleep(0.05)
-            wait_for("it is cut off", lambda: "client_cut_off" in node.said())
+            wait_for("it is cut off", lambda: "client_cut_off" in node.log_tail())
             assert stranger.is_cut_off()
         assert peak_bytes(node.pid) - before < 64 << 20
-        assert "does not read" in node.said() or "more than it can be sent" in node.said()
+        assert "does not read" in node.log_tail() or "more than it can be sent" in node.log_tail()
         with cluster.connect() as client:
             assert client.table("default").get("large").value == b"v" * 1_000_000
 

@@ -233,5 +233,5 @@ def network_cluster(
                 yield cluster
             except BaseException:
                 for node in cluster.processes.values():
-                    sys.stdout.write(f"--- log of {node.name}\n{node.said()}\n")
+                    sys.stdout.write(f"--- log of {node.name}\n{node.log_tail()}\n")
                 raise

@@ -65,7 +65,7 @@ class RunningCluster(LocalCluster):
         return f"http://{self.processes[name].http}"
 
     def logs(self) -> str:
-        parts = [f"--- log of {node.name}\n{node.said()}" for node in self.processes.values()]
+        parts = [f"--- log of {node.name}\n{node.log_tail()}" for node in self.processes.values()]
         return "\n".join(parts)
 
 

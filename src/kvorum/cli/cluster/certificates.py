@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 from kvorum.cli.framework.common_options import secure_file, utf8
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.settings import write_new, write_whole
+from kvorum.cli.node.settings import write_atomically, write_new
 from kvorum.client.net.addresses import parse_address, parse_addresses
 from kvorum.client.net.credentials import login_url, pem_of, read_ca, read_users_key
 from kvorum.errors import BadRequest, SettingsInvalid
@@ -75,7 +75,7 @@ def node(
         raise SettingsInvalid(f"{name!r} is not a valid node name")
     hosts = [_host_of(text) for text in host or ()]
     encoded = node_file(read_cluster_file(Path(file)), name, hosts, days)
-    write_whole(Path(f"{name}.pem"), encoded)
+    write_atomically(Path(f"{name}.pem"), encoded)
     out.json({"file": f"{name}.pem", "node": name, "days": days})
     out.line(f"{name}.pem: created for node {name}, valid for {days} day{'' if days == 1 else 's'}")
     if not hosts:
@@ -161,7 +161,7 @@ def rotate(
             )
         )
     updated = finished(current) if finish else rotated(current, new_keys=keys)
-    write_whole(path, updated.encode())
+    write_atomically(path, updated.encode())
     if finish:
         text = (
             "removed the old CA. Copy this file to all nodes now. Connection URLs and ca.pem "

@@ -314,7 +314,7 @@ class Story:
         )
         with self.only(NEWCOMER) as newcomer:
             self.compare(newcomer.table(VISITS), written)
-        self.cluster.keep_topology()
+        self.cluster.save_topology()
 
     def close(self) -> None:
         """Print the figures; raise ``CommandFailed`` if a write was lost."""

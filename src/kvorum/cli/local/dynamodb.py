@@ -14,8 +14,8 @@ from kvorum.cli.framework.error_handling import using
 from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
 from kvorum.cli.node.child_processes import TOPOLOGY_FILE
-from kvorum.cli.node.port_checks import Listener, check_apart
-from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_whole
+from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
+from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import SECURE_VARIABLE
 from kvorum.dynamodb.native_port import NativePort
@@ -90,7 +90,7 @@ def dynamodb(
         "--listen": read_address("--dynamodb", listen),
         "--admin": read_address("--admin", admin),
     }
-    check_apart([Listener(option, address) for option, address in addresses.items()])
+    check_no_port_conflicts([Listener(option, address) for option, address in addresses.items()])
     for option, address in addresses.items():
         if not is_loopback(address.host) and not allow_insecure_network:
             raise SettingsInvalid(
@@ -135,7 +135,7 @@ def _topology(data: Path | None, port: int, engine: str) -> Topology:
     file = data / TOPOLOGY_FILE
     if not file.exists():
         with using(file):
-            write_whole(file, encode_topology(topology))
+            write_atomically(file, encode_topology(topology))
     return topology
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.local.scale import node_name
-from kvorum.cli.node.child_processes import TOPOLOGY_FILE, own_members
+from kvorum.cli.node.child_processes import TOPOLOGY_FILE, local_members
 from kvorum.cli.node.settings import read_topology
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.regions import region_from_text, region_name
@@ -97,7 +97,7 @@ def _check_options(
             f"{file} is of a cluster with the regions {known}: leave --regions out, or give "
             "another directory with --data. A node can join in a new region: kvorum serve --region"
         )
-    own = Counter(member.region for member in own_members(topology, file.parent))
+    own = Counter(member.region for member in local_members(topology, file.parent))
     present = max(own.values())
     if nodes not in (None, present):
         raise SettingsInvalid(

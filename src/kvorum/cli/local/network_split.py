@@ -14,7 +14,7 @@ from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.scale import check_running
 from kvorum.cli.node.child_processes import TOPOLOGY_FILE
-from kvorum.cli.node.settings import read_topology, write_whole
+from kvorum.cli.node.settings import read_topology, write_atomically
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.regions import region_name
@@ -48,7 +48,7 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
     if len(wanted) == len(known):
         raise BadRequest("name the regions on one side of the cut only")
     if wanted:
-        write_whole(data / CUT_FILE, " ".join(names).encode())
+        write_atomically(data / CUT_FILE, " ".join(names).encode())
     else:
         (data / CUT_FILE).unlink(missing_ok=True)
     addresses = [member.address for member in topology.members]

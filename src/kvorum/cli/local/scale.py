@@ -29,8 +29,8 @@ from kvorum.cli.node.child_processes import (
     node_document,
     port_problem,
 )
-from kvorum.cli.node.port_checks import keep_ports
-from kvorum.cli.node.settings import read_topology, write_whole
+from kvorum.cli.node.port_checks import save_ports
+from kvorum.cli.node.settings import read_topology, write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError
@@ -146,7 +146,7 @@ def _take_back(client: Client, topology: Topology, wanted: int) -> list[str]:
 def _ask_for(data: Path, regions: list[str]) -> Wish:
     """Let the running ``kvorum up`` start nodes; return once they have joined, or failed."""
     wish = Wish(os.urandom(8).hex(), len(regions), regions)
-    write_whole(data / WISH_FILE, msgspec.json.encode(wish))
+    write_atomically(data / WISH_FILE, msgspec.json.encode(wish))
     while True:
         with contextlib.suppress(FileNotFoundError):
             answer = msgspec.json.decode((data / ANSWER_FILE).read_bytes(), type=Wish)
@@ -237,13 +237,13 @@ class Scaling:
             self._starting.remove(node)
             node.wait()
             del self._cluster.processes[node.name]
-            said = node.said().strip().splitlines()
+            said = node.log_tail().strip().splitlines()
             self._wish.problems.append(f"node {node.name}: {said[-1] if said else 'it ended'}")
 
     def _finish(self) -> None:
-        self._cluster.keep_topology()
-        keep_ports(self._cluster.folder, self._cluster.processes.values())
-        write_whole(self._cluster.folder / ANSWER_FILE, msgspec.json.encode(self._wish))
+        self._cluster.save_topology()
+        save_ports(self._cluster.folder, self._cluster.processes.values())
+        write_atomically(self._cluster.folder / ANSWER_FILE, msgspec.json.encode(self._wish))
 
     def is_starting(self, node: NodeProcess) -> bool:
         """Return whether a node has yet to join."""
@@ -253,7 +253,7 @@ class Scaling:
         """Return whether a node that has ended is not a member any more; forget it then."""
         if node.exit_code != 0:
             return False
-        topology = self._cluster.keep_topology()
+        topology = self._cluster.save_topology()
         if topology is None or topology.named(node.name) is not None:
             return False
         del self._cluster.processes[node.name]

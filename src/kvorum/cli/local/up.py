@@ -18,11 +18,11 @@ from kvorum.cli.local.scale import scale as scale_cluster
 from kvorum.cli.node.child_processes import (
     LocalCluster,
     NodeProcess,
-    Stop,
+    StopSignals,
+    local_members,
     node_document,
-    own_members,
 )
-from kvorum.cli.node.port_checks import check_native_ports, further_ports, keep_ports
+from kvorum.cli.node.port_checks import check_native_ports, further_ports, save_ports
 from kvorum.cli.node.settings import DEFAULT_PORTS, SettingsFile, read_config
 from kvorum.errors import CommandFailed, InUse
 from kvorum.model.cluster.regions import region_name
@@ -153,7 +153,7 @@ def up(
     first = dynamodb_port or (DEFAULT_PORTS["--dynamodb"] if dynamodb else 0)
     parts = partitions or (DYNAMODB_PARTITIONS if first else DEFAULT_PARTITIONS)
     topology = local_topology(data, nodes, kept_in, port, parts, region_names(regions))
-    members = own_members(topology, data)
+    members = local_members(topology, data)
     if is_running(data):
         raise InUse(RUNS_ALREADY.format(data))
     check_native_ports(members)
@@ -164,11 +164,11 @@ def up(
     ports = further_ports(data, members, port, http_port, admin_port, first)
     with (
         locked(data),
-        Stop() as stop,
+        StopSignals() as stop,
         LocalCluster(topology, data, kept_in, options, ports, file) as cluster,
     ):
         _start(cluster, stop)
-        keep_ports(data, cluster.processes.values())
+        save_ports(data, cluster.processes.values())
         _say_ready(cluster)
         ended = [cluster.processes[name] for name in watch(cluster, stop)]
         out.note("stopping")
@@ -176,7 +176,7 @@ def up(
     _say_stopped(data, ended, stop.number != 0)
 
 
-def _start(cluster: LocalCluster, stop: Stop) -> None:
+def _start(cluster: LocalCluster, stop: StopSignals) -> None:
     """Start all nodes, and show what is waited for."""
     names = ", ".join(cluster.processes)
     out.note(f"starting nodes {names}; their data and logs are in {cluster.folder}")
@@ -254,10 +254,10 @@ def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
         raise CommandFailed(f"{', '.join(failed)} died; see the logs in {data}")
     out.note(f"stopped; the data is in {data}")
     for node in ended:
-        out.note(f"{node.ended()} before that")
+        out.note(f"{node.exit_text()} before that")
 
 
-def watch(cluster: LocalCluster, stop: Stop) -> list[str]:
+def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
     """Wait until we are asked to stop or nobody is left; return the names of the nodes that died.
 
     One that was started again by hand is not among them: it is in the hands of who has done so.
@@ -287,15 +287,15 @@ def watch(cluster: LocalCluster, stop: Stop) -> list[str]:
                 out.line(f"node {node.name} runs again; who started it has to stop it, too")
         scaling.look()
         time.sleep(WATCH_SECONDS)
-    cluster.keep_topology()
+    cluster.save_topology()
     return dead
 
 
 def say_dead(node: NodeProcess) -> None:
     code = node.exit_code or 0
     out.json({"died": node.name, "exit_code": code})
-    out.line(f"{node.ended()}; the others go on. Its log: {node.log}")
-    last = node.said().rstrip().splitlines()[-3:]
+    out.line(f"{node.exit_text()}; the others go on. Its log: {node.log}")
+    last = node.log_tail().rstrip().splitlines()[-3:]
     for line in last if code != -signal.SIGKILL else []:
         out.line(f"  {line}")
-    out.line(f"To bring it back, in another terminal in this folder:\n  {node.typed}")
+    out.line(f"To bring it back, in another terminal in this folder:\n  {node.command_line}")

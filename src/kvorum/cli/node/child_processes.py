@@ -25,7 +25,7 @@ from msgspec.structs import asdict
 from kvorum.admin.json_views import text_document
 from kvorum.build_info import started_by
 from kvorum.cli.framework.error_handling import NodeFailed, using
-from kvorum.cli.node.settings import write_whole
+from kvorum.cli.node.settings import write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
@@ -36,14 +36,14 @@ from kvorum.retry import Patience, work_done
 from kvorum.server.disk.datadir import has_data, holder_of
 from kvorum.server.signals import Terminal
 
-STOP_PATIENCE_SECONDS: Final = 20.0
-ANSWER_SECONDS: Final = 0.5
+STOP_TIMEOUT_SECONDS: Final = 20.0
+CONNECT_TIMEOUT_SECONDS: Final = 0.5
 TAIL_BYTES: Final = 4000
 TOPOLOGY_FILE: Final = "topology.json"
-START_PATIENCE_SECONDS: Final = 40.0
-PAUSE_SECONDS: Final = 0.05
+START_TIMEOUT_SECONDS: Final = 40.0
+POLL_INTERVAL_SECONDS: Final = 0.05
 PORT_MAX: Final = 65_535
-ASK_SECONDS: Final = 3.0
+REQUEST_TIMEOUT_SECONDS: Final = 3.0
 
 
 class NodePorts(msgspec.Struct, frozen=True):
@@ -86,7 +86,7 @@ class NodeProcess:
         return self.member.address
 
     @property
-    def typed(self) -> str:
+    def command_line(self) -> str:
         """The command line that starts this node manually."""
         return shlex.join(self._command[self._command.index("kvorum") :])
 
@@ -110,25 +110,25 @@ class NodeProcess:
         ``founding`` means that the node has never run before, on any disk.
         """
         assert not self.running, f"node {self.name} is already running"
-        self._forget()
+        self._reset_readiness()
         if self.pid_file.exists() and not self.runs_elsewhere():
             # After a machine crash, the stale pid could belong to any process.
             self.pid_file.unlink(missing_ok=True)
-        self._ready, told = os.pipe()
+        self._ready, ready_writer = os.pipe()
         try:
             with self.log.open("ab") as log:
                 self._log_offset = log.tell()
-                ours = ["--parent-fd", str(self._parent), "--ready-fd", str(told)]
+                pipe_options = ["--parent-fd", str(self._parent), "--ready-fd", str(ready_writer)]
                 self._process = subprocess.Popen(
-                    [*self._command, *ours, *(["--founding"] if founding else [])],
+                    [*self._command, *pipe_options, *(["--founding"] if founding else [])],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=subprocess.STDOUT,
-                    pass_fds=(self._parent, told),
+                    pass_fds=(self._parent, ready_writer),
                     process_group=0,
                 )
         finally:
-            os.close(told)
+            os.close(ready_writer)
         os.set_blocking(self._ready, False)
         self.wanted = True
 
@@ -141,16 +141,16 @@ class NodeProcess:
         """
         if self._ready >= 0:
             try:
-                said = os.read(self._ready, 1)
+                report = os.read(self._ready, 1)
             except BlockingIOError:
                 return False
-            self._forget()
-            if said:
+            self._reset_readiness()
+            if report:
                 self._listens = True
                 self.pid_file.write_text(f"{self.pid}\n")
         return self._listens and self.running
 
-    def _forget(self) -> None:
+    def _reset_readiness(self) -> None:
         """Reset the listening state and close the readiness pipe of the latest process."""
         self._listens = False
         if self._ready >= 0:
@@ -159,10 +159,10 @@ class NodeProcess:
 
     def stop(self) -> int:
         """Stop the node cleanly and return its exit code. A node that hangs is killed."""
-        self.ask_to_stop()
+        self.request_stop()
         return self.wait()
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         self.wanted = False
         self.signal(signal.SIGTERM)
         self.signal(signal.SIGCONT)  # A paused process handles SIGTERM only after it is resumed.
@@ -173,17 +173,17 @@ class NodeProcess:
         """
         if self._process is None:
             return 0
-        patience = Patience(STOP_PATIENCE_SECONDS)
+        timeout = Patience(STOP_TIMEOUT_SECONDS)
         code: int | None = None
         while code is None:
             try:
                 code = self._process.wait(1.0)
             except subprocess.TimeoutExpired:
-                if patience.is_over(work_done(self.pid)):
+                if timeout.is_over(work_done(self.pid)):
                     self._process.kill()
         if self._listens:
             self.pid_file.unlink(missing_ok=True)
-        self._forget()
+        self._reset_readiness()
         return code
 
     def runs_elsewhere(self) -> bool:
@@ -196,7 +196,7 @@ class NodeProcess:
         if not self.data.exists():
             with contextlib.suppress(OSError):
                 address = (self.member.host, self.member.port)
-                socket.create_connection(address, ANSWER_SECONDS).close()
+                socket.create_connection(address, CONNECT_TIMEOUT_SECONDS).close()
                 return True
             return False
         pid = holder_of(self.data)
@@ -222,23 +222,23 @@ class NodeProcess:
         if self._process is not None and self._process.poll() is None:
             self._process.send_signal(number)
 
-    def said(self) -> str:
+    def log_tail(self) -> str:
         """Return the end of the log that the node has written since its latest start."""
         if not self.log.exists():
             return ""
         with self.log.open("rb") as log:
             size = log.seek(0, os.SEEK_END)
             # The log file may have been rotated.
-            began = self._log_offset if self._log_offset <= size else 0
-            log.seek(max(began, size - TAIL_BYTES))
+            start_offset = self._log_offset if self._log_offset <= size else 0
+            log.seek(max(start_offset, size - TAIL_BYTES))
             return log.read().decode("utf-8", "replace")
 
     def check(self) -> None:
         """Raise ``NodeFailed`` if the process has exited."""
         if self.exit_code is not None:
-            raise NodeFailed(f"{self.ended()}\n{self.said()}".rstrip(), self.exit_code)
+            raise NodeFailed(f"{self.exit_text()}\n{self.log_tail()}".rstrip(), self.exit_code)
 
-    def ended(self) -> str:
+    def exit_text(self) -> str:
         """Describe how the latest process exited."""
         code = self.exit_code or 0
         how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
@@ -275,13 +275,13 @@ class LocalCluster:
         with using(file):
             if not file.exists():
                 # The file must be durable, because the nodes' data is unusable without it.
-                write_whole(file, encode_topology(topology))
+                write_atomically(file, encode_topology(topology))
         self._parent, self._lifeline = os.pipe()
         self._options = [*options, *(["--secure", secure] if secure else [])]
         self.processes: dict[str, NodeProcess] = {}
-        for index, member in enumerate(own_members(topology, folder)):
-            own = ports[index] if ports else NodePorts()
-            self._add(member, ["--topology", str(file)], own)
+        for index, member in enumerate(local_members(topology, folder)):
+            node_ports = ports[index] if ports else NodePorts()
+            self._add(member, ["--topology", str(file)], node_ports)
         # In a new cluster no node has ever stored data, so no node has to catch up.
         self._founding = not topology.previous and not any(
             has_data(node.data) for node in self.processes.values()
@@ -318,13 +318,15 @@ class LocalCluster:
         node.start()
         return node
 
-    def keep_topology(self) -> Topology | None:
+    def save_topology(self) -> Topology | None:
         """Fetch the current topology and save it for the next start. Return None if no node
         responds.
         """
         running = [node.address for node in self.processes.values() if node.running]
         try:
-            with Client(running, timeout_seconds=ASK_SECONDS, secure=self.secure) as client:
+            with Client(
+                running, timeout_seconds=REQUEST_TIMEOUT_SECONDS, secure=self.secure
+            ) as client:
                 topology = client.learn_topology()
         except KvorumError:
             return None  # This is harmless, because the nodes store the topology themselves.
@@ -335,7 +337,7 @@ class LocalCluster:
                 self.processes[member.name].member = member
         # In-memory nodes lose their state, so they must restart from the initial topology.
         if is_newer and self.engine != "memory":
-            write_whole(self.folder / TOPOLOGY_FILE, encode_topology(topology))
+            write_atomically(self.folder / TOPOLOGY_FILE, encode_topology(topology))
         return topology
 
     @property
@@ -356,27 +358,27 @@ class LocalCluster:
         ``while_waiting`` is called repeatedly with the reason for waiting. Raises ``NodeFailed`` if
         a node exits, or if there is no progress for ``START_TIMEOUT_SECONDS``.
         """
-        patience = Patience(START_PATIENCE_SECONDS)
+        timeout = Patience(START_TIMEOUT_SECONDS)
         expected = [node for node in self.processes.values() if node.wanted]
         while True:
             for node in expected:
                 node.check()
-            problem = self._problem_of(expected, whole)
+            problem = self._not_ready_reason(expected, whole)
             if not problem:
                 return
             # Until a node listens, only its resource usage shows that it is making progress.
             work = [0 if node.listens() else work_done(node.pid) for node in expected]
-            if patience.is_over((problem, work)):
-                said = "".join(node.said() for node in expected)
+            if timeout.is_over((problem, work)):
+                logs = "".join(node.log_tail() for node in expected)
                 raise NodeFailed(
                     "the cluster is not ready, and has made no progress for "
-                    f"{START_PATIENCE_SECONDS:.0f} s: {problem}\n{said}"
+                    f"{START_TIMEOUT_SECONDS:.0f} s: {problem}\n{logs}"
                 )
             if while_waiting is not None:
                 while_waiting(problem)
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
 
-    def _problem_of(self, expected: list[NodeProcess], whole: bool) -> str:
+    def _not_ready_reason(self, expected: list[NodeProcess], whole: bool) -> str:
         """Return the reason why the cluster is not ready, or an empty string if it is ready."""
         for node in expected:
             if not node.listens():
@@ -403,7 +405,7 @@ class LocalCluster:
     def stop(self) -> None:
         """Stop all nodes cleanly and in parallel."""
         for node in self.processes.values():
-            node.ask_to_stop()
+            node.request_stop()
         for node in self.processes.values():
             node.wait()
 
@@ -434,7 +436,7 @@ class LocalCluster:
         self.close()
 
 
-class Stop:
+class StopSignals:
     """A context manager that records SIGINT and SIGTERM as a request to stop.
 
     A second signal raises ``KeyboardInterrupt``, so that the user does not have to wait for a clean
@@ -481,7 +483,7 @@ class Stop:
             raise KeyboardInterrupt
 
 
-def own_members(topology: Topology, folder: Path) -> list[Member]:
+def local_members(topology: Topology, folder: Path) -> list[Member]:
     """Return the members that run on this machine, excluding those that joined from elsewhere.
 
     In an initial topology, all members are local. Later, a member is local if ``folder`` has its

@@ -15,7 +15,7 @@ from typing import Annotated, Final, NamedTuple
 from kvorum.admin.rebalance_progress import about_text, planned_copies, seconds_to_move
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.settings import read_address, read_topology, write_whole
+from kvorum.cli.node.settings import read_address, read_topology, write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import read_login
 from kvorum.client.sync_client import Client
@@ -38,12 +38,12 @@ from kvorum.storage.engine import StorageError
 from kvorum.storage.identity import Identity, read_identity
 
 # The similarity, from 0 to 1, above which a new region name is reported as a possible typo.
-ALIKE: Final = 0.7
+TYPO_CUTOFF: Final = 0.7
 # How long to wait for any member to respond. The cluster may still be starting.
-PATIENCE_SECONDS: Final = 60
+JOIN_TIMEOUT_SECONDS: Final = 60
 
 
-class Place(NamedTuple):
+class JoinOptions(NamedTuple):
     """The options that place a joining node in the cluster."""
 
     zone: Annotated[
@@ -63,33 +63,33 @@ class Place(NamedTuple):
     ] = ""
 
 
-ANYWHERE: Final = Place()
+DEFAULT_JOIN_OPTIONS: Final = JoinOptions()
 
 
 def joined_topology(
     name: str,
     join: str | None,
     listen: str | None,
-    place: Place,
+    place: JoinOptions,
     data: Path | None,
     secure: Path | None,
 ) -> Topology:
     """Return the topology to start with, joining the cluster first if that is necessary."""
-    kept = data / TOPOLOGY_FILE if data is not None else None
-    if kept is not None and kept.exists():
-        topology = read_topology(kept)
+    saved = data / TOPOLOGY_FILE if data is not None else None
+    if saved is not None and saved.exists():
+        topology = read_topology(saved)
         _check_region(topology, name, place.region)
-        known = {each.name: Address(each.host, each.port) for each in topology.members}
+        known = {member.name: Address(member.host, member.port) for member in topology.members}
         if join is None or listen is None or known.get(name) == read_address("--listen", listen):
             return topology
     if join is None:
-        raise SettingsInvalid(_which_cluster(data))
+        raise SettingsInvalid(_no_cluster_message(data))
     if listen is None:
         raise SettingsInvalid(
             "--join needs --listen HOST:PORT, the address at which other nodes can reach this node"
         )
     _check_addresses(join, listen)
-    owner = _owner_of(data) if data is not None else None
+    owner = _identity_of(data) if data is not None else None
 
     def enter() -> tuple[bytes, str]:
         file = str(secure or "")
@@ -98,33 +98,33 @@ def joined_topology(
             join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=""
         ) as client:
             if owner is not None:
-                return _move(name, listen, owner, client)
-            return _enter(name, listen, place, client)
+                return _announce_address(name, listen, owner, client)
+            return _join_as_new_member(name, listen, place, client)
 
     def tell(error: KvorumError) -> None:
-        waits = "no response yet" if isinstance(error, NoNodeReachable) else str(error)
-        out.note(f"waiting to join {name} to the cluster at {join}: {waits}")
+        reason = "no response yet" if isinstance(error, NoNodeReachable) else str(error)
+        out.note(f"waiting to join {name} to the cluster at {join}: {reason}")
 
     try:
-        document, told = insist(enter, PATIENCE_SECONDS, tell)
+        document, message = insist(enter, JOIN_TIMEOUT_SECONDS, tell)
     except BadRequest as error:
         raise SettingsInvalid(f"cannot join: {error}") from None
     if data is not None:
         # The next start reads the topology from this file.
-        write_whole(data / TOPOLOGY_FILE, document)
-    out.note(told)
+        write_atomically(data / TOPOLOGY_FILE, document)
+    out.note(message)
     return decode_topology(document)
 
 
-def _which_cluster(data: Path | None) -> str:
+def _no_cluster_message(data: Path | None) -> str:
     """Return the error message for a node that was started without a way to find its cluster."""
-    found = "no cluster was specified."
-    if data is not None and has_data(data) and (owner := _owner_of(data)) is not None:
-        found = f"{data} belongs to node {owner.name} in cluster {owner.cluster}."
+    situation = "no cluster was specified."
+    if data is not None and has_data(data) and (owner := _identity_of(data)) is not None:
+        situation = f"{data} belongs to node {owner.name} in cluster {owner.cluster}."
     elif data is not None:
-        found = f"{data} contains no node data, and no cluster was specified."
+        situation = f"{data} contains no node data, and no cluster was specified."
     return (
-        f"{found} Use --topology FILE with the file from which the cluster was created, or "
+        f"{situation} Use --topology FILE with the file from which the cluster was created, or "
         "--join HOST:PORT with the address of any of its nodes, together with --listen HOST:PORT"
     )
 
@@ -148,7 +148,7 @@ def _check_addresses(join: str, listen: str) -> None:
 def _check_reachable(name: str, listen: str, topology: Topology) -> None:
     """Reject a loopback address if other members run on other machines."""
     own = Member(MAX_MEMBER_ID, name, *read_address("--listen", listen))
-    check_reachable([own, *(each for each in topology.members if each.name != name)])
+    check_reachable([own, *(member for member in topology.members if member.name != name)])
 
 
 def _check_region(topology: Topology, name: str, region: str) -> None:
@@ -161,7 +161,7 @@ def _check_region(topology: Topology, name: str, region: str) -> None:
         )
 
 
-def warn_of_ignored_place(topology: Topology, name: str, place: Place) -> None:
+def warn_of_ignored_join_options(topology: Topology, name: str, place: JoinOptions) -> None:
     """Warn if --zone or --weight differ from the topology, because they apply only to a join."""
     member = topology.named(name)
     if member is None:
@@ -169,7 +169,7 @@ def warn_of_ignored_place(topology: Topology, name: str, place: Place) -> None:
     ignored = []
     if place.zone and place.zone != member.zone:
         ignored.append(f"--zone {shlex.quote(place.zone)}")
-    if place.weight != ANYWHERE.weight and place.weight != member.weight:
+    if place.weight != DEFAULT_JOIN_OPTIONS.weight and place.weight != member.weight:
         ignored.append(f"--weight {place.weight}")
     if ignored:
         options = " ".join(ignored)
@@ -191,7 +191,7 @@ def _region_to_join(topology: Topology, typed: str) -> str:
     return regions[0]
 
 
-def _mistaken(region: str, known: Sequence[str]) -> str:
+def _similar_region(region: str, known: Sequence[str]) -> str:
     """Return the existing region of which ``region`` may be a misspelling, or an empty string."""
     from difflib import get_close_matches  # Imported here because few nodes create a region.
 
@@ -199,45 +199,47 @@ def _mistaken(region: str, known: Sequence[str]) -> str:
         return name.rstrip("0123456789")
 
     others = [name for name in known if without_number(name) != without_number(region)]
-    return next(iter(get_close_matches(region, others, 1, ALIKE)), "")
+    return next(iter(get_close_matches(region, others, 1, TYPO_CUTOFF)), "")
 
 
-def _enter(name: str, listen: str, place: Place, client: Client) -> tuple[bytes, str]:
+def _join_as_new_member(
+    name: str, listen: str, place: JoinOptions, client: Client
+) -> tuple[bytes, str]:
     """Join the cluster, and return the encoded topology and a message about the data transfer."""
     before = client.learn_topology()
     region = _region_to_join(before, place.region)
-    known = [region_name(each) for each in before.regions]
+    known = [region_name(existing) for existing in before.regions]
     _check_reachable(name, listen, before)
     # Fetch the statuses before joining, because this node could not respond yet.
     statuses = client.statuses()
     wall = time.time_ns() // 1000
-    wanted = place._replace(region=region)
-    answer = client.add_member(name, listen, wall=wall, **wanted._asdict())
+    options = place._replace(region=region)
+    answer = client.add_member(name, listen, wall=wall, **options._asdict())
     topology = decode_topology(answer.document)
     # The first member of a region owns all of its partitions at once, but still has to receive
     # them.
     owned = sum(answer.member in entry.owners for entry in topology.partitions)
     copies = owned or planned_copies(topology).get(answer.member, 0)
-    took = seconds_to_move({answer.member: copies}, statuses)
+    seconds = seconds_to_move({answer.member: copies}, statuses)
     uneven = uneven_zones(topology.members)
     where = "" if len(topology.regions) == 1 else f", in region {region}"
     lines = []
     if region not in known:
         where = f", in the new region {region}"
-        if meant := _mistaken(region, known):
+        if similar := _similar_region(region, known):
             lines = [
-                f"{region} is a new region; did you mean {meant}? If so, stop this node and run "
+                f"{region} is a new region; did you mean {similar}? If so, stop this node and run "
                 f"kvorum leave {name}"
             ]
     text = (
         f"joined cluster {topology.cluster_id.hex()} as {name}{where}; this node will receive "
         f"{copies:,} of {topology.ring_size * topology.n:,} partition replicas, which takes "
-        f"{about_text(took)}"
+        f"{about_text(seconds)}"
     )
     return answer.document, "\n".join([text, *lines, *([uneven] if uneven else [])])
 
 
-def _owner_of(data: Path) -> Identity | None:
+def _identity_of(data: Path) -> Identity | None:
     """Return the identity in a data directory, if any.
 
     A missing directory is created now, so that an unusable path fails before the node joins.
@@ -249,7 +251,7 @@ def _owner_of(data: Path) -> Identity | None:
         raise cannot_use(data, error) from error
 
 
-def _move(name: str, listen: str, owner: Identity, client: Client) -> tuple[bytes, str]:
+def _announce_address(name: str, listen: str, owner: Identity, client: Client) -> tuple[bytes, str]:
     """Announce this node's new address, and return the updated topology and a message."""
     topology = client.learn_topology()
     if topology.cluster_id.hex() != owner.cluster:

@@ -15,14 +15,17 @@ from typing import Final
 
 from kvorum.build_info import started_by
 from kvorum.cli.framework.error_handling import IN_USE, USAGE
-from kvorum.cli.node.child_processes import PORT_MAX, Stop
-from kvorum.cli.node.port_checks import Listener, check_apart
+from kvorum.cli.node.child_processes import PORT_MAX, StopSignals
+from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.client.net.addresses import Address
 from kvorum.errors import SettingsInvalid
 
-LOOK_SECONDS: Final = 0.2
-PAUSE_SECONDS: Final = 2.0  # The delay before a failed node is restarted.
-FINAL: Final = (USAGE, IN_USE)  # The exit codes after which a restart would fail in the same way.
+POLL_INTERVAL_SECONDS: Final = 0.2
+RESTART_DELAY_SECONDS: Final = 2.0  # The delay before a failed node is restarted.
+PERMANENT_FAILURES: Final = (
+    USAGE,
+    IN_USE,
+)  # The exit codes after which a restart would fail in the same way.
 
 
 def run_nodes(commands: Mapping[str, list[str]]) -> int:
@@ -35,25 +38,25 @@ def run_nodes(commands: Mapping[str, list[str]]) -> int:
     parent, _ = os.pipe()
     running: dict[str, subprocess.Popen[bytes]] = {}
     start_at = dict.fromkeys(commands, 0.0)
-    code, stops = 0, False
-    with Stop() as stop:
+    code, is_stopping = 0, False
+    with StopSignals() as stop:
         while running or start_at:
             for name in [name for name, at in start_at.items() if at <= time.monotonic()]:
                 del start_at[name]
                 running[name] = _start(commands[name], parent)
             if stop.take_hangup():
-                _tell(running, signal.SIGHUP)  # The nodes reopen their log files.
-            if (stop.number or code) and not stops:
-                stops = True
+                _signal_all(running, signal.SIGHUP)  # The nodes reopen their log files.
+            if (stop.number or code) and not is_stopping:
+                is_stopping = True
                 start_at.clear()
-                _tell(running, signal.SIGTERM)
+                _signal_all(running, signal.SIGTERM)
             for name in [name for name, process in running.items() if process.poll() is not None]:
-                ended = running.pop(name).returncode
-                if ended in FINAL and not stops:
-                    code = ended
-                elif ended and not stops:
-                    start_at[name] = time.monotonic() + PAUSE_SECONDS
-            time.sleep(LOOK_SECONDS)
+                exit_code = running.pop(name).returncode
+                if exit_code in PERMANENT_FAILURES and not is_stopping:
+                    code = exit_code
+                elif exit_code and not is_stopping:
+                    start_at[name] = time.monotonic() + RESTART_DELAY_SECONDS
+            time.sleep(POLL_INTERVAL_SECONDS)
     return code
 
 
@@ -66,7 +69,7 @@ def _start(command: list[str], parent: int) -> subprocess.Popen[bytes]:
     )
 
 
-def _tell(running: Mapping[str, subprocess.Popen[bytes]], number: int) -> None:
+def _signal_all(running: Mapping[str, subprocess.Popen[bytes]], number: int) -> None:
     for process in running.values():
         process.send_signal(number)
 
@@ -83,21 +86,21 @@ def commands_of(
 
     ``addresses`` has the first node's address for each option. Later nodes use the following ports.
     """
-    found: dict[str, list[str]] = {}
+    commands: dict[str, list[str]] = {}
     listeners: list[Listener] = []
     for core in range(cores):
-        own = f"{name}-{core + 1}"
-        words = ["serve", "--name", own, "--zone", zone or name, *shared]
+        node_name = f"{name}-{core + 1}"
+        words = ["serve", "--name", node_name, "--zone", zone or name, *shared]
         if data is not None:
-            words += ["--data", str(data / own)]
+            words += ["--data", str(data / node_name)]
         for option, first in addresses.items():
             if first.port + core > PORT_MAX:
                 raise SettingsInvalid(
-                    f"{option}: port {first.port + core} for {own} is out of range"
+                    f"{option}: port {first.port + core} for {node_name} is out of range"
                 )
             address = Address(first.host, first.port + core)
-            listeners.append(Listener(f"the {option} of {own}", address))
+            listeners.append(Listener(f"the {option} of {node_name}", address))
             words += [option, str(address)]
-        found[own] = words
-    check_apart(listeners)
-    return found
+        commands[node_name] = words
+    check_no_port_conflicts(listeners)
+    return commands

@@ -23,50 +23,50 @@ def inspect(data: NodeDirectory, config: SettingsFile = None) -> None:
     # Imported here so that usage errors are reported quickly.
     from kvorum.server.disk.inspect import look_into
 
-    found = look_into(data, read_config(config))
-    identity = found.identity
-    out.json(_document(found))
-    stop = "stopped cleanly" if found.clean_stop else "not stopped cleanly"
-    entries = max(found.last_position - found.first_position + 1, 0)
+    summary = look_into(data, read_config(config))
+    identity = summary.identity
+    out.json(_document(summary))
+    stop = "stopped cleanly" if summary.clean_stop else "not stopped cleanly"
+    entries = max(summary.last_position - summary.first_position + 1, 0)
     facts = {
         "node": f"{identity.name}, member {identity.member} of cluster {identity.cluster}",
         "store": f"{identity.store}, start {identity.start_count}, {stop}",
-        "topology": f"epoch {found.epoch}" if found.epoch else "that of the topology file",
-        "engine": f"{identity.engine}, {size_text(found.engine_bytes)}",
-        "log": f"{entries:,} entries, {size_text(found.log_bytes)}",
-        "hints": f"{found.hints:,}",
-        "stale copies": f"{found.stale_copies:,}",
-        "damaged": f"{found.damaged:,}",
+        "topology": f"epoch {summary.epoch}" if summary.epoch else "that of the topology file",
+        "engine": f"{identity.engine}, {size_text(summary.engine_bytes)}",
+        "log": f"{entries:,} entries, {size_text(summary.log_bytes)}",
+        "hints": f"{summary.hints:,}",
+        "stale copies": f"{summary.stale_copies:,}",
+        "damaged": f"{summary.damaged:,}",
     }
     out.table(["what", "value"], [[name, text] for name, text in facts.items()])
     out.line()
     out.table(
         ["!table", ">records", ">size"],
-        [[table.name, f"{table.records:,}", size_text(table.bytes)] for table in found.tables],
+        [[table.name, f"{table.records:,}", size_text(table.bytes)] for table in summary.tables],
     )
 
 
-def _document(found: "Found") -> dict[str, object]:
-    identity = found.identity
+def _document(summary: "Found") -> dict[str, object]:
+    identity = summary.identity
     return {
         "node": identity.name,
         "member": identity.member,
         "cluster": identity.cluster,
         "store": identity.store,
         "starts": identity.start_count,
-        "stopped_cleanly": found.clean_stop,
-        "epoch": found.epoch,
+        "stopped_cleanly": summary.clean_stop,
+        "epoch": summary.epoch,
         "engine": identity.engine,
-        "engine_bytes": found.engine_bytes,
-        "log_bytes": found.log_bytes,
-        "log_positions": [found.first_position, found.last_position],
-        "moved_position": found.moved_position,
+        "engine_bytes": summary.engine_bytes,
+        "log_bytes": summary.log_bytes,
+        "log_positions": [summary.first_position, summary.last_position],
+        "moved_position": summary.moved_position,
         "tables": {
-            table.name: {"records": table.records, "bytes": table.bytes} for table in found.tables
+            table.name: {"records": table.records, "bytes": table.bytes} for table in summary.tables
         },
-        "hints": found.hints,
-        "stale_copies": found.stale_copies,
-        "damaged": found.damaged,
+        "hints": summary.hints,
+        "stale_copies": summary.stale_copies,
+        "damaged": summary.damaged,
     }
 
 
@@ -96,5 +96,5 @@ def migrate_engine(
     if moved.engine == to:
         out.line(f"ok: {data} already uses {to}")
     else:
-        again = " (resumed an earlier migration)" if moved.resumed else ""
-        out.line(f"ok: {records_text(moved.records)} moved from {moved.engine} to {to}{again}")
+        resumed = " (resumed an earlier migration)" if moved.resumed else ""
+        out.line(f"ok: {records_text(moved.records)} moved from {moved.engine} to {to}{resumed}")

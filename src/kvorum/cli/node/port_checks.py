@@ -17,14 +17,14 @@ import msgspec
 
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.child_processes import NodePorts, NodeProcess, port_problem
-from kvorum.cli.node.settings import write_whole
+from kvorum.cli.node.settings import write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Member
 
 ANY_HOST: Final = ("0.0.0.0", "::")
-HTTP_DISTANCE: Final = 80  # The default offset of a node's HTTP port from its native port.
-ADMIN_DISTANCE: Final = 90  # The default offset of a node's admin port from its native port.
+HTTP_PORT_OFFSET: Final = 80  # The default offset of a node's HTTP port from its native port.
+ADMIN_PORT_OFFSET: Final = 90  # The default offset of a node's admin port from its native port.
 PORTS_FILE: Final = "ports.json"
 
 
@@ -39,20 +39,24 @@ class Listener(NamedTuple):
     address: Address
 
 
-def check_apart(listeners: Iterable[Listener]) -> None:
+def check_no_port_conflicts(listeners: Iterable[Listener]) -> None:
     """Raise ``SettingsInvalid`` if two listeners need the same port."""
-    before: list[Listener] = []
-    for one in listeners:
-        for other in before:
-            if other.address.port == one.address.port and _meet(other.address, one.address):
+    checked: list[Listener] = []
+    for listener in listeners:
+        for other in checked:
+            if other.address.port == listener.address.port and _hosts_overlap(
+                other.address, listener.address
+            ):
                 raise SettingsInvalid(
-                    f"{one.use} and {other.use} cannot both listen on {one.address}"
+                    f"{listener.use} and {other.use} cannot both listen on {listener.address}"
                 )
-        before.append(one)
+        checked.append(listener)
 
 
-def _meet(one: Address, other: Address) -> bool:
-    hosts = {"127.0.0.1" if each.host == "localhost" else each.host for each in (one, other)}
+def _hosts_overlap(first: Address, second: Address) -> bool:
+    hosts = {
+        "127.0.0.1" if address.host == "localhost" else address.host for address in (first, second)
+    }
     return len(hosts) == 1 or not hosts.isdisjoint(ANY_HOST)
 
 
@@ -77,10 +81,10 @@ def _check_free(members: Sequence[Member], ports: Sequence[int]) -> None:
             raise PortInUse(problem)
 
 
-def usual_ports(port: int, nodes: int) -> tuple[int, int]:
+def default_ports(port: int, nodes: int) -> tuple[int, int]:
     """Return the default HTTP port and the default admin port of the first node."""
-    http = port + max(HTTP_DISTANCE, nodes)
-    return http, max(port + ADMIN_DISTANCE, http + nodes)
+    http = port + max(HTTP_PORT_OFFSET, nodes)
+    return http, max(port + ADMIN_PORT_OFFSET, http + nodes)
 
 
 def further_ports(
@@ -96,22 +100,26 @@ def further_ports(
     If a default port is in use, that service is disabled on all nodes with a note. Only a conflict
     on a port that was explicitly requested is an error.
     """
-    first_http, first_admin = usual_ports(port, len(members))
-    kept = _kept_ports(folder)
-    had = [kept.get(member.name, NodePorts()) for member in members]
-    usual = {
-        "http": [each.http or first_http + at for at, each in enumerate(had)],
-        "admin": [each.admin or first_admin + at for at, each in enumerate(had)],
+    first_http, first_admin = default_ports(port, len(members))
+    saved = _saved_ports(folder)
+    previous = [saved.get(member.name, NodePorts()) for member in members]
+    defaults = {
+        "http": [
+            node_ports.http or first_http + index for index, node_ports in enumerate(previous)
+        ],
+        "admin": [
+            node_ports.admin or first_admin + index for index, node_ports in enumerate(previous)
+        ],
     }
     taken = _listeners(members, [member.port for member in members], "native port")
     chosen: dict[str, Sequence[int]] = {}
     for name, first in (("http", http_port), ("admin", admin_port), ("dynamodb", dynamodb_port)):
         if first == 0:
             continue
-        ports = usual[name] if first is None else range(first, first + len(members))
+        ports = defaults[name] if first is None else range(first, first + len(members))
         wanted = _listeners(members, ports, f"--{name}-port")
         try:
-            check_apart([*taken, *wanted])
+            check_no_port_conflicts([*taken, *wanted])
             _check_free(members, ports)
         except SettingsInvalid as error:
             if first is not None:
@@ -121,8 +129,8 @@ def further_ports(
         taken += wanted
         chosen[name] = ports
     return [
-        NodePorts(**{name: ports[at] for name, ports in chosen.items()})
-        for at in range(len(members))
+        NodePorts(**{name: ports[index] for name, ports in chosen.items()})
+        for index in range(len(members))
     ]
 
 
@@ -134,13 +142,13 @@ def _listeners(members: Sequence[Member], ports: Sequence[int], kind: str) -> li
     ]
 
 
-def keep_ports(folder: Path, nodes: Iterable[NodeProcess]) -> None:
+def save_ports(folder: Path, nodes: Iterable[NodeProcess]) -> None:
     """Save the ports of these nodes for the next start."""
     ports = {node.name: node.ports for node in nodes}
-    write_whole(folder / PORTS_FILE, msgspec.json.encode(ports))
+    write_atomically(folder / PORTS_FILE, msgspec.json.encode(ports))
 
 
-def _kept_ports(folder: Path) -> dict[str, NodePorts]:
+def _saved_ports(folder: Path) -> dict[str, NodePorts]:
     try:
         return msgspec.json.decode((folder / PORTS_FILE).read_bytes(), type=dict[str, NodePorts])
     except (OSError, msgspec.DecodeError):

@@ -8,9 +8,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from kvorum.cli.framework.common_options import EngineName, directory
-from kvorum.cli.node.join import ANYWHERE, Place, joined_topology, warn_of_ignored_place
+from kvorum.cli.node.join import (
+    DEFAULT_JOIN_OPTIONS,
+    JoinOptions,
+    joined_topology,
+    warn_of_ignored_join_options,
+)
 from kvorum.cli.node.multi_core import commands_of, run_nodes
-from kvorum.cli.node.port_checks import Listener, check_apart
+from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.settings import (
     VARIABLE_PREFIX,
     SettingsFile,
@@ -135,7 +140,7 @@ def serve(
     topology: FoundingTopology = None,
     join: JoinAddresses = None,
     listen: ListenAddress = None,
-    place: Place = ANYWHERE,
+    place: JoinOptions = DEFAULT_JOIN_OPTIONS,
     cores: CoreCount = 1,
     data: DataDirectory = None,
     engine: EngineName = None,
@@ -161,7 +166,7 @@ def serve(
     also be given as an environment variable: KVORUM_ followed by the setting's name in uppercase.
     """
     addresses = _addresses(listen, http, admin, dynamodb)
-    same = {
+    common = {
         "engine": engine,
         "config": config,
         "secure": secure,
@@ -173,15 +178,17 @@ def serve(
         "cut_file": cut_file,
     }
     if cores > 1:
-        shared = _given(topology=topology, join=join, **place._replace(zone="")._asdict(), **same)
+        shared = _to_options(
+            topology=topology, join=join, **place._replace(zone="")._asdict(), **common
+        )
         return run_nodes(commands_of(name, cores, place.zone, data, shared, addresses))
     secured = _secure_options(secure, certificate, key, audit)
-    with Signals(has_parent=parent_fd >= 0) as signals, _naming_who_runs(data):
+    with Signals(has_parent=parent_fd >= 0) as signals, _explain_already_running(data):
         services = _services(addresses)
         settings = read_config(config)
-        forgets = data is None or (engine or settings.engine) == VOLATILE
-        origin = _origin(topology, join, place) if forgets else []
-        command = _command(origin, addresses, name=name, data=data, **same)
+        is_volatile = data is None or (engine or settings.engine) == VOLATILE
+        origin = _cluster_options(topology, join, place) if is_volatile else []
+        command = _restart_command(origin, addresses, name=name, data=data, **common)
         options = NodeOptions(
             name,
             data,
@@ -195,15 +202,15 @@ def serve(
             founding,
             cut_file,
             parent_fd,
-            lambda: _say_ready(ready_fd),
+            lambda: _report_ready(ready_fd),
             extensions=[NativePort.add_to],
         )
         document = read_topology(topology) if topology is not None else None
-        if document is None or (join and all(each.name != name for each in document.members)):
+        if document is None or (join and all(member.name != name for member in document.members)):
             if "--listen" in addresses:
                 check_machine(options, addresses["--listen"])
             document = joined_topology(name, join, listen, place, data, secure)
-        warn_of_ignored_place(document, name, place)
+        warn_of_ignored_join_options(document, name, place)
         _check_ports(document, name, services)
         return run_node(options, document, signals)
     return 0  # A signal stopped the node during startup.
@@ -226,7 +233,7 @@ def _secure_options(
     return SecureOptions(secure, certificate, key, audit)
 
 
-def _given(**options: object) -> list[str]:
+def _to_options(**options: object) -> list[str]:
     """Convert keyword arguments to command-line options, omitting those that are not set."""
     words: list[str] = []
     for name, value in options.items():
@@ -238,15 +245,15 @@ def _given(**options: object) -> list[str]:
     return words
 
 
-def _origin(topology: Path | None, join: str | None, place: Place) -> list[str]:
+def _cluster_options(topology: Path | None, join: str | None, place: JoinOptions) -> list[str]:
     """Return the options that locate the node's cluster, with any credentials removed."""
     if topology is not None:
-        return _given(topology=topology.absolute())
+        return _to_options(topology=topology.absolute())
     nodes = (join or "").rpartition("@")[2].partition("/")[0]
-    return _given(join=nodes, **place._asdict())
+    return _to_options(join=nodes, **place._asdict())
 
 
-def _command(origin: list[str], addresses: dict[str, Address], **options: object) -> str:
+def _restart_command(origin: list[str], addresses: dict[str, Address], **options: object) -> str:
     """Return a command line that restarts this node from any working directory.
 
     Other nodes display this command, so URL settings, which can contain a database password, are
@@ -257,7 +264,7 @@ def _command(origin: list[str], addresses: dict[str, Address], **options: object
         for name in (VARIABLE_PREFIX + setting.upper() for setting in MEANINGS)
         if os.environ.get(name)
     ]
-    words = origin + _given(
+    words = origin + _to_options(
         **{
             name: value.absolute() if isinstance(value, Path) else value
             for name, value in options.items()
@@ -273,14 +280,14 @@ def _addresses(
     listen: str | None, http: str | None, admin: str | None, dynamodb: str | None
 ) -> dict[str, Address]:
     """Parse the addresses that were given, and return them by option name."""
-    given = {"--listen": listen, "--http": http, "--admin": admin, "--dynamodb": dynamodb}
+    texts = {"--listen": listen, "--http": http, "--admin": admin, "--dynamodb": dynamodb}
     return {
-        option: read_address(option, text) for option, text in given.items() if text is not None
+        option: read_address(option, text) for option, text in texts.items() if text is not None
     }
 
 
 @contextmanager
-def _naming_who_runs(data: Path | None) -> Iterator[None]:
+def _explain_already_running(data: Path | None) -> Iterator[None]:
     """If a port is in use because this node is already running, report that instead."""
     try:
         yield
@@ -290,7 +297,7 @@ def _naming_who_runs(data: Path | None) -> Iterator[None]:
         raise
 
 
-def _say_ready(ready_fd: int) -> None:
+def _report_ready(ready_fd: int) -> None:
     if ready_fd < 0:
         return
     with suppress(BrokenPipeError):  # The parent process may have exited.
@@ -304,7 +311,7 @@ def _check_ports(topology: Topology, name: str, services: dict[str, Service]) ->
         for member in topology.members
         if member.name == name
     ]
-    check_apart(
+    check_no_port_conflicts(
         [*listeners, *(Listener(option, service.address) for option, service in services.items())]
     )
 
@@ -312,17 +319,17 @@ def _check_ports(topology: Topology, name: str, services: dict[str, Service]) ->
 def _services(addresses: dict[str, Address]) -> dict[str, Service]:
     """Return the requested HTTP services, by option name."""
     # The services are imported only when needed, so that other nodes and commands start faster.
-    made: dict[str, Callable[[RunningNode, Address], HttpServer]] = {}
+    factories: dict[str, Callable[[RunningNode, Address], HttpServer]] = {}
     if "--http" in addresses:
         from kvorum.rest.api import RestApi
 
-        made["--http"] = RestApi.of_node
+        factories["--http"] = RestApi.of_node
     if "--admin" in addresses:
         from kvorum.admin.server import AdminPort
 
-        made["--admin"] = AdminPort
+        factories["--admin"] = AdminPort
     if "--dynamodb" in addresses:
         from kvorum.dynamodb.service import DynamoApi
 
-        made["--dynamodb"] = DynamoApi.of_node
-    return {option: Service(addresses[option], make) for option, make in made.items()}
+        factories["--dynamodb"] = DynamoApi.of_node
+    return {option: Service(addresses[option], factory) for option, factory in factories.items()}

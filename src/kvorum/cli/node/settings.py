@@ -38,26 +38,26 @@ DEFAULT_PORTS: Final = {
     "--dynamodb": 8000,
 }
 # The similarity, from 0 to 1, above which a variable counts as a misspelled setting.
-NEARLY: Final = 0.8
+TYPO_CUTOFF: Final = 0.8
 
 _FIELDS: Final = {field.name: field.type for field in msgspec.structs.fields(NodeConfig)}
 
 
 def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) -> NodeConfig:
     """Load a node's settings. Environment variables override the file."""
-    given: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     origin: dict[str, str] = {}
     if file is not None:
         for key, setting in _read_toml(file).items():
-            given[key] = _converted(f"{file}: {key}", key, setting, strict=True)
+            values[key] = _converted(f"{file}: {key}", key, setting, strict=True)
             origin[key] = f"{file}: "
-    _refuse_misspelt(environment)
+    _reject_misspelled_variables(environment)
     for key in _FIELDS:
         variable = VARIABLE_PREFIX + key.upper()
         if text := bare(environment.get(variable, "")):  # An empty variable counts as unset.
-            given[key] = _converted(variable, key, text, strict=False)
+            values[key] = _converted(variable, key, text, strict=False)
             origin[key] = f"{variable}: "
-    config = NodeConfig(**given)
+    config = NodeConfig(**values)
     try:
         check_config(config)
         _check_engine(config.engine)
@@ -82,7 +82,7 @@ def _check_engine(name: str) -> None:
         raise SettingsInvalid(str(error)) from None
 
 
-def _refuse_misspelt(environment: Mapping[str, str]) -> None:
+def _reject_misspelled_variables(environment: Mapping[str, str]) -> None:
     """Raise if a variable looks like a misspelled setting, which would otherwise be ignored.
 
     Other ``KVORUM_`` variables are allowed, for example ``KVORUM_NODES``, the variables of the
@@ -92,10 +92,10 @@ def _refuse_misspelt(environment: Mapping[str, str]) -> None:
         name = variable.removeprefix(VARIABLE_PREFIX).lower()
         if not variable.startswith(VARIABLE_PREFIX) or name in _FIELDS:
             continue
-        for meant in get_close_matches(name, _FIELDS, 1, NEARLY):
+        for similar in get_close_matches(name, _FIELDS, 1, TYPO_CUTOFF):
             raise SettingsInvalid(
                 f"{variable}: there is no such setting; did you mean "
-                f"{VARIABLE_PREFIX}{meant.upper()}?"
+                f"{VARIABLE_PREFIX}{similar.upper()}?"
             )
 
 
@@ -145,7 +145,7 @@ def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
         raise SettingsInvalid(f"{where}: expected an integer, got {setting!r}{hint}") from None
 
 
-def write_whole(file: Path, data: bytes) -> None:
+def write_atomically(file: Path, data: bytes) -> None:
     """Replace a file atomically and durably. Only its owner can read the new file."""
     make_folder(str(file.parent))
     draft = file.with_name(f"{file.name}.new")
@@ -200,8 +200,8 @@ def settings(config: SettingsFile = None) -> None:
     The values are those that 'kvorum serve' would use, given the --config file and the environment.
     The exit code is 2 if a setting is invalid.
     """
-    now, usual = read_config(config), NodeConfig()
-    rows = [(name, getattr(now, name), getattr(usual, name)) for name in MEANINGS]
+    current, defaults = read_config(config), NodeConfig()
+    rows = [(name, getattr(current, name), getattr(defaults, name)) for name in MEANINGS]
     out.json(
         {
             name: {"value": value, "default": default, "meaning": MEANINGS[name]}

@@ -14,7 +14,7 @@ from kvorum.cli.local.initial_topology import local_topology
 from kvorum.cli.local.scale import Wish
 from kvorum.cli.local.up import say_dead
 from kvorum.cli.node.child_processes import TOPOLOGY_FILE, LocalCluster, NodePorts, NodeProcess
-from kvorum.cli.node.port_checks import further_ports, keep_ports, usual_ports
+from kvorum.cli.node.port_checks import default_ports, further_ports, save_ports
 from kvorum.errors import SettingsInvalid
 from tests.support.command_line import kvorum
 from tests.support.members import some_topology
@@ -56,7 +56,7 @@ def test_a_topology_that_does_not_fit_on_the_disk_is_not_kept_in_part(tmp_path: 
     [(3, 7481, 7491), (10, 7481, 7491), (11, 7481, 7492), (80, 7481, 7561), (81, 7482, 7563)],
 )
 def test_the_ports_of_many_nodes_keep_apart(nodes: int, http: int, admin: int) -> None:
-    assert usual_ports(7401, nodes) == (http, admin)
+    assert default_ports(7401, nodes) == (http, admin)
 
 
 def test_the_help_tells_where_the_ports_of_many_nodes_are() -> None:
@@ -84,7 +84,7 @@ def test_nodes_keep_their_ports_when_one_between_them_has_left(tmp_path: Path) -
     ports = further_ports(tmp_path, list(topology.members), 7401, None, None, 0)
     assert ports == [NodePorts(7491 + at, 7481 + at) for at in range(4)]
     with LocalCluster(topology, tmp_path, "lmdb", (), ports) as cluster:
-        keep_ports(tmp_path, cluster.processes.values())
+        save_ports(tmp_path, cluster.processes.values())
     staying = [member for member in topology.members if member.name != "c"]
     kept = further_ports(tmp_path, staying, 7401, None, None, 0)
     assert kept == [ports[0], ports[1], ports[3]]

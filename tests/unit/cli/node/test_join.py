@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.node.join import (
-    Place,
-    _mistaken,
+    JoinOptions,
     _region_to_join,
+    _similar_region,
     joined_topology,
-    warn_of_ignored_place,
+    warn_of_ignored_join_options,
 )
 from kvorum.config import NodeConfig
 from kvorum.errors import BadRequest, SettingsInvalid
@@ -31,21 +31,21 @@ from tests.support.members import some_topology
 )
 def test_an_address_that_is_of_no_use_is_refused_at_once(join: str, listen: str, told: str) -> None:
     with pytest.raises(SettingsInvalid, match=told):
-        joined_topology("d", join, listen, Place(), None, None)
+        joined_topology("d", join, listen, JoinOptions(), None, None)
 
 
 def test_who_names_no_cluster_is_told_whose_data_it_is_and_not_to_make_another(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(SettingsInvalid, match="has no data of a node, so which cluster") as refused:
-        joined_topology("a", None, None, Place(), tmp_path, None)
+        joined_topology("a", None, None, JoinOptions(), tmp_path, None)
     assert "kvorum init" not in str(refused.value)
     topology = some_topology()
     assert open_data(topology, topology.members[0], tmp_path, "lmdb", NodeConfig()).close(0)
-    assert joined_topology("a", None, None, Place(), tmp_path, None) == topology
+    assert joined_topology("a", None, None, JoinOptions(), tmp_path, None) == topology
     (tmp_path / TOPOLOGY_FILE).unlink()
     with pytest.raises(SettingsInvalid, match=f"in cluster {topology.cluster_id.hex()}. Give"):
-        joined_topology("a", None, None, Place(), tmp_path, None)
+        joined_topology("a", None, None, JoinOptions(), tmp_path, None)
 
 
 def test_a_node_without_a_region_joins_home_or_the_only_one() -> None:
@@ -64,22 +64,22 @@ def test_a_node_without_a_region_joins_home_or_the_only_one() -> None:
     [("us-est", "us-east"), ("eu-west-2", ""), ("asia", ""), ("hom", "home")],
 )
 def test_a_new_region_that_is_like_another_one_may_be_a_mistake(region: str, meant: str) -> None:
-    assert _mistaken(region, ["home", "us-east", "eu-west-1"]) == meant
+    assert _similar_region(region, ["home", "us-east", "eu-west-1"]) == meant
 
 
 def test_a_node_does_not_change_its_region(tmp_path: Path) -> None:
     topology = some_topology(4, 2, regions=("eu", "us"))
     (tmp_path / TOPOLOGY_FILE).write_bytes(encode_topology(topology))
-    assert joined_topology("b", None, None, Place(region="us"), tmp_path, None) == topology
+    assert joined_topology("b", None, None, JoinOptions(region="us"), tmp_path, None) == topology
     with pytest.raises(SettingsInvalid, match="b belongs to region us; let it leave"):
-        joined_topology("b", None, None, Place(region="eu"), tmp_path, None)
+        joined_topology("b", None, None, JoinOptions(region="eu"), tmp_path, None)
 
 
 def test_serve_warns_when_it_ignores_the_zone_of_an_existing_member(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     topology = some_topology()
-    warn_of_ignored_place(topology, "a", Place(zone=topology.members[0].zone))
+    warn_of_ignored_join_options(topology, "a", JoinOptions(zone=topology.members[0].zone))
     assert capsys.readouterr().err == ""
-    warn_of_ignored_place(topology, "a", Place(zone="north", weight=2))
+    warn_of_ignored_join_options(topology, "a", JoinOptions(zone="north", weight=2))
     assert "kvorum set-node a --zone north --weight 2" in capsys.readouterr().err

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.node.join import Place
-from kvorum.cli.node.serve import _command, _origin
+from kvorum.cli.node.join import JoinOptions
+from kvorum.cli.node.serve import _cluster_options, _restart_command
 from kvorum.client.net.addresses import Address
 
 
@@ -16,7 +16,7 @@ def test_a_node_is_started_again_by_one_line_from_any_folder(
     monkeypatch.setenv("KVORUM_ENGINE_URL", "mysql://root:secret@db/kvorum")
     monkeypatch.setenv("KVORUM_FLUSH_BYTES", "1000")
     addresses = {"--listen": Address("10.0.0.1", 7401), "--http": Address("::1", 7480)}
-    command = _command(
+    command = _restart_command(
         [], addresses, name="c", data=Path("my data"), secure=Path("cluster.pem"), log_json=True
     )
     here = Path.cwd()
@@ -35,8 +35,10 @@ def test_a_node_is_started_again_by_one_line_from_any_folder(
         "--http",
         "[::1]:7480",
     ]
-    origin = _origin(None, "kvorum://shop.1:secret@10.0.0.2:7401/?ca=M", Place(weight=2))
-    volatile = shlex.split(_command(origin, addresses, name="c", engine="memory"))
+    origin = _cluster_options(
+        None, "kvorum://shop.1:secret@10.0.0.2:7401/?ca=M", JoinOptions(weight=2)
+    )
+    volatile = shlex.split(_restart_command(origin, addresses, name="c", engine="memory"))
     assert volatile[2:] == [
         "kvorum",
         "serve",
