@@ -1,4 +1,4 @@
-"""No command of these tests reaches a port that is not theirs, not even by default."""
+"""Fixtures that keep commands from connecting to ports that the tests do not own."""
 
 import socket
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from tests.support.command_line import Terminal, lead_commands_to
 
 @pytest.fixture(scope="module")
 def nobody() -> Iterator[str]:
-    """The address of a port that is taken, and at which nobody listens."""
+    """The address of a port that is reserved but refuses connections."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{taken.getsockname()[1]}"
@@ -30,7 +30,7 @@ def _simulated() -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(_simulated: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """Three nodes on virtual time. A test may do to them what it likes, and has keys of its own."""
+    """Three simulated nodes that tests share. Faults are undone after each test, but data stays."""
     lead_commands_to(_simulated, monkeypatch)
     yield _simulated
     _simulated.heal()
@@ -39,5 +39,5 @@ def cluster(_simulated: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cl
 
 @pytest.fixture
 def terminal(cluster: Cluster, capfdbinary: pytest.CaptureFixture[bytes]) -> Terminal:
-    """Somebody whose KVORUM_NODES is the cluster."""
+    """Runs commands with KVORUM_NODES set to the simulated cluster."""
     return Terminal(capfdbinary)

@@ -1,4 +1,4 @@
-"""The commands that talk to a cluster, against a simulated one."""
+"""The commands that read and write data, run against a simulated cluster."""
 
 import json
 from datetime import datetime, timedelta

@@ -1,4 +1,4 @@
-"""The command tree without a cluster: usage, exit codes, and errors in one form."""
+"""Command dispatch without a cluster: help, usage errors, exit codes and the error format."""
 
 import json
 import subprocess
@@ -160,7 +160,7 @@ def test_a_mistyped_line_is_answered_with_the_way_out(typed: str, meant: str) ->
     assert meant in said
 
 
-NO_UTF8 = "\udcff"  # as the byte 0xff of a command line reaches a program
+NO_UTF8 = "\udcff"  # Python decodes the byte 0xff in a command-line argument to this surrogate.
 WRONG = [
     ["nonsense"],
     ["get"],

@@ -1,4 +1,4 @@
-"""The pages made from the code are fresh and complete."""
+"""The generated reference pages are up to date and complete."""
 
 import re
 
@@ -12,7 +12,7 @@ from scripts.reference import EXAMPLES, FOLDER, cli_page, pages
 
 
 def section_of(command: str) -> str:
-    """Return what the page says of one command."""
+    """Return the section of the command reference about one command."""
     return re.split(rf"^## {command}\b", cli_page(), flags=re.M)[1].partition("\n## ")[0]
 
 

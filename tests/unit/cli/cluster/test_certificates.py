@@ -1,4 +1,4 @@
-"""What ``kvorum secure`` prints for programs that start before the cluster does."""
+"""The ``kvorum secure`` commands, which work without a running cluster."""
 
 import datetime
 from pathlib import Path
@@ -61,7 +61,7 @@ def test_a_file_that_cannot_be_made_is_named_as_typed(name: str) -> None:
 
 
 def names_in(file: Path) -> tuple[str, ...]:
-    """The hosts in the certificate of one node's file."""
+    """Return the host names and addresses in the certificate of a node file."""
     certificate = x509.load_der_x509_certificate(blocks_in(file.read_text(), NODE)[0])
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return tuple(str(each.value) for each in names if each.value != "kvorum://node/a")

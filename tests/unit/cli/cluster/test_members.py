@@ -1,4 +1,4 @@
-"""Commands about members, as far as they judge by themselves."""
+"""The checks that the membership commands make before they contact the cluster."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""What a person is told, and asked, before a region is given up as lost."""
+"""The checks, prompts and messages of the commands that declare a region lost."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -14,11 +14,12 @@ from kvorum.wire.messages import StatusAnswer
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
-TWO = some_topology(6, partitions=8, regions=("eu", "us"))  # a, c, e and b, d, f
+# The nodes a, c and e are in eu; b, d and f are in us.
+TWO = some_topology(6, partitions=8, regions=("eu", "us"))
 
 
 class Asked:
-    """A client of a cluster of which some nodes answer, and what it was told to give up."""
+    """A client to which only some nodes respond, and which records the regions declared lost."""
 
     def __init__(self, answering: str, whole: bytes = b"\xff") -> None:
         self.given_up: list[str] = []

@@ -1,7 +1,4 @@
-"""Copies that were set aside, as a person meets them: a disk was put back to before a reap.
-
-What it holds of deleted keys is listed, exported, put back by hand and discarded.
-"""
+"""The ``kvorum aside`` commands, after a disk was rolled back to before tombstones were removed."""
 
 import json
 from collections.abc import Iterator
@@ -20,7 +17,9 @@ FORGOTTEN_SECONDS = 300
 
 @pytest.fixture(scope="module")
 def _simulated() -> Iterator[Cluster]:
-    """Node c has the disk of before all these keys were deleted and forgotten."""
+    """A cluster in which node c's disk predates the deletion of the keys and of
+    their tombstones.
+    """
     with Cluster() as cluster, kvorum.connect() as client:
         client.create_table("latest", resolution="lww")
         for name in TABLES:
@@ -104,7 +103,7 @@ def test_a_node_that_does_not_answer_is_named(
 def test_an_export_that_fails_leaves_no_file_and_none_is_written_over(
     terminal: Terminal, cluster: Cluster, tmp_path: Path
 ) -> None:
-    """It would stand in the way of the next one, and a part could be taken for everything."""
+    """A partial file would block the next export, and could be mistaken for a complete one."""
     cluster.kill("b")
     file = tmp_path / "copies"
     assert terminal.types("aside", "export", str(file), "--node", "b") == 1
@@ -121,7 +120,8 @@ def test_copies_are_discarded_for_good(terminal: Terminal, cluster: Cluster) -> 
     assert terminal.said == b"ok: 1 copies discarded\n"
     assert terminal.types("aside", "list") == 0
     assert GONE[5].encode() in terminal.said, "that of the other table"
-    for words in ([GONE[6]], [], [GONE[6], "--all"]):  # Nobody can be asked here.
+    # Without a terminal, the command cannot ask for confirmation.
+    for words in ([GONE[6]], [], [GONE[6], "--all"]):
         assert terminal.types("aside", "discard", *words) == 2
     assert terminal.types("aside", "discard", "--all", "--yes", "--json") == 0
     assert terminal.document()["discarded"] == before - 1

@@ -1,4 +1,4 @@
-"""What cannot be taken back is asked for, wherever the results go."""
+"""Destructive commands ask for confirmation, even if their output is piped or JSON."""
 
 import os
 import subprocess
@@ -12,7 +12,7 @@ DISCARD = ["aside", "discard", "--all"]
 
 
 def answered(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
-    """Exit code, and what a person at a terminal sees whose results go to a pipe."""
+    """Run a command on a terminal with piped stdout, and return its exit code and the screen."""
     person, terminal = os.openpty()
     command = [sys.executable, "-m", "kvorum", *arguments]
     with (
@@ -24,7 +24,8 @@ def answered(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
         os.close(terminal)
         os.write(person, answer)
         seen = b""
-        with suppress(OSError):  # Linux ends a terminal that nobody writes to any more with one.
+        # On Linux, reading a terminal whose other end is closed raises an error.
+        with suppress(OSError):
             while part := screen.read(10_000):
                 seen += part
     return process.returncode, seen
@@ -36,7 +37,8 @@ def answered(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
         (DROP, b"n\n", b"nothing was d"),
         ([*DROP, "--json"], b"\x04", b"nothing was d"),
         (DISCARD, b"\n", b"nothing was d"),
-        ([*DISCARD, "--json"], b"y\n", b"Connection refused"),  # It went on.
+        # The command proceeded, and tried to connect.
+        ([*DISCARD, "--json"], b"y\n", b"Connection refused"),
     ],
 )
 def test_a_person_is_asked_though_the_results_go_elsewhere(

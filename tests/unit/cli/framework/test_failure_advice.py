@@ -1,4 +1,4 @@
-"""Advice in messages is true for the table and the cluster at hand."""
+"""Error messages give only advice that applies to the table and the cluster in question."""
 
 from kvorum.cli.data import key_commands
 from kvorum.errors import NoNodeReachable

@@ -1,4 +1,4 @@
-"""Results for pipes: plain, whole, and to be read back."""
+"""Formatting of tables, values and progress for terminals, pipes and JSON."""
 
 import io
 import sys
@@ -12,7 +12,7 @@ from kvorum.cli.framework.output import RED, Styled, out, shown, size_text
 
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let standard output pass for a terminal that knows no colours."""
+    """Treat standard output as a terminal without colors."""
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("NO_COLOR", "1")
 

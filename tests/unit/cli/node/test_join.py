@@ -1,4 +1,4 @@
-"""What a node that is to join checks before it asks anybody."""
+"""The checks that a joining node makes before it contacts the cluster."""
 
 from pathlib import Path
 

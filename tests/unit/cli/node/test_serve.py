@@ -1,4 +1,4 @@
-"""The command that a node tells the others, for who has to start it again."""
+"""The restart command that a node publishes, so that ``kvorum status`` can show it."""
 
 import shlex
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Settings from files and the environment; what is wrong is named with its place."""
+"""Loading settings from files and the environment, and the errors for invalid settings."""
 
 import json
 from pathlib import Path
