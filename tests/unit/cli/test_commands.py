@@ -14,7 +14,9 @@ from kvorum.testing.clients import SimulatedClient
 from tests.support.command_line import Terminal, lead_commands_to
 
 
-def test_a_get_waits_for_a_value_and_for_another_one(terminal: Terminal, cluster: Cluster) -> None:
+def test_get_wait_returns_first_value_and_then_changed_value(
+    terminal: Terminal, cluster: Cluster
+) -> None:
     def write(value: bytes) -> None:
         cluster.sleep(0.3)
         with kvorum.connect(cluster.addresses) as other:
@@ -34,7 +36,7 @@ def test_a_get_waits_for_a_value_and_for_another_one(terminal: Terminal, cluster
     assert "--wait" in terminal.noted
 
 
-def test_siblings_are_all_shown_and_merged_by_a_put(terminal: Terminal) -> None:
+def test_get_shows_all_siblings_and_put_replaces_them(terminal: Terminal) -> None:
     assert terminal.types("put", "cart", "book", "--blind") == 0
     assert terminal.types("put", "cart", "pen", "--blind") == 0
     assert terminal.types("get", "cart") == 0
@@ -48,7 +50,7 @@ def test_siblings_are_all_shown_and_merged_by_a_put(terminal: Terminal) -> None:
     assert terminal.said == b"book,pen\n"
 
 
-def test_a_context_from_json_is_taken_back(terminal: Terminal) -> None:
+def test_context_from_json_output_is_accepted_by_put_and_delete(terminal: Terminal) -> None:
     terminal.types("put", "note", "1")
     assert terminal.types("get", "note", "--json") == 0
     context = str(terminal.document()["context"])
@@ -62,12 +64,12 @@ def test_a_context_from_json_is_taken_back(terminal: Terminal) -> None:
     assert terminal.types("delete", "note", "--context", context) == 0
 
 
-def test_a_context_that_is_garbage_is_refused(terminal: Terminal) -> None:
+def test_malformed_context_is_rejected(terminal: Terminal) -> None:
     assert terminal.types("put", "k", "v", "--context", "AAAA") == 1
     assert terminal.types("put", "k", "v", "--context", "not base64") == 2
 
 
-def test_an_empty_context_is_no_way_to_write_blindly(terminal: Terminal) -> None:
+def test_empty_context_is_rejected_instead_of_writing_blindly(terminal: Terminal) -> None:
     terminal.types("put", "precious", "1")
     for command in (
         ["put", "precious", "2"],
@@ -80,7 +82,7 @@ def test_an_empty_context_is_no_way_to_write_blindly(terminal: Terminal) -> None
     assert terminal.said == b"1\n"
 
 
-def test_values_from_files_and_bytes_that_are_no_text(terminal: Terminal, tmp_path: Path) -> None:
+def test_binary_values_and_hex_keys_round_trip(terminal: Terminal, tmp_path: Path) -> None:
     file = tmp_path / "value"
     file.write_bytes(bytes(range(256)))
     assert terminal.types("put", "blob", "--file", str(file)) == 0
@@ -93,7 +95,7 @@ def test_values_from_files_and_bytes_that_are_no_text(terminal: Terminal, tmp_pa
     assert terminal.types("get", "00ff", "--hex-key") == 3
 
 
-def test_a_blind_delete_leaves_what_it_has_not_seen(terminal: Terminal) -> None:
+def test_blind_delete_keeps_existing_values(terminal: Terminal) -> None:
     terminal.types("put", "seen by nobody", "book")
     assert terminal.types("delete", "seen by nobody", "--blind") == 0
     assert terminal.types("get", "seen by nobody", "--json") == 0
@@ -104,7 +106,7 @@ def test_a_blind_delete_leaves_what_it_has_not_seen(terminal: Terminal) -> None:
     assert terminal.types("delete", "never was", "--blind", "--context", "AA") == 2
 
 
-def test_a_value_has_a_content_type_and_a_time_to_live(terminal: Terminal) -> None:
+def test_put_stores_content_type_and_ttl(terminal: Terminal) -> None:
     options = ("--content-type", "text/plain", "--ttl", "3600")
     assert terminal.types("put", "dated", "v", *options) == 0
     terminal.types("get", "dated", "--json")
@@ -116,7 +118,7 @@ def test_a_value_has_a_content_type_and_a_time_to_live(terminal: Terminal) -> No
     assert expires - written == timedelta(hours=1)
 
 
-def test_writes_and_tables_in_json(terminal: Terminal) -> None:
+def test_write_and_table_commands_print_json(terminal: Terminal) -> None:
     for command in (["put", "told", "v", "--w", "3"], ["delete", "told", "--w", "3"]):
         assert terminal.types(*command, "--json") == 0
         document = terminal.document()
@@ -149,7 +151,7 @@ def test_bad_requests_are_refused_with_the_reason(terminal: Terminal) -> None:
         assert expected in terminal.noted, arguments
 
 
-def test_tables_from_beginning_to_end(terminal: Terminal) -> None:
+def test_table_can_be_created_listed_changed_and_dropped(terminal: Terminal) -> None:
     create = ("table", "create", "logs", "--resolution", "lww", "--r", "1", "--ttl", "60")
     assert terminal.types(*create) == 0
     assert terminal.types(*create) == 0
@@ -168,7 +170,7 @@ def test_tables_from_beginning_to_end(terminal: Terminal) -> None:
     assert terminal.types("table", "drop", "default", "--yes") == 1
 
 
-def test_a_table_has_a_limit_until_it_is_lifted(terminal: Terminal, cluster: Cluster) -> None:
+def test_table_rate_limit_applies_until_removed(terminal: Terminal, cluster: Cluster) -> None:
     assert terminal.types("table", "create", "busy", "--limit", "9000/s", "--limit", "1B/s") == 0
     assert b"limits\t9000/s and 1B/s at each node\n" in terminal.said
     at_one_node = ("--table", "busy", "--via", "--nodes", cluster.addresses[0])
@@ -203,14 +205,16 @@ def test_status_names_nodes_and_partitions(terminal: Terminal) -> None:
     assert terminal.document()["partitions_by_owners_up"] == [0, 0, 0, 16]
 
 
-def test_status_shows_what_each_node_believes_of_each_other(terminal: Terminal) -> None:
+def test_status_members_shows_each_nodes_view_of_its_peers(terminal: Terminal) -> None:
     assert terminal.types("status", "--members") == 0
     lines = terminal.said.decode().splitlines()
     believed = [line.split("\t")[:3] for line in lines if "\talive\t" in line]
     assert believed == [[one, two, "alive"] for one in "abc" for two in "abc" if one != two]
 
 
-def test_a_put_that_nobody_confirms_is_unknown(terminal: Terminal, cluster: Cluster) -> None:
+def test_put_without_write_quorum_reports_unknown_outcome(
+    terminal: Terminal, cluster: Cluster
+) -> None:
     cluster.partition("a", "bc", at_once=True)
     at_a = ("--via", "--nodes", cluster.address("a"))
     assert terminal.types("put", "k", "2", "--blind", "--json", *at_a) == 4
@@ -219,16 +223,14 @@ def test_a_put_that_nobody_confirms_is_unknown(terminal: Terminal, cluster: Clus
     assert len(said["put_id"]) == 32
 
 
-def test_a_table_names_the_nodes_that_could_not_be_told(
-    terminal: Terminal, cluster: Cluster
-) -> None:
+def test_table_create_reports_unreachable_nodes(terminal: Terminal, cluster: Cluster) -> None:
     cluster.pause("bc")
     at_a = ("--nodes", cluster.address("a"))
     assert terminal.types("table", "create", "carts", "--json", *at_a) == 0
     assert terminal.document()["unreached"] == ["b", "c"]
 
 
-def test_a_put_that_cannot_read_first_says_so(terminal: Terminal, cluster: Cluster) -> None:
+def test_write_explains_failure_of_its_preceding_read(terminal: Terminal, cluster: Cluster) -> None:
     cluster.kill("bc")
     at_a = ("--nodes", cluster.address("a"))
     for command in (["put", "k", "v"], ["trace", "put", "k", "v"]):
@@ -246,7 +248,7 @@ def test_a_put_that_cannot_read_first_says_so(terminal: Terminal, cluster: Clust
     assert any(line.startswith("a: ") for line in told), "below is where the pipe ends too"
 
 
-def test_explain_names_who_does_not_answer(terminal: Terminal, cluster: Cluster) -> None:
+def test_status_and_explain_name_unreachable_node(terminal: Terminal, cluster: Cluster) -> None:
     cluster.kill("b")
     assert terminal.types("put", "k", "v") == 0
     assert terminal.types("status") == 0
@@ -255,7 +257,7 @@ def test_explain_names_who_does_not_answer(terminal: Terminal, cluster: Cluster)
     assert b"no response: b" in terminal.said
 
 
-def test_fallbacks_count_if_asked_to_and_else_not(
+def test_fallback_nodes_count_with_sloppy_but_not_with_strict(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(4, engine="memory") as larger:
@@ -274,7 +276,7 @@ def test_fallbacks_count_if_asked_to_and_else_not(
             assert json.loads(terminal.noted)["kind"] == "QuorumNotMet"
 
 
-def test_a_put_is_traced_to_all_disks_and_a_get_to_all_replicas(
+def test_trace_shows_steps_of_put_and_get_on_replicas(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster() as durable:
@@ -299,7 +301,7 @@ def test_a_put_is_traced_to_all_disks_and_a_get_to_all_replicas(
         assert b"answered after" in terminal.said
 
 
-def test_bench_drops_its_table_if_ctrl_c_comes_as_it_is_made(
+def test_bench_drops_its_table_if_interrupted_during_creation(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create = SimulatedClient.create_table

@@ -44,7 +44,9 @@ def test_every_error_has_its_exit_code(error: KvorumError, code: int) -> None:
     assert error_handling.report(error, as_json=False) == code
 
 
-def test_an_error_in_json_says_all(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_error_has_kind_message_exit_code_and_put_id(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert error_handling.report(OutcomeUnknown("perhaps", b"\x01"), as_json=True) == 4
     assert json.loads(capsys.readouterr().err) == {
         "error": "outcome unknown",
@@ -55,17 +57,17 @@ def test_an_error_in_json_says_all(capsys: pytest.CaptureFixture[str]) -> None:
     }
 
 
-def test_an_error_for_people_is_a_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_error_starts_with_program_name_and_label(capsys: pytest.CaptureFixture[str]) -> None:
     error: KvorumError = SiblingsError((b"a", b"b"), b"")
     assert error_handling.report(error, as_json=False) == 5
     assert capsys.readouterr().err.startswith("kvorum: siblings: the key has 2 values")
 
 
-def test_version() -> None:
+def test_version_names_release_and_build() -> None:
     assert kvorum("--version") == (0, f"kvorum {__version__} (pure Python)\n", "")
 
 
-HEAVY = {
+SLOW_IMPORTS = {
     "asyncio", "kvorum.client.async_client", "kvorum.server", "kvorum.simulator", "kvorum.storage",
     "lmdb", "prometheus_client", "rich", "ssl", "structlog", "uvloop", "xxhash",
 }  # fmt: skip
@@ -74,18 +76,21 @@ HEAVY = {
 @pytest.mark.parametrize(
     ("program", "unwanted"),
     [
-        ("import kvorum", HEAVY | {"msgspec"}),
-        ("import kvorum; kvorum.connect", HEAVY | {"msgspec"}),
-        ("import kvorum; kvorum.Client", HEAVY),
-        ("from kvorum.cli.main import run; run(['--help'])", HEAVY | {"msgspec", "kvorum.client"}),
+        ("import kvorum", SLOW_IMPORTS | {"msgspec"}),
+        ("import kvorum; kvorum.connect", SLOW_IMPORTS | {"msgspec"}),
+        ("import kvorum; kvorum.Client", SLOW_IMPORTS),
+        (
+            "from kvorum.cli.main import run; run(['--help'])",
+            SLOW_IMPORTS | {"msgspec", "kvorum.client"},
+        ),
         (
             "from kvorum.cli.main import run; run(['get', 'k'])",
-            HEAVY | {"pathlib", "kvorum.cli.node.settings", "kvorum.client.changes"},
+            SLOW_IMPORTS | {"pathlib", "kvorum.cli.node.settings", "kvorum.client.changes"},
         ),
         ("import kvorum.cli.node.serve, kvorum.server.process", {"rich"}),
     ],
 )
-def test_nobody_waits_for_modules_that_others_need(program: str, unwanted: set[str]) -> None:
+def test_startup_does_not_import_unneeded_modules(program: str, unwanted: set[str]) -> None:
     begin = "import sys; before = {*sys.modules}; "
     end = "; print(*{*sys.modules} - before, file=sys.stderr)"
     done = subprocess.run(
@@ -96,21 +101,19 @@ def test_nobody_waits_for_modules_that_others_need(program: str, unwanted: set[s
     assert not imported & unwanted
 
 
-def test_the_help_has_every_command_in_lines_that_fit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_help_lists_every_command_within_terminal_width(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "60")
-    code, said, _ = kvorum("--help")
+    code, output, _ = kvorum("--help")
     assert code == 0
-    assert max(map(len, said.splitlines())) <= 60
+    assert max(map(len, output.splitlines())) <= 60
     for panel, below in registry.COMMANDS.items():
-        assert f"\n{panel}:\n" in said
+        assert f"\n{panel}:\n" in output
         for name in below:
-            assert f"\n  {name} " in said
+            assert f"\n  {name} " in output
 
 
 @pytest.mark.parametrize("name", registry.NAMES)
-def test_every_command_says_in_its_help_what_the_list_says(
-    name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_registry_summary_matches_command_help(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "1000")
     usage, _, summary, *_ = kvorum(*name.split(), "--help").out.splitlines()
     assert usage.startswith(f"Usage: kvorum {name} ")
@@ -118,11 +121,11 @@ def test_every_command_says_in_its_help_what_the_list_says(
 
 
 @pytest.mark.parametrize("word", registry.SUGGESTIONS)
-def test_a_word_of_other_stores_leads_to_commands_and_what_they_do(word: str) -> None:
+def test_command_from_other_database_suggests_equivalents(word: str) -> None:
     assert registry.find_command(word.split())[0] != word
-    code, _, said = kvorum(*word.split())
+    code, _, output = kvorum(*word.split())
     names = registry.SUGGESTIONS[word].split(", ")
-    assert (code, said.count("\nkvorum ")) == (2, len(names) + 1)
+    assert (code, output.count("\nkvorum ")) == (2, len(names) + 1)
     assert all(registry.find_command(name.split())[1] for name in names)
 
 
@@ -154,14 +157,14 @@ def test_a_word_of_other_stores_leads_to_commands_and_what_they_do(word: str) ->
         ("table set t --max-record-bytes 9999999999999", "1073741824"),
     ],
 )
-def test_a_mistyped_line_is_answered_with_the_way_out(typed: str, meant: str) -> None:
-    code, _, said = kvorum(*typed.split())
-    assert (code, said[:15]) == (2, "kvorum: usage: ")
-    assert meant in said
+def test_usage_error_suggests_correction(typed: str, meant: str) -> None:
+    code, _, output = kvorum(*typed.split())
+    assert (code, output[:15]) == (2, "kvorum: usage: ")
+    assert meant in output
 
 
 NO_UTF8 = "\udcff"  # Python decodes the byte 0xff in a command-line argument to this surrogate.
-WRONG = [
+INVALID_COMMAND_LINES = [
     ["nonsense"],
     ["get"],
     ["get", "k", "--r", "0"],
@@ -193,22 +196,22 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize("arguments", WRONG)
-def test_wrong_usage_and_settings_end_with_2_and_are_one_document_if_json_is_wanted(
+@pytest.mark.parametrize("arguments", INVALID_COMMAND_LINES)
+def test_usage_and_settings_errors_exit_with_2_in_text_and_json(
     arguments: list[str],
 ) -> None:
-    code, _, said = kvorum(*arguments)
-    assert (code, said != "") == (2, True)
-    code, result, said = kvorum(*arguments, "--json")
+    code, _, output = kvorum(*arguments)
+    assert (code, output != "") == (2, True)
+    code, result, output = kvorum(*arguments, "--json")
     assert (code, result) == (2, "")
-    document = json.loads(said)
+    document = json.loads(output)
     assert document["exit_code"] == 2
     assert document["error"] in ("usage", "settings")
     assert document["kind"]
     assert document["message"]
 
 
-def test_a_usage_error_in_json_names_what_is_wrong() -> None:
+def test_json_usage_error_names_invalid_option() -> None:
     assert json.loads(kvorum("get", "k", "--r", "0", "--json").err) == {
         "error": "usage",
         "kind": "BadParameter",
@@ -217,27 +220,27 @@ def test_a_usage_error_in_json_names_what_is_wrong() -> None:
     }
 
 
-def test_what_follows_two_dashes_is_no_option() -> None:
+def test_arguments_after_double_dash_are_not_options() -> None:
     assert kvorum("get", "--r", "0", "--", "--json").err.startswith("kvorum: usage: ")
 
 
 @pytest.mark.parametrize("option", ["--log-json", "--json"])
-def test_a_node_that_logs_json_says_so_too_why_it_does_not_start(option: str) -> None:
+def test_serve_reports_startup_errors_as_json_with_log_json(option: str) -> None:
     done = kvorum("serve", "--name", "a", "--topology", "/nonexistent/t.json", option)
     assert json.loads(done.err)["kind"] == "SettingsInvalid"
     assert "--topology" in json.loads(kvorum("serve", "--name", "a", option).err)["message"]
 
 
-def test_help_is_help_with_json_too() -> None:
-    code, said, _ = kvorum("get", "--json", "--help")
-    assert (code, "Usage: kvorum get" in said) == (0, True)
+def test_help_is_text_even_with_json_flag() -> None:
+    code, output, _ = kvorum("get", "--json", "--help")
+    assert (code, "Usage: kvorum get" in output) == (0, True)
 
 
-def test_nobody_at_the_address_is_a_refusal_that_names_it(nobody: str) -> None:
-    code, _, said = kvorum("get", "k", "--nodes", nobody)
-    assert (code, f"{nobody}: Connection refused" in said) == (1, True)
-    assert "kvorum up" in said, "how to get one"
-    assert "KVORUM_NODES" in said
+def test_connection_error_names_address_and_gives_advice(nobody: str) -> None:
+    code, _, output = kvorum("get", "k", "--nodes", nobody)
+    assert (code, f"{nobody}: Connection refused" in output) == (1, True)
+    assert "kvorum up" in output, "how to get one"
+    assert "KVORUM_NODES" in output
 
 
 def test_a_second_ctrl_c_ends_a_command_without_a_traceback() -> None:
@@ -252,26 +255,26 @@ def test_a_second_ctrl_c_ends_a_command_without_a_traceback() -> None:
     assert (done.returncode, done.stderr) == (130, b"")
 
 
-def test_init_writes_a_topology_and_judges_it(tmp_path: Path) -> None:
+def test_init_writes_topology_and_reports_placement(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     nodes = [f"--node={name}=127.0.0.1:{7401 + at},zone={name}" for at, name in enumerate("abcd")]
-    said = json.loads(kvorum("init", str(file), *nodes, "--partitions", "64", "--json").out)
+    output = json.loads(kvorum("init", str(file), *nodes, "--partitions", "64", "--json").out)
     topology = decode_topology(file.read_bytes())
     assert (topology.n, len(topology.partitions), len(topology.members)) == (3, 64, 4)
-    assert said["cluster"] == topology.cluster_id.hex()
-    assert said["placement"]["zone_violations"] == 0
+    assert output["cluster"] == topology.cluster_id.hex()
+    assert output["placement"]["zone_violations"] == 0
 
 
-def test_up_makes_no_new_cluster_over_the_data_of_another(tmp_path: Path) -> None:
+def test_up_refuses_to_create_cluster_over_existing_data(tmp_path: Path) -> None:
     for name in ("a", "b"):
         (tmp_path / name / "store").mkdir(parents=True)
         (tmp_path / name / "store" / "identity").write_text("{}")
     (tmp_path / "a.log").write_text("")
     for engine in ("lmdb", "memory"):
-        code, _, said = kvorum("up", "--data", str(tmp_path), "--engine", engine)
+        code, _, output = kvorum("up", "--data", str(tmp_path), "--engine", engine)
         assert code == 2
-        assert "topology.json is gone, while" in said
-        assert "has the data of a, b," in said
+        assert "topology.json is gone, while" in output
+        assert "has the data of a, b," in output
     assert sorted(one.name for one in tmp_path.iterdir()) == ["a", "a.log", "b"]
 
 
@@ -286,31 +289,31 @@ def test_up_makes_no_new_cluster_over_the_data_of_another(tmp_path: Path) -> Non
         )),
     ],
 )  # fmt: skip
-def test_init_writes_nothing_that_cannot_be(
+def test_init_writes_no_file_for_invalid_arguments(
     node: str, options: list[str], told: str, tmp_path: Path
 ) -> None:
     file = tmp_path / "topology.json"
-    code, _, said = kvorum("init", str(file), "--node", node, *options)
-    assert (code, told in said, file.exists()) == (2, True, False)
+    code, _, output = kvorum("init", str(file), "--node", node, *options)
+    assert (code, told in output, file.exists()) == (2, True, False)
 
 
-def test_init_never_overwrites_unless_told(tmp_path: Path) -> None:
+def test_init_overwrites_only_with_force(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     file.write_text("precious")
     init = ("init", str(file), "--node", "a=127.0.0.1:7401")
-    code, _, said = kvorum(*init)
-    assert (code, "--force" in said, file.read_text()) == (2, True, "precious")
+    code, _, output = kvorum(*init)
+    assert (code, "--force" in output, file.read_text()) == (2, True, "precious")
     assert kvorum(*init, "--force").code == 0
     topology = decode_topology(file.read_bytes())
     assert (topology.n, topology.default_r) == (1, 1)
 
 
-def test_up_refuses_data_of_another_shape(tmp_path: Path) -> None:
+def test_up_rejects_options_that_contradict_existing_cluster(tmp_path: Path) -> None:
     assert kvorum("init", str(tmp_path / "topology.json"), "--node", "a=127.0.0.1:7401").code == 0
     for arguments, expected in (
         (["--nodes", "3"], "--nodes 1"),
         (["--nodes", "1", "--port", "7501"], "--port 7401"),
         (["--nodes", "1", "--engine", "memory"], "--engine memory"),
     ):
-        code, _, said = kvorum("up", "--data", str(tmp_path), *arguments)
-        assert (code, expected in said) == (2, True)
+        code, _, output = kvorum("up", "--data", str(tmp_path), *arguments)
+        assert (code, expected in output) == (2, True)

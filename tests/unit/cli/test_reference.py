@@ -17,12 +17,12 @@ def section_of(command: str) -> str:
 
 
 @pytest.mark.parametrize("name", sorted(pages()))
-def test_the_page_is_fresh(name: str) -> None:
+def test_generated_page_is_up_to_date(name: str) -> None:
     text = (FOLDER / name).read_text(encoding="utf-8")
     assert text == pages()[name], "run python -m scripts.reference, and look at the difference"
 
 
-def test_every_setting_has_a_meaning() -> None:
+def test_every_setting_has_description() -> None:
     assert set(MEANINGS) == {field.name for field in msgspec.structs.fields(NodeConfig)}
 
 
@@ -35,19 +35,19 @@ def test_every_setting_has_a_meaning() -> None:
         ("kvorum serve", "`--log-json/--json`"),
     ],
 )
-def test_an_option_stands_with_what_is_typed_behind_it(command: str, options: str) -> None:
+def test_reference_shows_options_with_placeholders(command: str, options: str) -> None:
     assert options in section_of(command)
 
 
-def test_every_argument_and_option_says_what_it_is_for() -> None:
-    for name, found in NAMES.items():
-        if isinstance(found, Command):
-            for one in parameters_of(found.load()):
-                assert one.hidden or one.help, f"kvorum {name}: {one.name}"
+def test_every_argument_and_option_has_help_text() -> None:
+    for name, command in NAMES.items():
+        if isinstance(command, Command):
+            for parameter in parameters_of(command.load()):
+                assert parameter.hidden or parameter.help, f"kvorum {name}: {parameter.name}"
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_an_example_has_the_options_of_its_command(command: str) -> None:
+def test_examples_use_only_documented_options(command: str) -> None:
     of_many = cli_page().partition("\n## ")[0]
     options = of_many.replace("/", "` `") + section_of(command).partition("```\n")[2]
     for line in EXAMPLES[command].splitlines():

@@ -12,32 +12,32 @@ from kvorum.server.tls.certificates import HERE, read_cluster_file
 from tests.support.command_line import kvorum
 
 
-def test_a_login_is_known_before_its_user_is_added(tmp_path: Path) -> None:
+def test_secure_key_prints_credentials_before_user_exists(tmp_path: Path) -> None:
     file = tmp_path / "cluster.pem"
     assert kvorum("secure", "init", str(file)).code == 0
-    done = kvorum("secure", "key", "shop", str(file), "--address", "10.0.0.1:7401")
-    login = read_login(done.out.strip())
+    result = kvorum("secure", "key", "shop", str(file), "--address", "10.0.0.1:7401")
+    login = read_login(result.out.strip())
     (users_key,) = read_cluster_file(file).users_keys
     assert (login.user, login.key) == ("shop.1", key_of(users_key, "shop", 1))
     assert kvorum("secure", "key", "Shop!", str(file)).code == 2
 
 
-def test_the_file_of_one_node_is_of_use_for_https(
+def test_node_certificate_lists_hosts_for_https(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert kvorum("secure", "init").code == 0
     assert "To put these in: --host" in kvorum("secure", "node", "a").err
     assert names_in(tmp_path / "a.pem") == HERE
-    done = kvorum("secure", "node", "a", "--host", "db1:7480", "--host", "10.0.0.1")
-    assert (done.code, done.err) == (0, "")
+    result = kvorum("secure", "node", "a", "--host", "db1:7480", "--host", "10.0.0.1")
+    assert (result.code, result.err) == (0, "")
     assert names_in(tmp_path / "a.pem") == ("db1", "10.0.0.1", *HERE)
     for host in ("0.0.0.0", "https://db1", 64 * "a"):
-        code, _, said = kvorum("secure", "node", "a", "--host", host)
-        assert (code, "--host: " in said) == (2, True)
+        code, _, stderr = kvorum("secure", "node", "a", "--host", host)
+        assert (code, "--host: " in stderr) == (2, True)
 
 
-def test_a_node_has_its_certificate_for_as_long_as_was_asked_and_whatever_its_name(
+def test_secure_node_honors_days_and_validates_node_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -50,18 +50,21 @@ def test_a_node_has_its_certificate_for_as_long_as_was_asked_and_whatever_its_na
         assert round(left / datetime.timedelta(days=1), 2) == days
     assert kvorum("secure", "node", "a", "--days", "99999999999").code == 2
     for name in ("", "../a", "Ä", 64 * "n"):
-        done = kvorum("secure", "node", name)
-        assert (done.code, "not the name of a node" in done.err) == (2, True)
+        result = kvorum("secure", "node", name)
+        assert (result.code, "not the name of a node" in result.err) == (2, True)
 
 
 @pytest.mark.parametrize("name", ["", "./nowhere/cluster.pem"])
-def test_a_file_that_cannot_be_made_is_named_as_typed(name: str) -> None:
-    done = kvorum("secure", "init", name)
-    assert (done.code, done.err) == (2, f"kvorum: settings: {name}: No such file or directory\n")
+def test_error_names_unwritable_file_as_given(name: str) -> None:
+    result = kvorum("secure", "init", name)
+    assert (result.code, result.err) == (
+        2,
+        f"kvorum: settings: {name}: No such file or directory\n",
+    )
 
 
 def names_in(file: Path) -> tuple[str, ...]:
     """Return the host names and addresses in the certificate of a node file."""
     certificate = x509.load_der_x509_certificate(blocks_in(file.read_text(), NODE)[0])
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return tuple(str(each.value) for each in names if each.value != "kvorum://node/a")
+    return tuple(str(name.value) for name in names if name.value != "kvorum://node/a")

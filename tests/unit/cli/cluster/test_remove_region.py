@@ -15,10 +15,10 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 # The nodes a, c and e are in eu; b, d and f are in us.
-TWO = some_topology(6, partitions=8, regions=("eu", "us"))
+TWO_REGIONS = some_topology(6, partitions=8, regions=("eu", "us"))
 
 
-class Asked:
+class FakeClient:
     """A client to which only some nodes respond, and which records the regions declared lost."""
 
     def __init__(self, answering: str, whole: bytes = b"\xff") -> None:
@@ -29,12 +29,12 @@ class Asked:
         )
 
     def learn_topology(self) -> Any:
-        return TWO
+        return TWO_REGIONS
 
     def statuses(self) -> dict[str, StatusAnswer | KvorumError]:
         return {
             member.name: self._answer if member.name in self._answering else KvorumError("silent")
-            for member in TWO.members
+            for member in TWO_REGIONS.members
         }
 
     def recover_topology(self, *, regions: Iterable[str]) -> int:
@@ -42,8 +42,8 @@ class Asked:
         return 9
 
 
-def test_what_the_other_side_has_alone_is_given_up_only_if_that_is_meant() -> None:
-    client: Any = Asked("bdf", whole=b"\x1f")
+def test_incompletely_replicated_survivor_needs_incomplete_flag() -> None:
+    client: Any = FakeClient("bdf", whole=b"\x1f")
     text = "3 of 8 partitions are not fully replicated in us, so .* only in eu .* --incomplete"
     with pytest.raises(BadRequest, match=text):
         give_up(client, ["eu"], True, False)
@@ -52,23 +52,23 @@ def test_what_the_other_side_has_alone_is_given_up_only_if_that_is_meant() -> No
     assert client.given_up == ["eu"]
 
 
-def test_it_says_who_is_home_then(capsys: pytest.CaptureFixture[str]) -> None:
-    client: Any = Asked("bdf")
+def test_result_says_whether_primary_region_changed(capsys: pytest.CaptureFixture[str]) -> None:
+    client: Any = FakeClient("bdf")
     give_up(client, ["eu"], True, False)
     assert capsys.readouterr().out == "ok: us is now the primary region\n"
-    client = Asked("ace")
+    client = FakeClient("ace")
     give_up(client, ["us"], True, False)
     assert capsys.readouterr().out == "ok: the cluster continues without us\n"
 
 
-def test_nobody_is_given_up_unasked() -> None:
-    client: Any = Asked("ace")
+def test_region_is_not_declared_lost_without_confirmation() -> None:
+    client: Any = FakeClient("ace")
     with pytest.raises(SettingsInvalid, match="nothing was changed: there is no terminal"):
         give_up(client, ["us"], False, False)
     assert client.given_up == []
 
 
-def test_a_region_that_can_still_start_should_leave() -> None:
+def test_remove_needs_lost_flag_and_exactly_one_target() -> None:
     with pytest.raises(SettingsInvalid, match="kvorum leave --region us"):
         remove(region="us")
     with pytest.raises(SettingsInvalid, match="name either a node or"):
@@ -77,6 +77,6 @@ def test_a_region_that_can_still_start_should_leave() -> None:
         remove("a", region="us", lost=True)
 
 
-def test_nodes_and_regions_are_not_given_up_at_once(nobody: str) -> None:
+def test_recover_rejects_nodes_and_regions_together(nobody: str) -> None:
     with pytest.raises(SettingsInvalid, match="one after the other"):
         topology("recover", without="a", without_region="us", nodes=nobody)

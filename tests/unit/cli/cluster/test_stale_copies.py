@@ -10,9 +10,9 @@ import kvorum
 from kvorum.testing import Cluster
 from tests.support.command_line import Terminal
 
-GONE = [f"gone-{number}" for number in range(12)]
+DELETED_KEYS = [f"gone-{number}" for number in range(12)]
 TABLES = ("default", "latest")
-FORGOTTEN_SECONDS = 300
+TOMBSTONE_REMOVAL_SECONDS = 300
 
 
 @pytest.fixture(scope="module")
@@ -23,18 +23,20 @@ def _simulated() -> Iterator[Cluster]:
     with Cluster() as cluster, kvorum.connect() as client:
         client.create_table("latest", resolution="lww")
         for name in TABLES:
-            client.table(name).put_many(((key, f"{name} {key}".encode()) for key in GONE), w=3)
+            client.table(name).put_many(
+                ((key, f"{name} {key}".encode()) for key in DELETED_KEYS), w=3
+            )
         machine = cluster._machine("c")
         assert machine.stop_clean()
         before = machine.snapshot()
         cluster.start("c")
         for name in TABLES:
-            client.table(name).delete_many(GONE, w=3)
-        cluster.sleep(FORGOTTEN_SECONDS)
+            client.table(name).delete_many(DELETED_KEYS, w=3)
+        cluster.sleep(TOMBSTONE_REMOVAL_SECONDS)
         assert machine.stop_clean()
         machine.restore(before)
         cluster.start("c")
-        assert aside_at(cluster, "c") == 2 * len(GONE)
+        assert aside_at(cluster, "c") == 2 * len(DELETED_KEYS)
         yield cluster
 
 
@@ -42,12 +44,12 @@ def aside_at(cluster: Cluster, node: str) -> int:
     return cluster.client(node).status(node).records_aside
 
 
-def test_what_is_set_aside_is_listed_and_exported(terminal: Terminal, tmp_path: Path) -> None:
+def test_stale_copies_are_listed_and_exported(terminal: Terminal, tmp_path: Path) -> None:
     assert terminal.types("aside", "list") == 0
     lines = [line.split("\t") for line in terminal.said.decode().splitlines()]
     assert lines[0] == ["node", "table", "key", "sort key", "values", "written at", "kept for"]
     listed = {(line[0], line[1], line[2], line[4]) for line in lines[1:]}
-    assert listed == {("c", table, key, "1") for table in TABLES for key in GONE}
+    assert listed == {("c", table, key, "1") for table in TABLES for key in DELETED_KEYS}
     assert terminal.types("aside", "list", "--limit", "5") == 0
     assert len(terminal.said.splitlines()) == 6
     assert "more than 5" in terminal.noted
@@ -55,32 +57,34 @@ def test_what_is_set_aside_is_listed_and_exported(terminal: Terminal, tmp_path: 
     assert terminal.document() == {"copies": [], "more": False, "unanswered": {}}
     file = tmp_path / "copies.jsonl"
     assert terminal.types("aside", "export", str(file)) == 0
-    assert terminal.said.startswith(b"%d copies written" % (2 * len(GONE)))
+    assert terminal.said.startswith(b"%d copies written" % (2 * len(DELETED_KEYS)))
     documents = [json.loads(line) for line in file.read_text().splitlines()]
-    values = {(one["table"], one["siblings"][0]["value"]["text"]) for one in documents}
-    assert values == {(table, f"{table} {key}") for table in TABLES for key in GONE}
+    values = {
+        (document["table"], document["siblings"][0]["value"]["text"]) for document in documents
+    }
+    assert values == {(table, f"{table} {key}") for table in TABLES for key in DELETED_KEYS}
 
 
-def test_a_copy_is_put_back_as_a_sibling_and_never_twice(
+def test_restore_adds_stale_value_as_sibling_only_once(
     terminal: Terminal, cluster: Cluster
 ) -> None:
-    key = GONE[0]
+    key = DELETED_KEYS[0]
     table = cluster.client().table("default")
     assert table.get(key, r=3).values == (), "a copy that was set aside is served"
     table.put(key, b"new", w=3)
-    for options, told in ((["--keep"], "1 values put, 0"), ([], "0 values put, 1")):
+    for options, expected in ((["--keep"], "1 values put, 0"), ([], "0 values put, 1")):
         assert terminal.types("aside", "restore", key, *options) == 0
-        assert terminal.said.decode() == f"ok: {told} copies discarded\n"
+        assert terminal.said.decode() == f"ok: {expected} copies discarded\n"
         assert sorted(table.get(key, r=3).values) == [f"default {key}".encode(), b"new"]
     assert terminal.types("aside", "restore", key) == 3
     assert "no node has set aside" in terminal.noted
-    assert aside_at(cluster, "c") == 2 * len(GONE) - 1
+    assert aside_at(cluster, "c") == 2 * len(DELETED_KEYS) - 1
 
 
-def test_where_the_last_write_wins_nothing_is_put_over_a_value(
+def test_restore_does_not_overwrite_value_in_lww_table(
     terminal: Terminal, cluster: Cluster
 ) -> None:
-    first, second = GONE[:2]
+    first, second = DELETED_KEYS[:2]
     table = cluster.client().table("latest")
     table.put(first, b"new", w=3)
     assert terminal.types("aside", "restore", first, "--table", "latest") == 1
@@ -90,9 +94,7 @@ def test_where_the_last_write_wins_nothing_is_put_over_a_value(
     assert table.get(second, r=3).values == (f"latest {second}".encode(),)
 
 
-def test_a_node_that_does_not_answer_is_named(
-    terminal: Terminal, cluster: Cluster, tmp_path: Path
-) -> None:
+def test_unreachable_node_is_reported(terminal: Terminal, cluster: Cluster, tmp_path: Path) -> None:
     cluster.kill("b")
     for words in (["list"], ["export", str(tmp_path / "copies")]):
         assert terminal.types("aside", *words, "--json") == 0
@@ -100,7 +102,7 @@ def test_a_node_that_does_not_answer_is_named(
     assert terminal.types("aside", "list", "--node", "b") == 1
 
 
-def test_an_export_that_fails_leaves_no_file_and_none_is_written_over(
+def test_export_leaves_no_partial_file_and_never_overwrites(
     terminal: Terminal, cluster: Cluster, tmp_path: Path
 ) -> None:
     """A partial file would block the next export, and could be mistaken for a complete one."""
@@ -114,14 +116,14 @@ def test_an_export_that_fails_leaves_no_file_and_none_is_written_over(
     assert file.read_text() == "precious"
 
 
-def test_copies_are_discarded_for_good(terminal: Terminal, cluster: Cluster) -> None:
+def test_discard_deletes_stale_copies_permanently(terminal: Terminal, cluster: Cluster) -> None:
     before = aside_at(cluster, "c")
-    assert terminal.types("aside", "discard", GONE[5], "--yes") == 0
+    assert terminal.types("aside", "discard", DELETED_KEYS[5], "--yes") == 0
     assert terminal.said == b"ok: 1 copies discarded\n"
     assert terminal.types("aside", "list") == 0
-    assert GONE[5].encode() in terminal.said, "that of the other table"
+    assert DELETED_KEYS[5].encode() in terminal.said, "that of the other table"
     # Without a terminal, the command cannot ask for confirmation.
-    for words in ([GONE[6]], [], [GONE[6], "--all"]):
+    for words in ([DELETED_KEYS[6]], [], [DELETED_KEYS[6], "--all"]):
         assert terminal.types("aside", "discard", *words) == 2
     assert terminal.types("aside", "discard", "--all", "--yes", "--json") == 0
     assert terminal.document()["discarded"] == before - 1

@@ -11,18 +11,18 @@ DROP = ["table", "drop", "carts"]
 DISCARD = ["aside", "discard", "--all"]
 
 
-def answered(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
+def run_with_answer(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
     """Run a command on a terminal with piped stdout, and return its exit code and the screen."""
-    person, terminal = os.openpty()
+    controller, terminal = os.openpty()
     command = [sys.executable, "-m", "kvorum", *arguments]
     with (
-        open(person, "rb", buffering=0) as screen,
+        open(controller, "rb", buffering=0) as screen,
         subprocess.Popen(
             command, stdin=terminal, stdout=subprocess.PIPE, stderr=terminal
         ) as process,
     ):
         os.close(terminal)
-        os.write(person, answer)
+        os.write(controller, answer)
         seen = b""
         # On Linux, reading a terminal whose other end is closed raises an error.
         with suppress(OSError):
@@ -41,10 +41,10 @@ def answered(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
         ([*DISCARD, "--json"], b"y\n", b"Connection refused"),
     ],
 )
-def test_a_person_is_asked_though_the_results_go_elsewhere(
+def test_prompt_appears_when_stdout_is_piped(
     command: list[str], answer: bytes, told: bytes
 ) -> None:
-    code, seen = answered(command, answer)
+    code, seen = run_with_answer(command, answer)
     assert code == 1
     assert b"for good? [y/N]: " in seen
     assert told in seen
@@ -53,7 +53,7 @@ def test_a_person_is_asked_though_the_results_go_elsewhere(
 @pytest.mark.parametrize(
     ("command", "stdin"), [(DROP, subprocess.DEVNULL), (DISCARD, subprocess.PIPE)]
 )
-def test_where_nobody_can_be_asked_nothing_is_done(command: list[str], stdin: int) -> None:
+def test_destructive_command_refuses_without_terminal(command: list[str], stdin: int) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "kvorum", *command],
         stdin=stdin,

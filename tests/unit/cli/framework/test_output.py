@@ -17,7 +17,7 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
 
 
-def test_a_table_in_a_pipe_is_tabs_and_lines(capsys: pytest.CaptureFixture[str]) -> None:
+def test_piped_table_is_tab_separated(capsys: pytest.CaptureFixture[str]) -> None:
     out.table(["node", ">size"], [["a", "1"], [Styled("b\tc", RED), "2\n"]])
     assert capsys.readouterr().out == "node\tsize\na\t1\nb c\t2 \n"
 
@@ -72,7 +72,7 @@ def test_an_address_is_whole_however_narrow_the_terminal_is(
     assert max(map(len, text.splitlines())) <= max(width, 72)
 
 
-def test_colours_are_for_terminals_that_want_them(
+def test_colors_are_used_only_on_terminals(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
@@ -83,7 +83,7 @@ def test_colours_are_for_terminals_that_want_them(
         assert capsys.readouterr().out == expected
 
 
-def test_programs_hear_only_json_and_people_all_else(
+def test_json_mode_prints_only_json_and_text_mode_only_text(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def speak() -> tuple[str, str]:
@@ -99,7 +99,7 @@ def test_programs_hear_only_json_and_people_all_else(
     assert speak() == ('{"name": "Zürich"}\n', "")
 
 
-def test_a_value_is_its_bytes_in_a_pipe_and_harmless_on_a_terminal(
+def test_binary_value_is_raw_in_pipe_and_escaped_on_terminal(
     monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     out.value(b"\x00\xff")
@@ -110,20 +110,20 @@ def test_a_value_is_its_bytes_in_a_pipe_and_harmless_on_a_terminal(
     assert capfdbinary.readouterr().out == b"\\x00\\xff\n"
 
 
-def test_bytes_are_shown_short_and_harmless() -> None:
+def test_shown_truncates_and_escapes_bytes() -> None:
     assert shown(b"book") == "book"
     assert shown(b"\x1b[31m") == "\\x1b[31m"
     assert shown(b"x" * 50) == "x" * 40 + "..."
 
 
 @pytest.mark.parametrize("character", ["é", "本", "🎁"])
-def test_text_is_cut_between_characters(character: str) -> None:
+def test_truncation_does_not_split_characters(character: str) -> None:
     for before in range(4):
         text = shown(("x" * before + character * 50).encode())
         assert text.strip("x.") == character * ((40 - before) // len(character.encode()))
 
 
-def test_times_and_sizes_for_people() -> None:
+def test_times_durations_and_sizes_are_human_readable() -> None:
     assert instant_text(0) == ""
     assert instant_text(1_700_000_000_123_456) == "2023-11-14 22:13:20.123Z"
     assert instant_text(1 << 63) == str(1 << 63)
@@ -133,7 +133,7 @@ def test_times_and_sizes_for_people() -> None:
     assert [size_text(size) for size in (0, 1536, 5 << 30)] == ["0 B", "1.5 KiB", "5.0 GiB"]
 
 
-def test_progress_is_for_terminals_and_gone_when_anything_is_said(
+def test_progress_is_shown_only_on_terminal_and_erased_by_output(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(output, "COUNTED_EVERY_SECONDS", -1)

@@ -29,12 +29,12 @@ from tests.support.members import some_topology
         ("10.0.0.4", "10.0.0.4:7401", "this node's own address"),
     ],
 )
-def test_an_address_that_is_of_no_use_is_refused_at_once(join: str, listen: str, told: str) -> None:
+def test_join_rejects_unusable_address_immediately(join: str, listen: str, told: str) -> None:
     with pytest.raises(SettingsInvalid, match=told):
         joined_topology("d", join, listen, JoinOptions(), None, None)
 
 
-def test_who_names_no_cluster_is_told_whose_data_it_is_and_not_to_make_another(
+def test_missing_cluster_error_names_data_owner_and_does_not_suggest_init(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(SettingsInvalid, match="has no data of a node, so which cluster") as refused:
@@ -48,7 +48,7 @@ def test_who_names_no_cluster_is_told_whose_data_it_is_and_not_to_make_another(
         joined_topology("a", None, None, JoinOptions(), tmp_path, None)
 
 
-def test_a_node_without_a_region_joins_home_or_the_only_one() -> None:
+def test_node_without_region_joins_default_or_only_region() -> None:
     def joins(*regions: str, typed: str = "") -> str:
         return _region_to_join(some_topology(4, 2, regions=regions), typed)
 
@@ -63,11 +63,11 @@ def test_a_node_without_a_region_joins_home_or_the_only_one() -> None:
     ("region", "meant"),
     [("us-est", "us-east"), ("eu-west-2", ""), ("asia", ""), ("hom", "home")],
 )
-def test_a_new_region_that_is_like_another_one_may_be_a_mistake(region: str, meant: str) -> None:
+def test_new_region_name_is_checked_for_typos(region: str, meant: str) -> None:
     assert _similar_region(region, ["home", "us-east", "eu-west-1"]) == meant
 
 
-def test_a_node_does_not_change_its_region(tmp_path: Path) -> None:
+def test_existing_member_cannot_change_region(tmp_path: Path) -> None:
     topology = some_topology(4, 2, regions=("eu", "us"))
     (tmp_path / TOPOLOGY_FILE).write_bytes(encode_topology(topology))
     assert joined_topology("b", None, None, JoinOptions(region="us"), tmp_path, None) == topology

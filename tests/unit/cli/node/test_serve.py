@@ -10,7 +10,7 @@ from kvorum.cli.node.serve import _cluster_options, _restart_command
 from kvorum.client.net.addresses import Address
 
 
-def test_a_node_is_started_again_by_one_line_from_any_folder(
+def test_restart_command_uses_absolute_paths_and_hides_secrets(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("KVORUM_ENGINE_URL", "mysql://root:secret@db/kvorum")

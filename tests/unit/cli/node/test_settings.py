@@ -14,7 +14,7 @@ from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, encode_topology
 from tests.support.fakes.fake_node import FakeNode
 
 
-def test_the_environment_stands_above_the_file(tmp_path: Path) -> None:
+def test_environment_overrides_settings_file(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text("request_timeout_ms = 1_000\nclients_max = 7\n")
     config = read_config(file, {"KVORUM_REQUEST_TIMEOUT_MS": "2000", "KVORUM_NODES": "x:1"})
@@ -45,7 +45,7 @@ def test_the_environment_stands_above_the_file(tmp_path: Path) -> None:
         (b"", {"KVORUM_CLIENTS_MAX": "-1"}, "CLIENTS_MAX: clients_max must be above 0, not -1"),
     ],
 )
-def test_what_is_wrong_is_named_with_its_place_and_the_way_out(
+def test_invalid_setting_error_names_source_and_fix(
     tmp_path: Path, content: bytes, variables: dict[str, str], told: str
 ) -> None:
     file = tmp_path / "node.toml"
@@ -56,12 +56,12 @@ def test_what_is_wrong_is_named_with_its_place_and_the_way_out(
 
 
 @pytest.mark.parametrize("given", ["2000\r", '"2000"', " 2000 "])
-def test_a_variable_may_come_as_an_env_file_has_it(given: str) -> None:
+def test_quotes_and_whitespace_in_variables_are_ignored(given: str) -> None:
     assert read_config(None, {"KVORUM_REQUEST_TIMEOUT_MS": given}).request_timeout_ms == 2000
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> None:
+def test_files_with_byte_order_mark_and_crlf_are_accepted(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "node.toml"
     file.write_bytes("# Zoë\r\nclients_max = 7\r\n".encode(encoding))
     assert read_config(file, {}).clients_max == 7
@@ -72,7 +72,7 @@ def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> N
     assert read_topology(file) == topology
 
 
-def test_a_topology_that_is_none_is_named(tmp_path: Path) -> None:
+def test_error_names_missing_or_invalid_topology_file(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     with pytest.raises(SettingsInvalid, match=r"topology\.json: No such file"):
         read_topology(file)
@@ -81,12 +81,12 @@ def test_a_topology_that_is_none_is_named(tmp_path: Path) -> None:
         read_topology(file)
 
 
-def test_a_bad_address_is_a_matter_of_settings() -> None:
+def test_invalid_node_address_is_settings_error() -> None:
     with pytest.raises(SettingsInvalid, match="KVORUM_NODES: address 'host:none'"):
         connect_to("host:none")
 
 
-def test_the_command_shows_what_a_node_would_take_and_refuses_what_it_would(
+def test_settings_command_shows_effective_values_and_rejects_invalid_ones(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "node.toml"
@@ -103,7 +103,7 @@ def test_the_command_shows_what_a_node_would_take_and_refuses_what_it_would(
     assert "clients_max must be above 0" in capfd.readouterr().err
 
 
-def test_a_command_notes_that_its_zone_has_no_nodes(
+def test_command_warns_if_client_zone_has_no_nodes(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("KVORUM_ZONE", "nroth")
