@@ -349,7 +349,7 @@ class ChangeFeeds:
             at = GET_HEAD_BYTES + key_length
             start, end = payload[GET_HEAD_BYTES:at], payload[at:]
             try:
-                record = scan_log(core, log, table_id, start, end, log.applied_index)
+                record = scan_log(core.store, log, table_id, start, end, log.applied_index)
             except EngineFailed as error:
                 client.send(
                     refused_frame(

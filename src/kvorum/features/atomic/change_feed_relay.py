@@ -11,8 +11,8 @@ from typing import Final
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.features.atomic.change_feed import OWNER_TIMEOUT_US, WAIT_MAX_US, WAITING_REQUESTS_MAX
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, Environment, refused
+from kvorum.protocol.timers import Timers
 from kvorum.wire.codec import decode_answer, encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused
@@ -52,10 +52,11 @@ class _RelayedRequest:
 class ChangeFeedRelay:
     """The change feed requests that this node has relayed and that have no response yet."""
 
-    __slots__ = ("_core", "_is_timer_set", "_last_number", "_primary_region", "_requests")
+    __slots__ = ("_env", "_is_timer_set", "_last_number", "_primary_region", "_requests", "_timers")
 
-    def __init__(self, core: Core, primary_region: PrimaryRegion) -> None:
-        self._core = core
+    def __init__(self, env: Environment, timers: Timers, primary_region: PrimaryRegion) -> None:
+        self._env = env
+        self._timers = timers
         self._primary_region = primary_region
         # The requests, by a negative request number that this node assigns.
         self._requests: dict[int, _RelayedRequest] = {}
@@ -70,12 +71,12 @@ class ChangeFeedRelay:
                 "requests; try again later"
             )
         self._last_number -= 1  # ``ChangeFeeds`` uses the positive numbers.
-        self._requests[self._last_number] = _RelayedRequest(client, query, self._core.env.now)
+        self._requests[self._last_number] = _RelayedRequest(client, query, self._env.now)
         self._check_requests()
 
     def _check_requests(self) -> None:
         """Send the requests that have no reachable target, and fail the overdue ones."""
-        env = self._core.env
+        env = self._env
         for number, relayed in list(self._requests.items()):
             if relayed.client.closed:
                 del self._requests[number]
@@ -89,14 +90,14 @@ class ChangeFeedRelay:
                 self._finish(number, refused(relayed.query.request, error))
         if self._requests and not self._is_timer_set:
             self._is_timer_set = True
-            self._core.timers.at(env.now + CHECK_INTERVAL_US, self._on_timer)
+            self._timers.at(env.now + CHECK_INTERVAL_US, self._on_timer)
 
     def _on_timer(self) -> None:
         self._is_timer_set = False
         self._check_requests()
 
     def _send_to_primary_region(self, number: int, relayed: _RelayedRequest) -> None:
-        env, query = self._core.env, relayed.query
+        env, query = self._env, relayed.query
         wait_ms = max(1, (relayed.deadline - env.now) // 1000)
         remote_query = ChangesQuery(number, query.table_id, query.position, wait_ms)
         for member in self._primary_region.reachable_members():

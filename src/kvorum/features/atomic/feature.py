@@ -39,7 +39,7 @@ class AtomicTables(Feature):
         self.requests = AtomicRequests(core)
         self.groups = self.requests.groups
         self.feeds = self.requests.feeds
-        self.relay = ChangeFeedRelay(core, self.groups.primary_region)
+        self.relay = ChangeFeedRelay(core.env, core.timers, self.groups.primary_region)
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # The node may have crashed after its region lost the primary role, but before it
             # dropped its logs.

@@ -31,6 +31,7 @@ from kvorum.model.records.record import HEAD_BYTES, NO_PUT_ID, Value, lww_record
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.storage.store import Store
 from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
 
 NO_DOT: Final = bytes(16)
@@ -72,7 +73,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
     end = payload[GET_HEAD_BYTES + key_length :]
     if start[:1] == SPACE_LOG:
-        return scan_log(core, log, table_id, start, end, log.last_index)
+        return scan_log(core.store, log, table_id, start, end, log.last_index)
     end = min(end, core.ring.partition_range(log.partition)[1])
     # The scan covers the sort keys of one partition key.
     if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
@@ -101,7 +102,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
 
 
 def scan_log(
-    core: Core, log: RaftLog, table_id: bytes, start: bytes, end: bytes, last_index: int
+    store: Store, log: RaftLog, table_id: bytes, start: bytes, end: bytes, last_index: int
 ) -> bytes:
     """Scan a log up to ``last_index``. Return a record whose value is a ``LeaderScanResult``.
 
@@ -109,7 +110,7 @@ def scan_log(
     ends before ``start``, the result starts at the end of the log.
     """
     end_of_log = log_key(log.partition, last_index + 1)
-    scanned = core.store.scan(start, min(end, end_of_log), LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
+    scanned = store.scan(start, min(end, end_of_log), LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
     first = min(scanned[0][0] if scanned else end, end_of_log)
     index = parse_log_key(first)[1]
     rows: list[tuple[bytes, bytes]] = []

@@ -40,10 +40,10 @@ from kvorum.features.atomic.raft.entry import (
     previous_record_of,
     records_of,
 )
-from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
+from kvorum.features.atomic.raft_factory import create_raft_groups
 from kvorum.features.atomic.relay_flags import is_relayed, with_relay_flags
 from kvorum.model.binary import write_u64_be
 from kvorum.model.keyspace import SPACE_LOG
@@ -179,7 +179,7 @@ class AtomicRequests(TableKind):
         # The requests for other tables, whose limits also apply here.
         self._requests = core.requests
         self._table = core.registry.live
-        self.groups = RaftGroups(core, self)
+        self.groups = create_raft_groups(core, self.on_leader, self.on_leader_known_to)
         self.feeds = ChangeFeeds(core, self.groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}

@@ -3,27 +3,56 @@
 Gets, anti-entropy and backups see only these records, so they never see an uncommitted write.
 """
 
+from collections.abc import Callable
+
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import changes_of
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.record import EXPIRES, HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
-from kvorum.protocol.core import Core
-from kvorum.protocol.requests.cross_region_write import replicate_to_regions
+from kvorum.model.tables import TableRegistry
+from kvorum.protocol.anti_entropy.region_lag import Lag
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.requests.replica_set import RemoteReplica
+from kvorum.storage.store import Store
+
+# Sends a record to the other regions. The arguments are the engine key, the stored record, the
+# partition's reap generation and the owners in each region.
+RegionReplicator = Callable[[bytes, bytes, int, list[list[RemoteReplica]]], None]
 
 
 class StateMachine:
     """Applies committed entries to the records of this node's atomic tables."""
 
-    __slots__ = ("_core", "_dropped_table_ids", "_max_clock_skew_us", "_records", "_store")
+    __slots__ = (
+        "_dropped_table_ids",
+        "_lag",
+        "_max_clock_skew_us",
+        "_partitions",
+        "_records",
+        "_replicate_to_regions",
+        "_store",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._dropped_table_ids = core.registry.dropped_ids
-        self._max_clock_skew_us = core.config.max_clock_skew_ms * 1000
-        self._records = core.records
-        self._store = core.store
+    def __init__(
+        self,
+        store: Store,
+        records: RecordStore,
+        partitions: Partitions,
+        registry: TableRegistry,
+        lag: Lag,
+        replicate_to_regions: RegionReplicator,
+        max_clock_skew_us: int,
+    ) -> None:
+        self._store = store
+        self._records = records
+        self._partitions = partitions
+        self._dropped_table_ids = registry.dropped_ids
+        self._lag = lag
+        self._replicate_to_regions = replicate_to_regions
+        self._max_clock_skew_us = max_clock_skew_us
 
     def apply(self, log: RaftLog, up_to: int, is_compacted: bool = False) -> None:
         """Apply the entries of a log up to the committed index ``up_to``.
@@ -50,13 +79,13 @@ class StateMachine:
                     # The leader acknowledges committed entries even if it cannot apply them, so the
                     # other regions now lack acknowledged writes.
                     if regions:
-                        self._core.anti_entropy.lag.note_unsent()
+                        self._lag.note_unsent()
                     return
                 if leader is not None and leader.unapplied_records.get(key) is stored:
                     del leader.unapplied_records[key]
                 if regions:
-                    generation = self._core.partitions.current[log.partition]
-                    replicate_to_regions(self._core, key, stored, generation, regions)
+                    generation = self._partitions.current[log.partition]
+                    self._replicate_to_regions(key, stored, generation, regions)
         log.mark_applied(count)
 
     def _write(self, key: bytes, stored: bytes) -> bool:

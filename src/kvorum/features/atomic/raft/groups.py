@@ -31,8 +31,10 @@ interval.
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
+from kvorum.config import NodeConfig
 from kvorum.features.atomic.raft.append_entries import (
     COMPACTED,
     IN_SYNC,
@@ -56,15 +58,21 @@ from kvorum.features.atomic.raft.log import (
 )
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft.retention import Retention
+from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import SPACE_SEATS
 from kvorum.model.records.record import RecordInvalid
-from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, ReplicaRole
+from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.durability_queue import DurabilityQueue
+from kvorum.protocol.environment import Environment
+from kvorum.protocol.members.handshake import Handshakes
+from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partitions, ReplicaRole
+from kvorum.protocol.requests.replica_set import ReplicaSets
+from kvorum.protocol.timers import Timers
+from kvorum.storage.store import Store
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
 from kvorum.wire.messages.raft import LogClaim, Logging, LogTerms, LogVote, LogWake
-
-if TYPE_CHECKING:
-    from kvorum.features.atomic.requests import AtomicRequests
 
 # A leader that was heard from within this time is assumed to be alive.
 LEADER_CONTACT_US: Final = 300_000
@@ -88,23 +96,26 @@ class RaftGroups:
     """This node's replicas of all Raft groups. There is one group for each partition."""
 
     __slots__ = (
+        "_catch_up",
         "_check_queue",
-        "_core",
-        "_dropped",
+        "_clocks",
         "_failed_elections",
         "_handshaken",
+        "_handshakes",
         "_heartbeat_requested_at",
         "_known_terms",
         "_logs",
         "_next_election_at",
+        "_on_leader",
+        "_on_leader_known_to",
         "_partitions",
+        "_peer_features",
         "_random",
-        "_records",
         "_remote_logs",
-        "_requests",
         "_retention",
         "_store",
         "_stored_states",
+        "_timers",
         "active_leaders",
         "active_logs",
         "config",
@@ -118,23 +129,52 @@ class RaftGroups:
         "when_durable",
     )
 
-    def __init__(self, core: Core, requests: "AtomicRequests") -> None:
-        self._core = core
-        self._requests = requests
-        self.env = core.env
-        self._random = core.env.random_of("atomic")
-        self.me = core.me
-        self.ring = core.ring
-        self.config = core.config
-        self.when_durable = core.when_durable
-        self._store = core.store
-        self._records = core.records
-        self._partitions = core.partitions
-        self.primary_region = PrimaryRegion(core)
-        self._dropped = core.registry.dropped_ids
+    def __init__(
+        self,
+        *,
+        me: int,
+        config: NodeConfig,
+        env: Environment,
+        timers: Timers,
+        store: Store,
+        when_durable: DurabilityQueue,
+        ring: Ring,
+        partitions: Partitions,
+        replica_sets: ReplicaSets,
+        primary_region: PrimaryRegion,
+        state_machine: StateMachine,
+        catch_up: CatchUp,
+        handshakes: Handshakes,
+        peer_features: PeerFeatures,
+        clocks: PeerClocks,
+        on_leader: Callable[[RaftLog], None],
+        on_leader_known_to: Callable[[RaftLog, int], None],
+    ) -> None:
+        """Find the logs in the store. Their entries are loaded when they are first used.
+
+        ``on_leader`` is called when a log's leader becomes known. ``on_leader_known_to`` is called
+        with a member that has rejected this node as a candidate because it still has a leader.
+        """
+        self.me = me
+        self.config = config
+        self.env = env
+        self._random = env.random_of("atomic")
+        self._timers = timers
+        self._store = store
+        self.when_durable = when_durable
+        self.ring = ring
+        self._partitions = partitions
+        self.replica_sets = replica_sets
+        self.primary_region = primary_region
+        self.state_machine = state_machine
+        self._catch_up = catch_up
+        self._handshakes = handshakes
+        self._peer_features = peer_features
+        self._clocks = clocks
+        self._on_leader = on_leader
+        self._on_leader_known_to = on_leader_known_to
         # The keys are the members with which this process has completed a handshake.
-        self._handshaken = core.peer_features.volatile
-        self.replica_sets = core.requests.replica_sets
+        self._handshaken = peer_features.volatile
         # The logs that were opened since the node started, by partition.
         self._logs: dict[int, RaftLog] = {}
         # The partitions whose logs are checked periodically until they have no work left.
@@ -157,7 +197,6 @@ class RaftGroups:
         # The number of elections that this node has started without a result, by partition.
         self._failed_elections: dict[int, int] = {}
         self._retention = Retention()
-        self.state_machine = StateMachine(core)
         end = SPACE_SEATS + b"\xff" * 3
         for key, state in self._store.scan(SPACE_SEATS, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_SEATS) :], "big")
@@ -200,7 +239,7 @@ class RaftGroups:
 
     def _put_id_time(self) -> int:
         """Return the current time on this node's clock for put ids."""
-        return self._core.handshakes.steady
+        return self._handshakes.steady
 
     @property
     def start_index(self) -> int:
@@ -209,7 +248,7 @@ class RaftGroups:
         The time is corrected by the clocks of the other nodes, because the local clock may be
         wrong.
         """
-        now = self.env.wall + self._core.clocks.offset
+        now = self.env.wall + self._clocks.offset
         return min(max(now, 1), START_INDEX_MAX)
 
     def support_any_start_index(self, members: list[int]) -> bool:
@@ -217,7 +256,7 @@ class RaftGroups:
 
         Early releases require every log to start at index 1.
         """
-        return all(self._core.peer_features.any_first_index.get(member, True) for member in members)
+        return all(self._peer_features.any_first_index.get(member, True) for member in members)
 
     def epoch_of(self, partition: int) -> int:
         """Return the topology epoch in which the members of a Raft group last changed."""
@@ -250,7 +289,7 @@ class RaftGroups:
         if log.leader_id == NO_LEADER_ID:
             log.leader_id = leader_of_term(term)
             self._reset_election_timeout(partition)
-            self._requests.on_leader(log)
+            self._on_leader(log)
         log.leader_contact_at = self.env.now
         try:
             if not log.append_entries(prev_index, prev_term, entries):
@@ -293,7 +332,7 @@ class RaftGroups:
         else:
             log.restart_after(prev_index, prev_term)
             # Anti-entropy delivers the records of the missing entries.
-            self._core.catch_up.on_record_lost(log.partition)
+            self._catch_up.on_record_lost(log.partition)
 
     def _has_handshake(self, member: int) -> bool:
         """Return whether this process has completed a handshake with a member.
@@ -398,7 +437,7 @@ class RaftGroups:
     def on_elected(self, log: RaftLog) -> None:
         """Resume the waiting requests after this node has won an election."""
         self._reset_election_timeout(log.partition)
-        self._requests.on_leader(log)
+        self._on_leader(log)
 
     def reachable_leader(self, log: RaftLog) -> int:
         """Return the member id of the known leader if it is reachable, or else ``NO_LEADER_ID``."""
@@ -438,7 +477,7 @@ class RaftGroups:
         if self._active_leader(log) in (NO_LEADER_ID, self.me):
             self.campaign(log)
         elif self.env.now - log.leader_contact_at < LEADER_CONTACT_US:
-            self._requests.on_leader(log)
+            self._on_leader(log)
 
     @property
     def logs_behind(self) -> int:
@@ -529,7 +568,7 @@ class RaftGroups:
         if vote.entered > log.term:
             self.enter_term(log, vote.entered)
         elif log.leadership is not None and vote.leader:
-            self._requests.on_leader_known_to(log, member)
+            self._on_leader_known_to(log, member)
         elif log.leadership is not None:
             log.leadership.on_vote(member, vote)
 
@@ -672,7 +711,7 @@ class RaftGroups:
             if partition in self.active_logs:
                 self._check_log(partition)
         if self._check_queue:
-            self._core.timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)
+            self._timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)
 
     def _check_log(self, partition: int) -> None:
         """Apply and compact one log, and find it a leader if it needs one."""

@@ -14,32 +14,57 @@ majority of the learners (Raft paper, section 6).
 from collections.abc import Sequence
 
 from kvorum.model.cluster.regions import Entries, entries_of, home_of, region_name
-from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import NOT_READY
+from kvorum.model.cluster.ring import Ring
+from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.environment import Environment
+from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.partition_state import NOT_READY, Partitions
 
 
 class PrimaryRegion:
     """The owners of all Raft logs in the current topology, and their reachability."""
 
     __slots__ = (
+        "_anti_entropy",
         "_assignments",
+        "_catch_up",
         "_change_epoch",
-        "_core",
+        "_env",
+        "_me",
         "_next_assignments",
         "_no_partitions",
+        "_partitions",
+        "_peer_features",
         "_removals",
+        "_ring",
         "is_here",
         "is_joint",
         "is_lost",
         "is_moving_here",
         "owned",
         "region",
-        "taken",
-    )  # fmt: skip
+        "replicated",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._no_partitions = [NOT_READY] * core.ring.partitions
+    def __init__(
+        self,
+        me: int,
+        ring: Ring,
+        env: Environment,
+        partitions: Partitions,
+        peer_features: PeerFeatures,
+        anti_entropy: Exchange,
+        catch_up: CatchUp,
+    ) -> None:
+        self._me = me
+        self._ring = ring
+        self._env = env
+        self._partitions = partitions
+        self._peer_features = peer_features
+        self._anti_entropy = anti_entropy
+        self._catch_up = catch_up
+        self._no_partitions = [NOT_READY] * ring.partitions
         # The partition assignments of the primary region, if this node is in another region.
         self._assignments: Entries = ()
         # The partition assignments of the next primary region, if a change is in progress.
@@ -51,10 +76,10 @@ class PrimaryRegion:
         self.is_joint = False  # Whether commits and reads require a majority of the learners.
         # Whether the latest topology declared the former primary region lost, along with its logs.
         self.is_lost = False
-        self._removals = len(core.ring.topology.removals)
+        self._removals = len(ring.topology.removals)
         # The tables of ``Partitions`` on which ``owns`` and ``accepts_entries`` are based.
-        self.owned = core.partitions.owned
-        self.taken = core.partitions.writable
+        self.owned = partitions.owned
+        self.replicated = partitions.writable
         self.on_topology()
 
     def on_topology(self) -> bool:
@@ -62,7 +87,7 @@ class PrimaryRegion:
 
         Each step of a planned change also counts as a change.
         """
-        ring, partitions = self._core.ring, self._core.partitions
+        ring, partitions = self._ring, self._partitions
         topology, change = ring.topology, ring.topology.home_change
         before = self.region, self._change_epoch
         has_removed = len(topology.removals) > self._removals
@@ -79,7 +104,7 @@ class PrimaryRegion:
                 self.is_moving_here = change.next == ring.region
                 self.is_joint = change.joint
         self.owned = partitions.owned if self.is_here else self._no_partitions
-        self.taken = (
+        self.replicated = (
             partitions.writable if self.is_here or self.is_moving_here else self._no_partitions
         )
         self.is_lost = has_removed and self.region != before[0]
@@ -91,15 +116,11 @@ class PrimaryRegion:
 
     def accepts_entries(self, partition: int) -> bool:
         """Return whether this node replicates a partition's log, as an owner or as a learner."""
-        return self.taken[partition] >= 0
+        return self.replicated[partition] >= 0
 
     def owners(self, partition: int) -> tuple[int, ...]:
         """Return the owners of a partition's log, with the preferred leader first."""
-        return (
-            self._core.ring.owners(partition)
-            if self.is_here
-            else self._assignments[partition].owners
-        )
+        return self._ring.owners(partition) if self.is_here else self._assignments[partition].owners
 
     def learners(self, partition: int) -> tuple[int, ...]:
         """Return a partition's owners in the next primary region, if there is one."""
@@ -108,8 +129,8 @@ class PrimaryRegion:
     def epoch_of(self, partition: int) -> int:
         """Return the topology epoch in which the members of a Raft group last changed."""
         if self.is_here and not self._change_epoch:
-            return self._core.ring.partition_epoch(partition)
-        entries = self._core.ring.entries if self.is_here else self._assignments
+            return self._ring.partition_epoch(partition)
+        entries = self._ring.entries if self.is_here else self._assignments
         epoch = max(entries[partition].epoch, self._change_epoch)
         return (
             max(epoch, self._next_assignments[partition].epoch) if self._next_assignments else epoch
@@ -127,25 +148,24 @@ class PrimaryRegion:
         Without ``restart``, it happens only if a peer that the learner was waiting for is no longer
         an owner.
         """
-        core = self._core
-        if not core.ring.is_owner(core.me, partition):
+        if not self._ring.is_owner(self._me, partition):
             return
         owners = self.owners(partition)
         peers = tuple(
-            [member for member in core.anti_entropy.counterparts(partition) if member in owners]
+            [member for member in self._anti_entropy.counterparts(partition) if member in owners]
         )
-        unsynced = core.partitions.get(partition).unsynced_owners
-        if restart or any(core.ring.is_far(member) and member not in peers for member in unsynced):
-            core.catch_up.require_sync_with(partition, peers)
+        unsynced = self._partitions.get(partition).unsynced_owners
+        if restart or any(self._ring.is_far(member) and member not in peers for member in unsynced):
+            self._catch_up.require_sync_with(partition, peers)
 
     def is_volatile(self, member: int) -> bool:
         """Return whether a member keeps its data in memory only."""
-        return self._core.peer_features.volatile.get(member, False)
+        return self._peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, partition: int) -> int:
         """Return the lowest epoch in which an AppendEntries request is accepted."""
         if self.is_here and not self._change_epoch:
-            return self._core.partitions.epochs[partition]
+            return self._partitions.epochs[partition]
         return self.epoch_of(partition)
 
     def preferred_leader(self, partition: int) -> int:
@@ -153,21 +173,19 @@ class PrimaryRegion:
 
         Clients send most requests to that owner.
         """
-        core = self._core
-        for owner in core.ring.owners(partition):
-            link = core.env.links.get(owner)
+        for owner in self._ring.owners(partition):
+            link = self._env.links.get(owner)
             if link is None or (link.alive and not link.silent):
                 return owner
-        return core.me
+        return self._me
 
     def missing_majority(self, partition: int) -> str:
         """Return the names of the unreachable owners if no majority is reachable, or else ""."""
-        core = self._core
-        owners, links = core.ring.owners(partition), core.env.links
-        missing = [member for member in owners if member != core.me and not links[member].alive]
+        owners, links = self._ring.owners(partition), self._env.links
+        missing = [member for member in owners if member != self._me and not links[member].alive]
         if 2 * len(missing) < len(owners):
             return ""
-        missing_members = [core.ring.member(member) for member in missing]
+        missing_members = [self._ring.member(member) for member in missing]
         return ", ".join([member.name for member in missing_members if member is not None])
 
     def route(self, partition: int) -> list[int]:
@@ -179,13 +197,13 @@ class PrimaryRegion:
 
     def reachable_members(self) -> list[int]:
         """Return the reachable members of the primary region, with responsive members first."""
-        members = self._core.ring.topology.members
+        members = self._ring.topology.members
         return self._by_responsiveness(
             [member.id for member in members if member.region == self.region]
         )
 
     def _by_responsiveness(self, members: Sequence[int]) -> list[int]:
-        env = self._core.env
+        env = self._env
         reachable = [member for member in members if env.reaches(member)]
         return sorted(
             reachable, key=lambda member: member in env.links and env.links[member].silent
