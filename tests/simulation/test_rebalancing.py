@@ -23,6 +23,7 @@ from kvorum.protocol.reconfiguration import Reconfiguration
 from kvorum.protocol.replicas.catch_up import LATEST_EPOCH, CatchUp
 from kvorum.protocol.replicas.partition_state import Partition, Partitions, ReplicaRole
 from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
 from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.workloads.key_value import Operation
@@ -239,20 +240,20 @@ def counts_exchanges_of_older_epochs(patch: Patch) -> None:
 
 
 def keeps_answers_over_an_epoch(patch: Patch) -> None:
-    honest, start = GetCoordinator.replace, GetCoordinator._start_as_non_owner
+    honest, start = GetCoordinator.replace, QuorumRead._start_as_non_owner
 
     def again(self: GetCoordinator, replicas: ReplicaSet) -> GetCoordinator:
         successor = honest(self, replicas)
         successor.counted = replicas.translate(self.counted, self.replicas)
         return successor
 
-    def start_without_copy(self: GetCoordinator, own: bytes | None, behind: bool) -> None:
+    def start_without_copy(self: QuorumRead) -> None:
         self.r -= self.counted.bit_count()
-        start(self, own, behind)
+        start(self)
         self.r += self.counted.bit_count()
 
     patch.setattr(GetCoordinator, "replace", again)
-    patch.setattr(GetCoordinator, "_start_as_non_owner", start_without_copy)
+    patch.setattr(QuorumRead, "_start_as_non_owner", start_without_copy)
 
 
 def says_clean_before_it_has_handed_over(patch: Patch) -> None:

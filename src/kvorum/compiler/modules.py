@@ -36,8 +36,7 @@ COMPILED: Final = {
     "protocol/replicas": "merge_remote reap_generations record_sender record_store"
     " table_positions table_stats version_writer",
     "protocol/requests": "admission cross_region_read cross_region_write deduplication forward"
-    " get put put_replication range_chunks replica_handler replica_set"
-    " validation",
+    " get put put_replication quorum_read range_chunks replica_handler replica_set validation",
     "server": "environment node_driver",
     "server/disk": "flush_threads",
     "server/net": "connection outbound",

@@ -25,13 +25,12 @@ from kvorum.errors import BadContext, Overloaded, QuorumNotMet, error_of
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
-from kvorum.model.records.merge import merge
-from kvorum.model.records.record import RecordInvalid, check_layout
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, refused
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, readers
-from kvorum.protocol.requests.get import EMPTY, GetCoordinator
+from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.quorum_read import LocalState
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
 from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, Link, ReplyHandler
@@ -227,16 +226,7 @@ class ReadYourWritesGet(GetCoordinator):
 
     def merge_remote_response(self, generation: int, record: bytes) -> bool:
         """Merge a record from another region. Return False if it is malformed or outdated."""
-        try:
-            if record:
-                check_layout(record, 0)
-        except RecordInvalid:
-            return False
-        if generation != self.generation:
-            return False
-        if record:
-            self.merged = merge(self.merged, record) if self.merged else record
-        return True
+        return self.merge_remote(generation, record) if record else generation == self.generation
 
     def on_remote_response(self) -> None:
         """Continue the read after a node in another region has responded or failed."""
@@ -283,7 +273,7 @@ class ReadYourWritesGet(GetCoordinator):
         """The mask of members that may have the write and have not responded conclusively."""
         replicas = self.replicas
         confirmed = self.counted
-        if self.local_record != EMPTY:
+        if self.local_state is not LocalState.UNUSABLE:
             confirmed |= replicas.my_bit & ~self.catching_up
         return (replicas.write_mask | replicas.fallback_mask) & ~confirmed
 

@@ -20,8 +20,8 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
-from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.put import PutCoordinator
+from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.wire.batch_client import Link, ReplyHandler
 from kvorum.wire.client_frames import DEFAULT, get_frame, put_frame
 from kvorum.wire.codec import encode
@@ -138,10 +138,10 @@ class Trace(ClientPort):
         self._begun = True
         self.look("asked")
 
-    def _note_own_part(self, begun: PutCoordinator | GetCoordinator, before: int) -> None:
+    def _note_own_part(self, begun: PutCoordinator | QuorumRead, before: int) -> None:
         """Note what this node did itself; its log was at the position ``before``."""
         core = self._core
-        if isinstance(begun, GetCoordinator):
+        if isinstance(begun, QuorumRead):
             self._note(core.me, "read", "its own copy")
         elif core.store.position == before:
             self._note(core.me, "taken up again", "the same put has arrived before")

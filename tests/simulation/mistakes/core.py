@@ -45,6 +45,7 @@ from kvorum.protocol.requests import get, put_replication
 from kvorum.protocol.requests.admission import Requests
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.put import PutCoordinator
+from kvorum.protocol.requests.quorum_read import LocalState, QuorumRead
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.topology import diff, sync
@@ -350,8 +351,8 @@ def answers_a_get_with_its_own_copy(patch: Patch) -> None:
 
 @convicted_of("missed", draw=draw_ranges)
 def reads_only_its_own_slice_of_a_range(patch: Patch) -> None:
-    def start(read: RangeChunkCoordinator, own: bytes | None, behind: bool) -> None:
-        read.local_record = own
+    def start(read: RangeChunkCoordinator, local_state: LocalState) -> None:
+        read.local_state = local_state
         read.counted = read.replicas.owner_mask
         read.on_quorum()
 
@@ -455,10 +456,10 @@ def postpones_its_deadlines(patch: Patch) -> None:
 
 @convicted_of("unavailable")
 def refuses_every_get(patch: Patch) -> None:
-    def start(self: GetCoordinator, own: bytes | None, behind: bool) -> None:
+    def start(self: QuorumRead, local_state: LocalState) -> None:
         self.refuse("out of spite")
 
-    patch.setattr(GetCoordinator, "start", start)
+    patch.setattr(QuorumRead, "start", start)
 
 
 @convicted_of("unavailable", seed=4)

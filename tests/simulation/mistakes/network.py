@@ -2,7 +2,7 @@
 
 from kvorum.model.latency_estimator import Latency
 from kvorum.protocol.connections.peer_connector import Connector
-from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.storage.write_buffer import Buffer
 from kvorum.wire.batch_client import Link
 from tests.simulation.mistakes.core import Patch, convicted_of
@@ -17,7 +17,7 @@ def waits_a_second_for_a_silent_node(patch: Patch) -> None:
 @convicted_of("refused", 5, draw_cuts)
 def refuses_what_members_that_are_away_could_serve(patch: Patch) -> None:
     """Their connections are about to be back."""
-    patch.setattr(GetCoordinator, "wait_for_unreachable", lambda get, missing: False)
+    patch.setattr(QuorumRead, "wait_for_unreachable", lambda get, missing: False)
 
 
 @convicted_of("not prompt", 6, draw_cuts)

@@ -21,7 +21,7 @@ from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA, Parti
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.requests import put
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
-from kvorum.protocol.requests.get import GetCoordinator
+from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet, ReplicaSets
 from kvorum.protocol.topology import sync
 from kvorum.protocol.topology.fencing import Standing
@@ -89,7 +89,7 @@ def believes_new_disks(patch: Patch) -> None:
 
 def believes_fallbacks(patch: Patch) -> None:
     """They count where no owner answers, though their disks are as new."""
-    patch.setattr(GetCoordinator, "_has_complete_owner", True)
+    patch.setattr(QuorumRead, "_has_complete_owner", True)
 
 
 def begins_at_the_first_generation(patch: Patch) -> None:

@@ -34,7 +34,8 @@ from kvorum.protocol.feature import Feature
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.request_handlers import RequestHandler, readers
-from kvorum.protocol.requests.get import EMPTY, GetCoordinator
+from kvorum.protocol.requests.get import ABSENT, response_frame
+from kvorum.protocol.requests.quorum_read import LocalState, RestartableRead
 from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
@@ -163,7 +164,7 @@ class OwnerConnections(ReplyHandler):
         self.on_ok(peer)
 
 
-class RangeChunkCoordinator(GetCoordinator):
+class RangeChunkCoordinator(RestartableRead):
     """Coordinates the quorum read of one chunk, and the read repair of its records.
 
     ``base`` holds this node's records, whose hashes were sent to the peers. ``changed`` holds the
@@ -183,8 +184,6 @@ class RangeChunkCoordinator(GetCoordinator):
         "low",
         "page",
     )  # fmt: skip
-
-    is_of_page = True
 
     def __init__(
         self,
@@ -288,21 +287,12 @@ class RangeChunkCoordinator(GetCoordinator):
     def _count(self, peer: int, answer: SliceAnswer | None) -> None:
         """Count a peer's response, and finish the read if it completes the quorum."""
         self._unrepaired_responses.append((peer, answer))
-        bit = self.replicas.bits[peer]
-        behind = answer is not None and answer.behind
-        if behind:
-            self.catching_up |= bit
-        else:
-            self.counted |= bit
         if self.answered:
             self.repair_replicas()
-        elif self.counted.bit_count() >= self.r:
-            self.on_quorum()
+        if answer is not None and answer.behind:
+            self.count_catching_up(self.replicas.bits[peer])
         else:
-            if behind and not self.query_next_owner() and not self.has_r_responses:
-                self.query_substitute()
-            if not self.answered and (self.failed or self.catching_up):
-                self.check_quorum()
+            self.count_response(self.replicas.bits[peer])
 
     def merged_keys(self) -> list[bytes]:
         """Return the keys of all records that were found, unsorted."""
@@ -311,27 +301,23 @@ class RangeChunkCoordinator(GetCoordinator):
         return list(self.base | self.changed)
 
     def merged_record(self, key: bytes) -> bytes:
-        """Return the merged record of a key, or empty bytes if no replica has one."""
-        return self.changed.get(key) or self.base.get(key, EMPTY)
+        """Return the merged record of a key, or ``ABSENT`` if no replica has one."""
+        return self.changed.get(key) or self.base.get(key, ABSENT)
 
     def row_payload(self, flags: int, replica_ids: bytes, key: bytes, record: bytes) -> bytes:
         """Return the payload of the response that a get of ``key`` would receive."""
-        return self.response_frame(flags, replica_ids, key, record)[LENGTH_BYTES:]
+        return response_frame(self, flags, replica_ids, key, record)[LENGTH_BYTES:]
 
     # Finishing the read.
 
     def deliver(self) -> None:
         record_latency(self.env, self.env.now - self.started_at)
-        flags = self.response_flags()
-        answered = self.counted
-        if answered.bit_count() < self.r:
-            answered |= self.catching_up
-        self.page.add_chunk(self, flags, self.replicas.encoded_ids(answered))
+        self.page.add_chunk(self, self.response_flags(), self.responder_ids())
         self.repair_replicas()
 
     def refuse(self, why: str) -> None:
         self.answered = True
-        text = f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+        text = self.refusal_text(why)
         if not all(owner.link.ranges for owner in self.replicas.other_owners if owner.link.alive):
             text += "; some owners run an older version of kvorum that does not support range reads"
         self.page.ranges.refuse(self.page, QuorumNotMet(text))
@@ -343,9 +329,9 @@ class RangeChunkCoordinator(GetCoordinator):
         _, generation = generations.read_again(self.key, stale, self.replicas.hinted)
         if generation > self.generation:
             self.page.generation = generation
-            self.read_again()
+            self.restart()
 
-    def read_again(self) -> None:
+    def restart(self) -> None:
         """Abandon this read, and let the page read the same chunk again."""
         self.answered = True
         self.page.ranges.advance(self.page)
@@ -355,7 +341,7 @@ class RangeChunkCoordinator(GetCoordinator):
     def repair_replicas(self) -> None:
         """Send the merged records to all replicas whose responses were out of date."""
         changed = self.changed
-        if changed and self.replicas.my_bit and self.local_record is None:
+        if changed and self.replicas.my_bit and self.local_state is not LocalState.UNUSABLE:
             for key, record in changed.items():
                 if self._repaired.get(key) != record:
                     self._repaired[key] = record
@@ -376,9 +362,9 @@ class RangeChunkCoordinator(GetCoordinator):
         for key in self.changed | lacking:
             if start <= key < end:
                 record = self.merged_record(key)
-                peer_record = peer_records.get(key, EMPTY)
+                peer_record = peer_records.get(key, ABSENT)
                 if not peer_record and key not in lacking:
-                    peer_record = self.base.get(key, EMPTY)
+                    peer_record = self.base.get(key, ABSENT)
                 if peer_record != record:
                     self.repair_peer(peer, key, record)
 
@@ -495,21 +481,23 @@ class RangeReads(Feature):
             # The local hints count toward the quorum if too few owners respond.
             replicas = fallback_view
         generation = max(page.generation, core.partitions.current[partition])
-        local_record: bytes | None = EMPTY
+        local_state = LocalState.UNUSABLE
         chunk = RangeChunk(page.start, page.end, {})
         if can_read_locally and core.partitions.current[partition] == generation:
             try:
                 chunk = core.replica.chunks.read(
                     page.start, page.end, query.reverse, replicas.as_fallback
                 )
-                local_record = None
             except EngineFailed:
                 pass  # Treat the local replica as damaged, so that other owners are read instead.
+            else:
+                may_lack_writes = core.replica.behind[partition] != 0 or chunk.damaged
+                local_state = LocalState.CATCHING_UP if may_lack_writes else LocalState.COMPLETE
         read = RangeChunkCoordinator(
             core, page, chunk, replicas, RequestSettings(table), generation
         )
         requests.open.append(read)
-        read.start(local_record, core.replica.behind[partition] != 0 or chunk.damaged)
+        read.start(local_state)
 
     def _connect(self, page: RangePage, replicas: ReplicaSet) -> bool:
         """Open any missing connections to the owners. Return whether the page must wait."""

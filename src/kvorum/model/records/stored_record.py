@@ -51,6 +51,10 @@ from kvorum.model.records.version_vector import (
     make_dot,
 )
 
+# A local read returns this for a record that exists or may exist, but cannot be read. It returns
+# None for a record that is absent. Both are falsy, so use ``is_damaged`` to tell them apart.
+DAMAGED: Final = b""
+
 FORMAT: Final = 1
 HEAD_BYTES: Final = 20
 OWN_DOT_OFFSET: Final = 4
@@ -93,6 +97,11 @@ def is_own(copy: bytes, store_id: bytes) -> bool:
 def with_own(copy: bytes, own: bytes) -> bytes:
     """Return the entry with another local actor; with ``NO_OWN`` as it is sent."""
     return copy[:4] + own + copy[HEAD_BYTES:]
+
+
+def is_damaged(stored: bytes | None) -> bool:
+    """Return whether the result of a local read is ``DAMAGED``, rather than data or None."""
+    return stored is not None and len(stored) == 0
 
 
 def record_offset(copy: bytes) -> int:

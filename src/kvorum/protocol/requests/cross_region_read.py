@@ -12,7 +12,7 @@ from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, ReplyHandler
 
 if TYPE_CHECKING:
-    from kvorum.protocol.requests.get import GetCoordinator
+    from kvorum.protocol.requests.quorum_read import QuorumRead
 
 
 class RemoteRegionRead(ReplyHandler):
@@ -20,7 +20,7 @@ class RemoteRegionRead(ReplyHandler):
 
     __slots__ = ("_epoch", "_owner", "_untried_owners", "get")
 
-    def __init__(self, get: "GetCoordinator", epoch: int) -> None:
+    def __init__(self, get: "QuorumRead", epoch: int) -> None:
         self.wants_disk = False
         self.get = get
         self._epoch = epoch

@@ -67,7 +67,7 @@ from kvorum.model.records.merge import alive, seen_of
 from kvorum.model.records.reapable import gone_at
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
-from kvorum.protocol.requests.get import NO_COMPLETE_REPLICA
+from kvorum.protocol.requests.quorum_read import NO_COMPLETE_REPLICA
 from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.key_history import Copy, KeyHistory, Mint, Write

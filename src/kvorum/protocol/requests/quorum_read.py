@@ -1,0 +1,534 @@
+"""Collects a read quorum: decides which replicas to query, and when enough have responded.
+
+The coordinator counts its local replica first, and then queries as many of the fastest owners as
+``r`` requires. If one of them exceeds its 95th percentile latency, one more owner is queried
+(hedging).
+
+Not every response counts toward ``r``:
+
+- A damaged record does not count. Another owner is queried instead.
+- An owner that is catching up may lack writes that it has acknowledged
+  (``protocol/replicas/catch_up.py``). Its record is merged, but counts only if ``r`` cannot be
+  reached otherwise (for a sloppy quorum: not in time). The response then tells the client that it
+  may miss acknowledged writes.
+- If too few owners count because they are catching up, an owner in another region is queried as
+  well (``cross_region_read.py``).
+- Pending replicas and fallback nodes are queried only for a sloppy quorum, and only if too few
+  owners respond. A fallback node returns its hint for the key, and the response tells the client
+  so. Hints are not repaired, because hinted handoff delivers them.
+
+This module does not know what is being read. Subclasses of ``QuorumRead`` send the requests, merge
+the responses and build the result: ``get.py`` for one key, and ``features/ranges/range_read.py``
+for a chunk of a range.
+
+See sections 4.5 and 5 of the Dynamo paper.
+"""
+
+from abc import abstractmethod
+from enum import Enum
+from typing import Final
+
+from kvorum.fault_points import NO_FAULTS
+from kvorum.model.binary import count_bits
+from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
+from kvorum.protocol.replicas.record_sender import RecordSender
+from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
+from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
+from kvorum.wire.batch_client import (
+    ELSEWHERE,
+    FAILED_HERE,
+    OTHER_EPOCH,
+    STALE_GENERATION,
+    Link,
+    ReplyHandler,
+)
+from kvorum.wire.client_frames import (
+    DEFAULT,
+    FALLBACK_READ,
+    MAY_MISS,
+    RESOLUTION_SHIFT,
+)
+from kvorum.wire.client_frames import LWW as ANSWER_LWW
+
+SIBLINGS: Final = Resolution.SIBLINGS
+RESPONSE_FLAGS: Final = [0] * (max(Resolution) + 1)
+RESPONSE_FLAGS[Resolution.LWW] = ANSWER_LWW
+# Only range reads of atomic tables use this code path.
+RESPONSE_FLAGS[Resolution.ATOMIC] = Resolution.ATOMIC << RESOLUTION_SHIFT
+RESPONSE_FLAGS[Resolution.SET] = Resolution.SET << RESOLUTION_SHIFT
+RESPONSE_FLAGS[Resolution.MAP] = Resolution.MAP << RESOLUTION_SHIFT
+NO_COMPLETE_REPLICA: Final = (
+    "this region has no complete replica of the key yet, and no other region could provide one"
+)
+# A shared empty list, so that most reads need not allocate their own.
+NO_OWNERS: Final[list[RemoteReplica]] = []
+
+
+class LocalState(Enum):
+    """What the coordinator's own replica or hint contributes to a read."""
+
+    # It counts toward the quorum, whether or not it has a record for the key.
+    COMPLETE = 0
+    # It may lack acknowledged writes, so it counts only as a last resort.
+    CATCHING_UP = 1
+    # It is damaged or unreadable, or this node does not store the partition.
+    UNUSABLE = 2
+
+
+class RemoteState(Enum):
+    """The progress of the read from another region."""
+
+    NOT_STARTED = 0
+    IN_PROGRESS = 1
+    FINISHED = 2
+
+
+class QuorumRead(ReplyHandler):
+    """The quorum logic of one read, until every queried replica has responded or disconnected.
+
+    A subclass implements the abstract methods, and the response callbacks of ``ReplyHandler`` that
+    carry data (``on_ok``, ``on_record`` and ``on_behind``). After it has merged a response, it
+    calls ``count_response`` or ``count_catching_up``. The read ends with one call of ``deliver`` or
+    ``refuse``. Responses can still arrive afterwards, and are then used only for read repair.
+
+    A subclass may also override the methods whose docstrings begin with "Hook". It must not
+    override any others.
+
+    ``queried``, ``counted``, ``catching_up``, ``failed`` and ``refused`` are bit masks over the
+    positions in the preference list (see ``ReplicaSet``).
+    """
+
+    __slots__ = (
+        "answered", "catching_up", "client", "core", "counted", "env", "failed", "generation",
+        "has_waited", "key", "local_state", "partition_key", "queried", "r", "refused",
+        "remote_state", "replicas", "request", "requested_r", "sloppy", "started_at", "table",
+        "unqueried_owners",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        core: Core,
+        client: ClientPort,
+        request: int,
+        table: RequestSettings,
+        key: bytes,
+        partition_key: bytes,
+        replicas: ReplicaSet,
+    ) -> None:
+        env = core.env
+        r = table.r
+        self.wants_disk = False
+        self.core = core
+        self.env = env
+        self.client = client
+        self.request = request
+        self.key = key
+        self.partition_key = partition_key
+        self.replicas = replicas
+        self.requested_r = r
+        self.r = r if r < replicas.n else replicas.n
+        self.sloppy = table.sloppy
+        self.table = table
+        # The reap generation under which all counted records were read.
+        self.generation = FIRST_GENERATION
+        self.started_at = env.now
+        self.answered = False  # Whether the read has ended.
+        self.has_waited = False  # Whether the read has already waited for unreachable members.
+        self.local_state = LocalState.UNUSABLE
+        self.remote_state = RemoteState.NOT_STARTED
+        self.queried = 0
+        self.counted = 0  # Replicas whose responses count toward ``r``.
+        self.catching_up = 0  # Owners that have responded, but may lack acknowledged writes.
+        self.failed = 0
+        # The failed replicas that responded with a refusal, as opposed to being unreachable.
+        self.refused = 0
+        # The owners that have not been queried yet, with the best candidate last.
+        self.unqueried_owners = NO_OWNERS
+
+    def set_quorum(self, r: int, sloppy: int) -> None:
+        """Override the table's ``r`` and ``sloppy``. The values 0 and ``DEFAULT`` keep them."""
+        if r:
+            self.requested_r = r
+            self.r = r if r < self.replicas.n else self.replicas.n
+        if sloppy != DEFAULT:
+            self.sloppy = sloppy != 0
+
+    # Methods that subclasses implement.
+
+    @abstractmethod
+    def send_read(self, link: Link) -> bool:
+        """Send the read to a peer in this region. Return False if that is not possible now."""
+
+    @abstractmethod
+    def send_remote_read(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
+        """Send the read to an owner in another region. ``handler`` receives the response."""
+
+    @abstractmethod
+    def merge_remote(self, generation: int, record: bytes) -> bool:
+        """Merge the response of an owner in another region. Return False if it is unusable."""
+
+    @abstractmethod
+    def on_stale_generation(self, stale: bytes) -> None:
+        """Read again under the higher reap generation that a peer has reported in ``stale``."""
+
+    @abstractmethod
+    def deliver(self) -> None:
+        """Build and send the result, and start read repair. ``answered`` is already set."""
+
+    @abstractmethod
+    def refuse(self, why: str) -> None:
+        """End the read without a result, and set ``answered``."""
+
+    # Querying replicas.
+
+    def start(self, local_state: LocalState) -> None:
+        """Count the local replica if it is usable, and query as many peers as ``r`` requires."""
+        self.local_state = local_state
+        bit = self.replicas.my_bit
+        if not bit & self.replicas.owner_mask:
+            self._start_as_non_owner()
+            return
+        self.queried = bit
+        missing = self.r
+        if local_state is LocalState.COMPLETE:
+            self.counted = bit
+            missing -= 1
+        elif local_state is LocalState.CATCHING_UP:
+            self.catching_up = bit
+        else:
+            self.failed = bit
+        if missing:
+            self.unqueried_owners = self.replicas.ranked()
+            while missing > 0 and (self._query_next_owner() or self._query_substitute()):
+                missing -= 1
+            if missing > 0:
+                self.check_quorum()
+            elif self.env.faults is not NO_FAULTS and self.env.faults.hit("get.hedge_at_once"):
+                self._query_next_owner()
+        else:
+            self.on_quorum()
+
+    def _start_as_non_owner(self) -> None:
+        """Start on a node that is not an owner. Its record counts only if too few owners respond.
+
+        A node that was an owner when the request arrived may have no local data at all.
+        """
+        replicas = self.replicas
+        local_bit = replicas.my_bit & replicas.substitute_mask
+        self.queried = 0
+        if not local_bit:
+            self.queried = self.failed = replicas.bits.get(replicas.me, 0)
+        elif self.sloppy and self.local_state is LocalState.CATCHING_UP:
+            self.queried = self.catching_up = local_bit
+        missing = self.r
+        self.unqueried_owners = self.replicas.ranked()
+        while (
+            missing > 0
+            and not self.answered
+            and (self._query_next_owner() or self._query_substitute())
+        ):
+            missing -= 1
+        if missing > 0:
+            self.check_quorum()
+
+    def discard_responses(self) -> None:
+        """Forget all responses, so that ``start`` can be called again."""
+        self.counted = self.failed = self.refused = self.catching_up = 0
+        self.remote_state = RemoteState.NOT_STARTED
+
+    def _query_next_owner(self) -> bool:
+        """Query the next owner that is expected to respond in time. Return False if there is none.
+
+        Overdue owners that come first in the order are queried too, but the read does not rely on
+        them.
+        """
+        order = self.unqueried_owners
+        while order:
+            owner = order.pop()
+            self.queried |= owner.bit
+            if not owner.link.alive or not self.send_read(owner.link):
+                self.failed |= owner.bit
+            elif not owner.link.silent:
+                return True
+        return False
+
+    def _query_substitute(self) -> bool:
+        """Query the next node that can substitute for an owner. Return False if there is none."""
+        if not self.sloppy:
+            return False
+        replicas = self.replicas
+        local_bit = replicas.my_bit & replicas.substitute_mask & ~self.queried
+        if local_bit:
+            self.queried |= local_bit
+            self.env.counters.fallback_reads += 1
+            if self.local_state is not LocalState.UNUSABLE:
+                self.counted |= local_bit
+                if count_bits(self.counted) >= self.r:
+                    self.on_quorum()
+                return True
+            self.failed |= local_bit
+        for fallback in replicas.substitutes:
+            if self.queried & fallback.bit:
+                continue
+            self.queried |= fallback.bit
+            if not fallback.link.alive or not self.send_read(fallback.link):
+                self.failed |= fallback.bit
+                continue
+            self.env.counters.fallback_reads += 1
+            if not fallback.link.silent:
+                return True
+        return False
+
+    def wait_for_unreachable(self, missing: int) -> bool:
+        """Wait for unreachable members to reconnect.
+
+        Return False without waiting if there are fewer than ``missing`` of them.
+        """
+        replicas = self.replicas
+        unreachable = [
+            replica
+            for replica in (replicas.by_member.values() if self.sloppy else replicas.other_owners)
+            if self.failed & ~self.refused & replica.bit
+        ]
+        if len(unreachable) < missing:
+            return False
+        self.has_waited = True
+        for replica in unreachable:
+            self.failed &= ~replica.bit
+            replica.link.wait(self, self.env.now)
+        return True
+
+    # Responses and timeouts.
+
+    def count_response(self, bit: int) -> None:
+        """Count the response of a complete replica, and finish the read if it makes a quorum."""
+        self.counted |= bit
+        if self.answered:
+            return
+        if count_bits(self.counted) >= self.r:
+            self.on_quorum()
+        elif self.failed or self.catching_up:
+            self.check_quorum()
+
+    def count_catching_up(self, bit: int) -> None:
+        """Record the response of an owner that is catching up, and query another one instead."""
+        self.catching_up |= bit
+        if self.answered:
+            return
+        if not self._query_next_owner() and not self.has_r_responses:
+            self._query_substitute()
+        if not self.answered:
+            self.check_quorum()
+
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        if status == ELSEWHERE and self.send_read(self.replicas.by_member[peer].large_link):
+            return
+        if status == STALE_GENERATION:
+            if not self.answered:
+                self.on_stale_generation(payload)
+            return
+        if status == OTHER_EPOCH and int.from_bytes(payload, "little") > self.replicas.epoch:
+            return  # The node will fetch the newer topology, and then restart this read.
+        if status == FAILED_HERE:
+            self.on_damaged(peer)
+        self.refused |= self.replicas.bits[peer]
+        self._fail(peer)
+
+    def on_damaged(self, peer: int) -> None:
+        """Hook: a peer could not read its data. Another replica is queried after this call."""
+
+    def on_later(self, peer: int) -> None:
+        replica = self.replicas.by_member[peer]
+        link = replica.large_link if self.expects_large_record() else replica.link
+        if self.answered or not self.send_read(link):
+            self._fail(peer)
+
+    def expects_large_record(self) -> bool:
+        """Hook: return whether a retry should use the link for large records."""
+        return False
+
+    def on_lost(self, peer: int) -> None:
+        self._fail(peer)
+
+    def _fail(self, peer: int) -> None:
+        self.failed |= self.replicas.bits[peer]
+        if not self.answered and not self._query_next_owner() and not self._query_substitute():
+            self.check_quorum()
+
+    def on_slow(self, peer: int) -> None:
+        if not self.answered and self._query_next_owner():
+            self.env.counters.hedged_gets += 1
+
+    def on_silence(self, peer: int) -> None:
+        if not self.answered and not self._query_next_owner() and not self._query_substitute():
+            self.check_quorum()
+
+    def on_unresponsive(self, peer: int) -> None:
+        if not self.answered:
+            self._fail(peer)
+
+    # Deciding the outcome.
+
+    def check_quorum(self) -> None:
+        """Hook: end the read if the responses that can still arrive cannot make a quorum.
+
+        Owners that are catching up are counted as a last resort. An override calls this method if
+        it has no quorum.
+        """
+        assert not self.answered
+        unqueried = len(self.unqueried_owners)
+        not_failed = self.queried & ~self.failed
+        complete = not_failed & ~self.catching_up
+        if self.sloppy:
+            # A sloppy quorum does not wait for overdue peers.
+            complete &= ~self._overdue_mask | self.counted
+        if complete.bit_count() + unqueried >= self.r:
+            return
+        if self.has_r_responses:
+            self._finish_after_remote_read()
+            return
+        if self.sloppy:
+            unqueried += (self.replicas.substitute_mask & ~self.queried).bit_count()
+        missing = self.r - not_failed.bit_count() - unqueried
+        if missing > 0 and (self.has_waited or not self.wait_for_unreachable(missing)):
+            self.refuse("too few of the key's owners are available")
+
+    def on_quorum(self) -> None:
+        """Hook: enough replicas in this region have responded, so deliver the result.
+
+        If none of them is a complete owner, another region is read first, and this method is called
+        again afterwards. An override can demand more responses before it calls this method.
+        """
+        if (
+            self.replicas.regions
+            and self.remote_state is not RemoteState.FINISHED
+            and not self._has_complete_owner
+        ):
+            self._finish_after_remote_read()
+        else:
+            self.answered = True
+            self.deliver()
+
+    def _finish_after_remote_read(self) -> None:
+        """Read from another region if there is one, and then finish."""
+        if self.remote_state is RemoteState.NOT_STARTED and self.replicas.regions:
+            self.remote_state = RemoteState.IN_PROGRESS
+            RemoteRegionRead(self, self.core.ring.epoch).try_next_owner()
+        elif self.remote_state is not RemoteState.IN_PROGRESS:
+            self.on_quorum()
+
+    def on_remote_read_done(self) -> None:
+        """Finish the read, now that a complete replica in another region has responded."""
+        self.remote_state = RemoteState.FINISHED
+        if not self.answered:
+            self.on_quorum()
+
+    def on_remote_read_failed(self) -> None:
+        """Finish without a remote response, or refuse if only other regions may have the data."""
+        self.remote_state = RemoteState.FINISHED
+        if self.answered:
+            return
+        are_catching_up = (self.catching_up & self.replicas.owner_mask) != 0
+        if not self._has_complete_owner and self.core.partitions.may_need_remote_read(
+            self.key, are_catching_up
+        ):
+            self.refuse(NO_COMPLETE_REPLICA)
+        else:
+            self.on_quorum()
+
+    def expire(self) -> None:
+        """Hook: end the read because it has timed out."""
+        if self.has_r_responses:
+            self.on_remote_read_failed()
+        else:
+            self.refuse("too few of the key's owners responded in time")
+
+    @property
+    def has_r_responses(self) -> bool:
+        """Whether there are ``r`` responses, including those of owners that are catching up."""
+        return (self.counted | self.catching_up).bit_count() >= self.r
+
+    @property
+    def _has_complete_owner(self) -> bool:
+        """Whether an owner with a complete replica has responded.
+
+        Fallback nodes do not qualify, because they may be as new as the rest of the region.
+        """
+        return (self.counted & self.replicas.owner_mask) != 0
+
+    @property
+    def _overdue_mask(self) -> int:
+        """The mask of members whose responses are currently overdue."""
+        return sum(other.bit for other in self.replicas.by_member.values() if other.link.silent)
+
+    @property
+    def _is_isolated(self) -> bool:
+        """Whether ``r`` is 1 and no other owner is reachable. They may have replaced this node."""
+        return self.r == 1 and not any(other.link.alive for other in self.replicas.other_owners)
+
+    # Describing the outcome.
+
+    def response_flags(self) -> int:
+        """Return the response flags: the table's resolution, and how reliable the quorum is."""
+        replicas = self.replicas
+        flags = 0 if self.table.resolution is SIBLINGS else RESPONSE_FLAGS[self.table.resolution]
+        if (
+            count_bits(self.counted) < self.r
+            or (replicas.passed and self.r >= replicas.n)
+            or (replicas.can_be_replaced and self._is_isolated)
+        ):
+            flags |= MAY_MISS
+            self.env.counters.gets_that_may_miss += 1
+        if self.counted & replicas.fallback_mask:
+            flags |= FALLBACK_READ
+        return flags
+
+    def responder_ids(self) -> bytes:
+        """Return the encoded member ids of the replicas that make up the quorum."""
+        responders = self.counted
+        if count_bits(responders) < self.r:
+            responders |= self.catching_up
+        return self.replicas.encoded_ids(responders)
+
+    def refusal_text(self, why: str) -> str:
+        """Return the error text for a read that has not reached its quorum."""
+        return f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+
+    # Read repair.
+
+    def repair_local(self, key: bytes, record: bytes) -> None:
+        """Hook: merge a record into the local replica."""
+        if self.replicas.hinted:
+            return  # The local record is a hint, which is handed off when the owners return.
+        self.env.counters.own_repairs += 1
+        copy = pack_copy(NO_OWN, self.partition_key, record)
+        self.core.replica.repair(key, copy, self.generation)
+
+    def repair_peer(self, peer: int, key: bytes, record: bytes) -> None:
+        """Send the merged record of a key to a peer, unless the peer is a fallback node."""
+        env = self.env
+        owner = self.replicas.by_member[peer]
+        if owner.bit & self.replicas.fallback_mask or env.faults.hit("repair.drop"):
+            return
+        env.counters.read_repairs += 1
+        copy = pack_copy(NO_OWN, self.partition_key, record)
+        replicas = self.replicas
+        repair = RecordSender(self.core, owner.member, key, replicas.epoch, replicas.hinted)
+        repair.send(copy, self.generation)
+
+
+class RestartableRead(QuorumRead):
+    """A quorum read that restarts itself when the owners of its partition change.
+
+    Gets do not need this, because ``Requests`` replaces them in place in its queue.
+    """
+
+    __slots__ = ()
+
+    @abstractmethod
+    def restart(self) -> None:
+        """End this read, and arrange for a new read of the same data."""
