@@ -119,7 +119,7 @@ class NativeCalls:
         most = self._turns.node.config.requests_in_flight_per_client_max
         if client.in_flight >= most or not self._api.keep_body(len(body)):
             raise Overloaded(TOO_MANY_IN_FLIGHT)
-        client.in_flight += 1
+        client.begin_request()
         self.open_count += 1
         connection = _SingleCall(self._api, partial(self._finish, client, on_response))
         call = Call(self._api, connection, headers, operation)
@@ -131,7 +131,7 @@ class NativeCalls:
     def _finish(
         self, client: ClientPort, on_response: OnResponse, status: int, body: bytes
     ) -> None:
-        client.in_flight -= 1
+        client.end_request()
         self.open_count -= 1
         if not client.closed:
             on_response(status, body)

@@ -372,7 +372,7 @@ class ReadYourWrites(Feature):
         core.env.counters.gets += 1
         if requests.is_full(client):
             raise Overloaded(TOO_MANY_IN_FLIGHT)
-        client.in_flight += 1
+        client.begin_request()
         get = ReadYourWritesGet(
             core,
             client,

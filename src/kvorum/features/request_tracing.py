@@ -285,7 +285,7 @@ class Tracer(Feature):
             return
         trace = Trace(self._core, self.open, client, request)
         self.open[trace] = None
-        client.in_flight += 1
+        client.begin_request()
         trace.start(payload)
         self._core.schedule_sweep()
 

@@ -50,7 +50,9 @@ class ClientPort(ABC):
         # Whether the other end is a forwarding node. That node has already counted the requests for
         # rate limits and metrics.
         self.forwards = False
-        self.in_flight = 0  # Number of admitted requests that have no response yet.
+        # Number of admitted requests that have no response yet. Only ``begin_request`` and
+        # ``end_request`` change it.
+        self.in_flight = 0
         # Expected total size of the large responses that are still to be sent.
         self.awaited_bytes = 0
         # Bit mask of the conflict resolution modes that the client supports.
@@ -66,9 +68,21 @@ class ClientPort(ABC):
         """Respond to a control request with the reason why it was refused."""
         self.send(refused(request, error))
 
+    def begin_request(self) -> None:
+        """Count a request that was admitted, and whose response will be sent later.
+
+        The count limits the client's concurrent requests, and keeps a stopping node from closing
+        the connection. Every call must be matched by one call of ``answer`` or ``end_request``.
+        """
+        self.in_flight += 1
+
+    def end_request(self) -> None:
+        """Stop counting an admitted request. The caller sends the response, if there is one."""
+        self.in_flight -= 1
+
     def answer(self, frame: bytes) -> None:
         """Complete an admitted request, and send its response unless the connection is closed."""
-        self.in_flight -= 1
+        self.end_request()
         if not self.closed:
             self.send(frame)
 

@@ -327,7 +327,7 @@ def covers_more_than_the_context(patch: Patch) -> None:
 def refuses_what_it_has_begun(patch: Patch) -> None:
     def answer(self: PutCoordinator, why: str) -> None:
         self.answered = True
-        self.client.in_flight -= 1
+        self.client.end_request()
         if not self.client.closed:
             self.client.send(refused_frame(self.request, QUORUM_NOT_MET, why))
 

@@ -366,7 +366,7 @@ class ChangeFeeds:
             )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:
-            client.in_flight += 1
+            client.begin_request()
             core.forwarder.forward(client, number, payload, [owner])
 
     # Reading the local logs.

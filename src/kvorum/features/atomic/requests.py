@@ -201,7 +201,7 @@ class AtomicRequests(TableKind):
             self.env.counters.overloads += 1
             refuse(self._core, client, payload, OVERLOADED, TOO_MANY_IN_FLIGHT)
             return
-        client.in_flight += 1
+        client.begin_request()
         self.in_flight += 1
         self.route(request)
 

@@ -400,7 +400,7 @@ class RangeReads(Feature):
         except Refused:
             self._core.env.counters.range_pages_refused += 1
             raise
-        client.in_flight += 1
+        client.begin_request()
         self.open += 1
         key = self._core.requests.locator.engine_key(query.table_id, query.partition_key, b"")
         page = RangePage(self, client, query, key)

@@ -286,7 +286,7 @@ class Planning:
             self._edits.append(NewHome(client, message, now))
         else:
             self._edits.append(Change(client, message, now))
-        client.in_flight += 1
+        client.begin_request()
         self._try_edits()
         self.wake()
 
@@ -405,7 +405,7 @@ class Planning:
         asked = RecoverQuery(asked.request, asked.without, regions)
         recovery = Recovery(client, asked, core.env.now)
         if recovery.is_made(topology):
-            client.in_flight += 1
+            client.begin_request()
             self._finish_when_known(recovery, topology)
             return
         check_removal(topology, regions, core.me, self._find_answering())
@@ -413,7 +413,7 @@ class Planning:
         if core.fencing.by is None and is_agreed(topology):
             self._call_voters(recovery)
         else:
-            client.in_flight += 1
+            client.begin_request()
             self._recover_now(recovery)
 
     def _recover_now(self, recovery: Recovery) -> None:
@@ -453,7 +453,7 @@ class Planning:
     def _call_voters(self, recovery: Recovery) -> None:
         """Ask who of the voters is there, and with which disk, before going on without them."""
         core = self._core
-        recovery.client.in_flight += 1
+        recovery.client.begin_request()
         self._recoveries.append(recovery)
         for voter in self.voters:
             self.words.pop(voter, None)

@@ -48,7 +48,7 @@ class CountingPort(ClientPort):
     def __init__(self, limits: "Limits", client: ClientPort, subject: str) -> None:
         super().__init__()
         self.in_flight = client.in_flight  # A client with too much under way is refused here, too.
-        client.in_flight += 1
+        client.begin_request()
         self._client = client
         self._limits = limits
         self._subject = subject

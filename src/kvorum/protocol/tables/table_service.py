@@ -263,7 +263,7 @@ class Tables:
 
     def on_list(self, client: ClientPort, query: TableList) -> None:
         """Answer with all tables, when their records are counted."""
-        client.in_flight += 1
+        client.begin_request()
         self.counting.count(partial(self._answer_list, client, query.request))
 
     def _answer_list(self, client: ClientPort, request: int) -> None:
@@ -344,7 +344,7 @@ class Tables:
                 "created"
             )
         if not self.are_known:
-            client.in_flight += 1
+            client.begin_request()
             self.when_known(partial(self._create_late, client, wish))
             return
         self._change(client, wish.request, settings, limits)
@@ -406,7 +406,7 @@ class Tables:
 
     def _create_late(self, client: ClientPort, wish: TableCreate) -> None:
         """Create a table that has waited until all tables are known."""
-        client.in_flight -= 1
+        client.end_request()
         if client.closed:
             return
         try:
@@ -542,7 +542,7 @@ class Tables:
         for member in change.waiting:
             core.env.send(member, update)
         self._changes[self._number] = change
-        client.in_flight += 1
+        client.begin_request()
         core.timers.at(core.env.now + CONFIRM_PATIENCE, partial(self.finish, change))
         core.when_durable.then(partial(self._on_durable, change))
 
