@@ -286,6 +286,9 @@ class RaftGroups:
             return _rejection(STALE_TERM, log, 0)
         if term > log.term:
             self.enter_term(log, term)
+        if log.role is Role.LEADER:
+            # A correct peer cannot cause this, but a faulty one must not overwrite a leader's log.
+            return _rejection(STALE_TERM, log, 0)
         if log.leader_id == NO_LEADER_ID:
             log.leader_id = leader_of_term(term)
             self._reset_election_timeout(partition)

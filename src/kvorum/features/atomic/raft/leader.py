@@ -369,6 +369,7 @@ class RaftLeader:
             log.start_after(groups.start_index)
         else:
             log.save()
+        assert self.term == log.term, "an election is won only in the current term"
         log.become_leader()
         self._term_start_index = log.last_index + 1
         for follower in self.followers:
@@ -595,9 +596,7 @@ class RaftLeader:
         while last_index < log.last_index and self._is_on_quorum(last_index + 1):
             last_index += 1
         if last_index > start:
-            self.commit_index = last_index
-            self.confirmed_at = self.groups.env.now
-            self.groups.state_machine.apply(log, last_index)
+            self._commit(last_index)
         if self.confirmed_read_seq < self.read_seq:
             self._update_confirmed_read_seq()
         pending = self.pending
@@ -607,6 +606,14 @@ class RaftLeader:
                 return
             pending.popleft()
             request.on_committed(self)
+
+    def _commit(self, index: int) -> None:
+        """Commit and apply the entries up to ``index``."""
+        assert index > self.commit_index, "the commit index never decreases"
+        assert index >= self._term_start_index, "a commit ends with an entry of the current term"
+        self.commit_index = index
+        self.confirmed_at = self.groups.env.now
+        self.groups.state_machine.apply(self.log, index)
 
     def _is_on_quorum(self, index: int) -> bool:
         """Return whether an entry is on the disks of a majority of every quorum mask."""

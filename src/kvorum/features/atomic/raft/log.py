@@ -266,6 +266,7 @@ class RaftLog:
 
     def save(self) -> None:
         """Write the persistent state to the store. Entries are written separately."""
+        assert self.compacted_index <= self.applied_index, "only applied entries are compacted"
         self.is_uninitialized = False
         self._saved_applied_index = self.applied_index
         state = _state.pack(
@@ -291,7 +292,7 @@ class RaftLog:
 
     def enter_term(self, term: int) -> None:
         """Enter a higher term, whose leader is not known yet."""
-        assert term > self.term
+        assert term > self.term, "the term never decreases"
         self.term = term
         self.leader_id = NO_LEADER_ID
         self.save()
@@ -304,6 +305,7 @@ class RaftLog:
 
     def become_leader(self) -> None:
         """Take the leader role after winning the election of the current term."""
+        assert self.role is Role.CANDIDATE, "only a candidate becomes the leader"
         self.role = Role.LEADER
         self.leader_id = leader_of_term(self.term)
 
@@ -405,7 +407,8 @@ class RaftLog:
 
     def truncate(self, first: int) -> None:
         """Remove the uncommitted entries from index ``first`` to the end of the log."""
-        assert first > self.applied_index
+        assert self.role is not Role.LEADER, "a leader never truncates its own log"
+        assert first > self.applied_index, "applied entries are never truncated"
         for index in range(self.last_index, first - 1, -1):
             entry, _ = self.unapplied.pop()
             self.size_bytes -= len(entry)
@@ -433,6 +436,7 @@ class RaftLog:
 
     def mark_applied(self, count: int) -> None:
         """Advance the applied index by ``count`` entries, whose records have been written."""
+        assert 0 <= count <= len(self.unapplied), "entries are applied in order, within the log"
         del self.unapplied[:count]
         self.applied_index += count
         if self.applied_index - self._saved_applied_index >= SAVE_AFTER_ENTRIES:
@@ -512,7 +516,8 @@ class RaftLog:
 
     def skip_to(self, index: int) -> None:
         """Continue the log after a much higher index. All entries must have been applied."""
-        assert not self.unapplied
+        assert self.role is Role.CANDIDATE, "indexes are skipped only before a leader takes office"
+        assert not self.unapplied, "skipping indexes must not discard entries"
         self.compacted_index = self.last_index = self.applied_index = index
         self.first_stored_index = index + 1
         self.compacted_term = self.last_term
@@ -523,6 +528,7 @@ class RaftLog:
 
     def start_after(self, index: int, term: int = 0) -> None:
         """Delete all entries, and start the log after the given index and term."""
+        assert self.role is not Role.LEADER, "a leader never discards its own log"
         if self.last_index:
             self._store.drop_range(self._key(0), self._key((1 << 64) - 1))
         self.compacted_index = self.last_index = self.applied_index = index

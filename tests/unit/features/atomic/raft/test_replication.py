@@ -10,6 +10,7 @@ from kvorum.features.atomic.raft.append_entries import (
     IN_SYNC,
     LOG_MISMATCH,
     LOG_START,
+    STALE_TERM,
     decode_append_entries,
     encode_append_entries,
     encode_rejection,
@@ -17,7 +18,7 @@ from kvorum.features.atomic.raft.append_entries import (
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry, log_key
 from kvorum.features.atomic.raft.groups import RaftGroups
-from kvorum.features.atomic.raft.log import RaftLog, raft_state_key
+from kvorum.features.atomic.raft.log import RaftLog, Role, raft_state_key
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import NO_PUT_ID, Value, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import record_of
@@ -72,6 +73,44 @@ def put(harness: OneNode, value: bytes, flags: int = 0, counter: int = 0) -> byt
         harness.sync()
         harness.advance(100_000)
     return responses[0]
+
+
+def test_role_changes_from_follower_to_candidate_to_leader_and_back() -> None:
+    harness, log = follower()
+    groups = harness.node.feature(AtomicTables).groups
+    roles = [log.role]
+    groups.campaign(log)
+    harness.sync()
+    roles.append(log.role)
+    leadership = log.leadership
+    assert leadership is not None
+    leadership.record_vote(2, True)
+    roles.append(log.role)
+    groups.on_higher_term(log, make_generation(9, 3))
+    assert [*roles, log.role] == [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER, Role.FOLLOWER]
+    groups.campaign(log)
+    assert (log.role, leadership.role) == (Role.CANDIDATE, Role.FOLLOWER)
+
+
+def test_leader_cannot_truncate_or_discard_its_own_log() -> None:
+    harness, log = follower()
+    win_election(harness, log)
+    with pytest.raises(AssertionError, match="never truncates"):
+        log.truncate(log.last_index)
+    with pytest.raises(AssertionError, match="never discards"):
+        log.start_after(0)
+
+
+def test_leader_rejects_append_entries_that_claim_its_own_term() -> None:
+    harness, log = follower()
+    groups = harness.node.feature(AtomicTables).groups
+    win_election(harness, log)
+    groups._handshaken[harness.node.me] = False
+    last_entry = log.entry_at(log.last_index)
+    body = encode_append_entries(log.term, log.last_index - 1, 0, 0, 0, 0, [encode_entry(1, 1)])
+    response = groups.on_append_entries(PARTITION, groups.epoch_of(PARTITION), body)
+    assert response == (RECORD, encode_rejection(STALE_TERM, log.term, 0))
+    assert (log.role, log.entry_at(log.last_index)) == (Role.LEADER, last_entry)
 
 
 def test_entries_of_earlier_terms_commit_only_with_entry_of_current_term(
