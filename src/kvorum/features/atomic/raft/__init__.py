@@ -1,1 +1,90 @@
-"""Raft: one replicated log for each group of partitions of the atomic tables."""
+"""Raft for atomic tables: one replicated log for each partition.
+
+Section numbers in this package refer to the extended version of *In Search of an Understandable
+Consensus Algorithm* (Ongaro and Ousterhout, 2014). The members of a partition's Raft group are its
+owners in the primary region. Start reading at ``log.py``, then ``leader.py`` and ``groups.py``.
+
+From the paper to the code
+--------------------------
+
+=================================  ================================================================
+Paper                              Code
+=================================  ================================================================
+Roles and terms (5.1)              ``log.py``: ``Role``, ``RaftLog.enter_term``, ``next_term``
+State on all servers (figure 2)    ``log.py``: ``RaftLog``; ``entry.py`` encodes an entry
+State on leaders (figure 2)        ``leader.py``: ``RaftLeader``, ``FollowerProgress``
+Starting an election (5.2)         ``groups.py``: ``RaftGroups.campaign``
+RequestVote, sender (5.2)          ``leader.py``: ``RaftLeader.campaign``, ``record_vote``
+RequestVote, receiver (5.2)        ``groups.py``: ``RaftGroups._on_request_vote``
+AppendEntries, sender (5.3)        ``leader.py``: ``RaftLeader.send_entries``
+AppendEntries, receiver (5.3)      ``groups.py``: ``RaftGroups.on_append_entries``
+Log consistency check (5.3)        ``log.py``: ``RaftLog.append_entries``
+Message formats                    ``append_entries.py`` and ``wire/messages/raft.py``
+Election restriction (5.4.1)       ``log.py``: ``RaftLog.is_more_up_to_date``
+Commit rule (5.4.2)                ``leader.py``: ``RaftLeader.advance_commit_index``
+State machine                      ``apply.py``; ``log_drain.py`` waits for it to catch up
+Membership changes (6)             ``primary_region.py``; ``RaftGroups.on_topology``
+Log compaction (7)                 ``log.py``: ``RaftLog.compact``; ``retention.py``
+Reads (8)                          ``leader.py``: ``RaftLeader.wait_for_commit``
+Routing and retried writes (8)     ``features/atomic/requests.py``
+=================================  ================================================================
+
+Assertions in ``log.py`` and ``leader.py`` check that the term never decreases, that only a
+candidate of the current term becomes the leader, that a leader never removes entries from the end
+of its log, that its commit index only advances and only to an entry of its own term, that applied
+entries are never truncated, and that only applied entries are compacted.
+
+Departures from the paper
+-------------------------
+
+1. **A term contains the candidate's member id.** Two candidates therefore never share a term, and
+   no ``votedFor`` is stored: a replica that has saved a term can vote only for that one candidate.
+
+2. **Elections start on demand, and idle leaders send no heartbeats.** A node has a group for each
+   of its partitions, and most are idle. An owner campaigns when a request needs a leader, or when
+   the periodic check finds unfinished work. It relies on the node's failure detector, and asks a
+   quiet leader for a heartbeat before it replaces that leader.
+
+3. **Stable storage may be lost.** A disk can be replaced, rolled back or damaged, and some engines
+   keep data only in memory. Such a replica is *non-voting* until it has caught up, because it may
+   have forgotten votes and entries (``groups.py``). For the same reason, a leader resets a
+   follower's match index whenever the connection to it closes.
+
+4. **All owners together can elect a leader without a majority of voting replicas.** Otherwise the
+   partition would stay unavailable forever after most of its disks were lost. If fewer than half
+   of the owners are voting, committed entries may be gone. The leader then reports the event
+   ``changes_forgotten`` and skips 2**32 indexes, so that new records supersede any surviving ones.
+
+5. **A log starts at the current wall time instead of index 1.** Positions in the change feed and
+   fencing tokens from an earlier cluster are then lower than the new ones. Two first leaders can
+   choose different start indexes, so the consistency check also compares where the logs start,
+   and a log without applied entries is replaced entirely (``RaftLog.starts_after``).
+
+6. **Anti-entropy replaces InstallSnapshot.** The state machine is the node's ordinary record
+   store, which anti-entropy already synchronizes. A replica that lacks compacted entries restarts
+   its log after them, and is non-voting until it has the records. Because records can thus arrive
+   ahead of the log, applying an entry never overwrites a newer record.
+
+7. **Membership comes from the cluster topology, not from log entries.** The topology is agreed
+   separately, for all kinds of tables. Votes and AppendEntries carry the partition's epoch and are
+   not accepted from older epochs, and a leader steps down when the epoch changes. While a
+   partition moves, a commit needs a majority of both sets of owners, as in joint consensus, but
+   only the current owners vote. A change of the primary region works similarly, with learners.
+
+8. **Entries contain results instead of commands.** The leader executes a request on its newest
+   state, including uncommitted entries, and delays the response until that state is committed.
+   Followers thus need neither the leader's clock nor its functions to apply an entry.
+
+9. **Retried writes are recognized by put id instead of by client session.** The ids are kept for
+   a limited time. An older retry gets an unknown outcome, and is never executed twice.
+
+10. **Only the leader stores a commit index.** A follower applies entries as soon as it learns that
+    they are committed. Its applied index is persistent, because the state machine is too. After a
+    mismatch, the leader resumes from the follower's applied index instead of going back one entry
+    at a time.
+
+11. **Compacted entries stay on disk for a day,** because the log is also the change feed.
+
+12. **Leadership returns to the partition's first owner,** so that the load is spread evenly and
+    most requests reach the leader without being forwarded.
+"""
