@@ -200,7 +200,7 @@ def test_status_names_nodes_and_partitions(terminal: Terminal) -> None:
     assert terminal.types("status", "--counters") == 0
     text = terminal.said.decode()
     assert "16 partitions: 16 with all of 3 owners up" in text
-    assert "puts and deletes coordinated here" in text
+    assert "puts and deletes that this node coordinated" in text
     assert terminal.types("status", "--json") == 0
     assert terminal.document()["partitions_by_owners_up"] == [0, 0, 0, 16]
 
