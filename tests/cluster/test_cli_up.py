@@ -178,8 +178,8 @@ def test_a_busy_port_is_named(tmp_path: Path) -> None:
         as_json = typed("up", "--data", str(tmp_path), "--port", str(port), "--json")[2]
     assert code == 6
     assert json.loads(as_json)["kind"] == "PortInUse"
-    assert f"port {port + 1} of 127.0.0.1, for node b" in said
-    assert "is this cluster running already? Otherwise give --port and --data" in said
+    assert f"node b cannot listen on port {port + 1} of 127.0.0.1" in said
+    assert "already running? To start another cluster, use a different --port and --data" in said
 
 
 @pytest.mark.parametrize(
@@ -226,11 +226,11 @@ def test_serve_says_what_is_wrong_and_ends_with_2(
         (["--data", "a", "--http", "192.0.2.1:7480"], "--allow-insecure-network"),
         (["--data", "a", "--http", "127.0.0.1:x"], "--http"),
         (["--data", "a", "--http", ""], "--http"),
-        (["--data", "a", "--http", own], f"--http and node a are both to listen on {own}"),
-        (["--data", "a", "--admin", f"localhost:{port}"], "--admin and node a are both to listen"),
+        (["--data", "a", "--http", own], f"--http and node a cannot both listen on {own}"),
+        (["--data", "a", "--admin", f"localhost:{port}"], "--admin and node a cannot both listen"),
         (
             ["--data", "a", "--http", elsewhere, "--admin", elsewhere],
-            f"--admin and --http are both to listen on {elsewhere}",
+            f"--admin and --http cannot both listen on {elsewhere}",
         ),
         (["--data", "a", "--admin", "0.0.0.0:0"], "the port must be a number"),
         (

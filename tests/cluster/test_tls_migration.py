@@ -238,7 +238,7 @@ def change_ca(operator: Operator, login: str, *options: str) -> str:
     operator.use("logged in", new)
     operator.use_http("https", new)
     said = operator.kvorum("secure", "rotate", "--finish")
-    assert "logins and ca.pem files made before the rotation end with it" in said
+    assert "URLs and ca.pem files from before the rotation then stop working" in said
     operator.copy_file()
     if "--keys" in options:
         operator.end_forgotten(NO_LOGIN, OTHER_CA, turn=0)

@@ -13,9 +13,9 @@ KEYS = [f"k{number}" for number in range(40)]
 WRONG = (
     (("up", "--cut", "asia"), "there is no region asia; there are eu, us"),
     (("up", "--cut", "eu,us"), "name the regions on one side of the cut only"),
-    (("leave", "--region", "asia"), "there is no region asia; there are eu, us"),
+    (("leave", "--region", "asia"), "there is no region asia; the regions are eu, us"),
     (("leave", "--region", "us", "--undo"), "us is not leaving"),
-    (("leave", "c", "--region", "us"), "name a node, or a region with --region"),
+    (("leave", "c", "--region", "us"), "specify either a node name or --region"),
 )
 
 

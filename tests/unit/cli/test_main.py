@@ -51,7 +51,9 @@ def test_json_error_has_kind_message_exit_code_and_put_id(
     assert json.loads(capsys.readouterr().err) == {
         "error": "outcome unknown",
         "kind": "OutcomeUnknown",
-        "message": "perhaps; it may have been done or not, so look before you repeat it",
+        "message": (
+            "perhaps; the operation may or may not have been applied, so check before you repeat it"
+        ),
         "exit_code": 4,
         "put_id": "01",
     }
@@ -137,16 +139,16 @@ def test_command_from_other_database_suggests_equivalents(word: str) -> None:
         ("drop carts", "use kvorum table drop"),
         ("SET a b", "use kvorum put"),
         ("start c", "kvorum serve: Run one node"),
-        ("stop c", "kvorum leave: Let a node, or a whole region, give its data"),
+        ("stop c", "kvorum leave: Remove a running node or region"),
         ("table delete carts", "use kvorum table drop"),
         ("get k --tabel t", "did you mean --table?"),
         ("get k -table t", "did you mean --table?"),
-        ("get -x", "goes behind --"),
-        ("--nodes a:1 get k", "behind the name of a command"),
+        ("get -x", "begin with a dash after --"),
+        ("--nodes a:1 get k", "after the command name"),
         ("get my key", "needs quotes"),
-        ("keys carts", "a table stands behind --table"),
+        ("keys carts", "a table is selected with --table"),
         ("get", "KEY is missing"),
-        ("init f", "--node NAME=HOST:PORT[,region=R][,zone=Z][,weight=N] must be given"),
+        ("init f", "--node NAME=HOST:PORT[,region=R][,zone=Z][,weight=N] is required"),
         ("put k v --durability some", "must be none or one or quorum or all"),
         ("get k --r x", "must be a whole number"),
         ("get k --timeout nan", "must be a number"),
@@ -281,9 +283,9 @@ def test_up_refuses_to_create_cluster_over_existing_data(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("node", "options", "told"),
     [
-        ("a=127.0.0.1:7401", ["--r", "2"], "--r 2: must lie between 1 and n=1"),
-        ("a=127.0.0.1:7401", ["--w", "3"], "--w 3: must lie between 1 and n=1"),
-        ("a=127.0.0.1:7401", ["--r", "0"], "--r 0: must lie between 1 and n=1"),
+        ("a=127.0.0.1:7401", ["--r", "2"], "--r 2: must be between 1 and n=1"),
+        ("a=127.0.0.1:7401", ["--w", "3"], "--w 3: must be between 1 and n=1"),
+        ("a=127.0.0.1:7401", ["--r", "0"], "--r 0: must be between 1 and n=1"),
         *((node, [], "settings") for node in (
             "a", "a=127.0.0.1", "a=127.0.0.1:x", "A b=127.0.0.1:1", "a=h:1,weight=0",
         )),

@@ -553,6 +553,7 @@ def _show_topology(document: Topology) -> None:
     draining = sum(bool(entry.keepers) for entry in document.partitions)
     out.line(
         f"cluster {document.cluster_id.hex()}, epoch {document.epoch}, "
-        f"n={document.n}{' in each region' if has_regions else ''}; {document.ring_size} partitions, "
-        f"{moving} moving to other nodes, {draining} still being handed over by former owners"
+        f"n={document.n}{' in each region' if has_regions else ''}; {document.ring_size} "
+        f"partitions, {moving} moving to other nodes, {draining} still being handed over by "
+        "former owners"
     )

@@ -29,7 +29,8 @@ class Moment(float):
                 candidate.isoformat(" ", "minutes") for candidate in (first, second)
             )
             raise ValueError(
-                f"this local time is ambiguous, because the clocks were put back; specify {alternatives}"
+                "this local time is ambiguous, because the clocks were put back; "
+                f"specify {alternatives}"
             )
         return super().__new__(cls, first.timestamp())
 

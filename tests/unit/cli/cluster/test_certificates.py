@@ -27,7 +27,7 @@ def test_node_certificate_lists_hosts_for_https(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert kvorum("secure", "init").code == 0
-    assert "To put these in: --host" in kvorum("secure", "node", "a").err
+    assert "add for example --host" in kvorum("secure", "node", "a").err
     assert names_in(tmp_path / "a.pem") == HERE
     result = kvorum("secure", "node", "a", "--host", "db1:7480", "--host", "10.0.0.1")
     assert (result.code, result.err) == (0, "")
@@ -51,7 +51,7 @@ def test_secure_node_honors_days_and_validates_node_name(
     assert kvorum("secure", "node", "a", "--days", "99999999999").code == 2
     for name in ("", "../a", "Ä", 64 * "n"):
         result = kvorum("secure", "node", name)
-        assert (result.code, "not the name of a node" in result.err) == (2, True)
+        assert (result.code, "not a valid node name" in result.err) == (2, True)
 
 
 @pytest.mark.parametrize("name", ["", "./nowhere/cluster.pem"])

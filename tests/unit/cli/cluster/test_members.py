@@ -20,7 +20,7 @@ def on_disks(*disks: str) -> Topology:
 def test_last_node_with_disk_needs_fewer_copies_to_leave() -> None:
     topology = on_disks("12ab", "~34cd", "~56ef")
     name, other = topology.members[0].name, topology.members[1].name
-    with pytest.raises(BadRequest, match=r"in memory alone.*--fewer-copies"):
+    with pytest.raises(BadRequest, match=r"only in memory.*--fewer-copies"):
         refuse_leave(topology, name, undo=False, fewer_copies=False)
     refuse_leave(topology, name, undo=False, fewer_copies=True)
     refuse_leave(topology, other, undo=False, fewer_copies=False)

@@ -71,12 +71,12 @@ def test_region_is_not_declared_lost_without_confirmation() -> None:
 def test_remove_needs_lost_flag_and_exactly_one_target() -> None:
     with pytest.raises(SettingsInvalid, match="kvorum leave --region us"):
         remove(region="us")
-    with pytest.raises(SettingsInvalid, match="name either a node or"):
+    with pytest.raises(SettingsInvalid, match="specify either a node name or"):
         remove(lost=True)
-    with pytest.raises(SettingsInvalid, match="name either a node or"):
+    with pytest.raises(SettingsInvalid, match="specify either a node name or"):
         remove("a", region="us", lost=True)
 
 
 def test_recover_rejects_nodes_and_regions_together(nobody: str) -> None:
-    with pytest.raises(SettingsInvalid, match="one after the other"):
+    with pytest.raises(SettingsInvalid, match="cannot be combined"):
         topology("recover", without="a", without_region="us", nodes=nobody)

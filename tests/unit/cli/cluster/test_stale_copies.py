@@ -72,12 +72,12 @@ def test_restore_adds_stale_value_as_sibling_only_once(
     table = cluster.client().table("default")
     assert table.get(key, r=3).values == (), "a copy that was set aside is served"
     table.put(key, b"new", w=3)
-    for options, expected in ((["--keep"], "1 values put, 0"), ([], "0 values put, 1")):
+    for options, expected in ((["--keep"], "1 values restored, 0"), ([], "0 values restored, 1")):
         assert terminal.types("aside", "restore", key, *options) == 0
         assert terminal.said.decode() == f"ok: {expected} copies discarded\n"
         assert sorted(table.get(key, r=3).values) == [f"default {key}".encode(), b"new"]
     assert terminal.types("aside", "restore", key) == 3
-    assert "no node has set aside" in terminal.noted
+    assert "no node has a stale copy" in terminal.noted
     assert aside_at(cluster, "c") == 2 * len(DELETED_KEYS) - 1
 
 
@@ -128,5 +128,5 @@ def test_discard_deletes_stale_copies_permanently(terminal: Terminal, cluster: C
     assert terminal.types("aside", "discard", "--all", "--yes", "--json") == 0
     assert terminal.document()["discarded"] == before - 1
     assert terminal.types("aside", "list") == 0
-    assert terminal.said == b"nothing is set aside\n"
+    assert terminal.said == b"no stale copies are set aside\n"
     assert aside_at(cluster, "c") == 0

@@ -75,7 +75,7 @@ def test_who_gives_data_that_looks_like_an_option_is_told_where_it_goes(
     arguments: list[str],
 ) -> None:
     code, _, said = typed(*arguments, "--json")
-    assert (code, "begins with a dash and is not an option goes behind --" in said) == (2, True)
+    assert (code, "put arguments that begin with a dash after --" in said) == (2, True)
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])

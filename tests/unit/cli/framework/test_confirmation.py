@@ -62,4 +62,4 @@ def test_destructive_command_refuses_without_terminal(command: list[str], stdin:
         check=False,
     )
     assert done.returncode == 2
-    assert "give --yes" in done.stderr
+    assert "add --yes" in done.stderr

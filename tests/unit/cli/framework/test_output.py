@@ -43,7 +43,7 @@ def test_piped_table_is_tab_separated(capsys: pytest.CaptureFixture[str]) -> Non
     ],
 )
 @pytest.mark.usefixtures("terminal")
-def test_a_table_on_a_terminal_is_aligned_and_folded(
+def test_table_on_terminal_is_aligned_and_wrapped(
     width: int,
     columns: list[str],
     row: list[str],
@@ -58,7 +58,7 @@ def test_a_table_on_a_terminal_is_aligned_and_folded(
 
 @pytest.mark.parametrize("width", [80, 60, 20])
 @pytest.mark.usefixtures("terminal")
-def test_an_address_is_whole_however_narrow_the_terminal_is(
+def test_addresses_are_never_wrapped(
     width: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(width))

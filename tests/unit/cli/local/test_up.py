@@ -160,6 +160,6 @@ def test_either_all_first_nodes_have_a_region_or_none(tmp_path: Path) -> None:
     file = str(tmp_path / "topology.json")
     a, b = "--node=a=10.0.0.1:7401", "--node=b=10.0.0.2:7401"
     code, _, said = kvorum("init", file, f"{a},region=eu", b)
-    assert (code, "node b: has no region, and others have one" in said) == (2, True)
+    assert (code, "node b has no region, but other nodes have one" in said) == (2, True)
     code, said, _ = kvorum("init", file, f"{a},region=eu", f"{b},region=us")
     assert (code, "n=2 in each region, 1024 partitions" in said) == (0, True)

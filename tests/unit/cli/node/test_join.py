@@ -37,14 +37,16 @@ def test_join_rejects_unusable_address_immediately(join: str, listen: str, told:
 def test_missing_cluster_error_names_data_owner_and_does_not_suggest_init(
     tmp_path: Path,
 ) -> None:
-    with pytest.raises(SettingsInvalid, match="has no data of a node, so which cluster") as refused:
+    with pytest.raises(
+        SettingsInvalid, match="no node data, and no cluster was specified"
+    ) as refused:
         joined_topology("a", None, None, JoinOptions(), tmp_path, None)
     assert "kvorum init" not in str(refused.value)
     topology = some_topology()
     assert open_data(topology, topology.members[0], tmp_path, "lmdb", NodeConfig()).close(0)
     assert joined_topology("a", None, None, JoinOptions(), tmp_path, None) == topology
     (tmp_path / TOPOLOGY_FILE).unlink()
-    with pytest.raises(SettingsInvalid, match=f"in cluster {topology.cluster_id.hex()}. Give"):
+    with pytest.raises(SettingsInvalid, match=f"in cluster {topology.cluster_id.hex()}. Use"):
         joined_topology("a", None, None, JoinOptions(), tmp_path, None)
 
 
@@ -55,7 +57,7 @@ def test_node_without_region_joins_default_or_only_region() -> None:
     assert joins("") == joins("", "us") == "home"
     assert joins("eu") == "eu"
     assert joins("eu", "us", typed="asia") == "asia"
-    with pytest.raises(BadRequest, match="There are eu, us: give one"):
+    with pytest.raises(BadRequest, match=r"several regions \(eu, us\); choose one"):
         joins("eu", "us")
 
 
@@ -71,7 +73,7 @@ def test_existing_member_cannot_change_region(tmp_path: Path) -> None:
     topology = some_topology(4, 2, regions=("eu", "us"))
     (tmp_path / TOPOLOGY_FILE).write_bytes(encode_topology(topology))
     assert joined_topology("b", None, None, JoinOptions(region="us"), tmp_path, None) == topology
-    with pytest.raises(SettingsInvalid, match="b belongs to region us; let it leave"):
+    with pytest.raises(SettingsInvalid, match="b belongs to region us, and a node cannot change"):
         joined_topology("b", None, None, JoinOptions(region="eu"), tmp_path, None)
 
 
