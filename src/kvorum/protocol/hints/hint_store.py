@@ -20,6 +20,7 @@ from kvorum.model.keyspace import BEYOND_HINTS
 from kvorum.model.records.hint import Hint, OtherKey, decode_hint, joined
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
+    DAMAGED,
     HEAD_BYTES,
     NO_OWN,
     checked_record_offset,
@@ -138,7 +139,7 @@ class Hints:
         if not held:
             return held
         offset = record_offset(held)
-        return held[offset:] if held[HEAD_BYTES:offset] == partition_key else b""
+        return held[offset:] if held[HEAD_BYTES:offset] == partition_key else DAMAGED
 
     def hint(self, key: bytes) -> Hint | None:
         """Return the hint for a key; None if there is none or it is damaged."""

@@ -7,7 +7,14 @@ of the key is preserved in the stored record.
 
 from kvorum.model.records.merge import lacks_data, merge
 from kvorum.model.records.record import LWW, supersedes_at
-from kvorum.model.records.stored_record import HEAD_BYTES, NO_OWN, own_dot, record_offset, with_own
+from kvorum.model.records.stored_record import (
+    HEAD_BYTES,
+    NO_OWN,
+    is_damaged,
+    own_dot,
+    record_offset,
+    with_own,
+)
 from kvorum.protocol.core import Core
 
 
@@ -26,7 +33,7 @@ class Merger:
     def merge_received(self, key: bytes, copy: bytes) -> bool:
         """Merge a received record into the local one. Returns False if that cannot be read now."""
         held = self._records.get(key)
-        if held is not None and not held and self._buffer.away:
+        if is_damaged(held) and self._buffer.away:
             return False  # The local record only looks damaged, because the engine is unavailable.
         self.merge_in(key, held, copy, record_offset(copy))
         return True

@@ -26,7 +26,7 @@ from struct import Struct
 from typing import Final
 
 from kvorum.model.records.record import record_digest
-from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.model.records.stored_record import DAMAGED, NO_OWN, with_own
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import (
     FIRST_GENERATION,
@@ -179,21 +179,21 @@ class ReapGenerations:
 
         ``stale`` is the payload of the peer's refusal. With ``hinted``, the key's hint is read
         instead of its record. Returns the stored record without its local actor, and the generation
-        under which it was read. The record is None if it no longer exists, and empty if it must not
-        be sent.
+        under which it was read. The record is None if it no longer exists, and ``DAMAGED`` if it
+        cannot be read or must not be sent.
         """
         if len(stale) != _stale.size:
-            return b"", FIRST_GENERATION
+            return DAMAGED, FIRST_GENERATION
         core = self._core
         reported, dropped = _stale.unpack(stale)
         partition = self._partition_of(key)
         self.learn(partition, reported, dropped)
         generation = self._partitions.current[partition]
         if generation < reported or generation == NOT_READY:
-            return b"", reported
+            return DAMAGED, reported
         stored = core.records.get_hinted(key) if hinted else core.records.get(key)
         if not stored or key[17:25] in core.registry.dropped_ids:
-            return stored and b"", generation
+            return (None if stored is None else DAMAGED), generation
         return with_own(stored, NO_OWN), generation
 
     def _holders(self, partition: int) -> tuple[int, ...]:

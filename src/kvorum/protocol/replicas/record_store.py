@@ -33,7 +33,7 @@ from kvorum.model.records.hint import hinted_copy
 from kvorum.model.records.merge import without_data
 from kvorum.model.records.reapable import NEVER, gone_at, is_gone
 from kvorum.model.records.record import EXPIRES, HAS_TOMBSTONE, holds_value
-from kvorum.model.records.stored_record import ENTRIES_SHIFT, HEAD_BYTES
+from kvorum.model.records.stored_record import ENTRIES_SHIFT, HEAD_BYTES, is_damaged
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 
@@ -126,7 +126,7 @@ class RecordStore:
             self._put(key, copy)
         else:
             self._buffer.put(key, copy)
-        if held is not None and len(held) == 0:
+        if is_damaged(held):
             # The replaced record was damaged, so this replica has lost data. It does not count
             # toward read quorums until it has caught up.
             self._core.catch_up.on_record_lost(self._core.ring.partition_of_engine_key(key))

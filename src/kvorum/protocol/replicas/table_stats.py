@@ -18,7 +18,7 @@ from kvorum.model.key_hashing import (
     TABLE_ID_OFFSET,
 )
 from kvorum.model.records.record import HAS_TOMBSTONE, holds_value
-from kvorum.model.records.stored_record import HEAD_BYTES
+from kvorum.model.records.stored_record import HEAD_BYTES, is_damaged
 from kvorum.protocol.replicas.table_positions import (
     PREFIXES,
     TablePositions,
@@ -98,7 +98,7 @@ class TableStatsIndex:
                 stats.records -= _has_value(held)
                 stats.bytes -= len(held)
                 self._entries -= 1
-            if held is not None and not held:
+            if is_damaged(held):
                 # The old record was damaged, so it is unknown how it had been counted.
                 self.is_estimate = True
         if not held and copy is not None:

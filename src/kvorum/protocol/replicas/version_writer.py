@@ -71,6 +71,7 @@ from kvorum.model.records.record import (
 from kvorum.model.records.stored_record import (
     NO_OWN,
     extended,
+    is_damaged,
     is_own,
     own_dot,
     pack_copy,
@@ -294,7 +295,7 @@ class VersionWriter:
         put: PutRequest,
     ) -> CreatedVersion:
         """Create and store a version in the general case, when the fast path does not apply."""
-        if held is not None and not held:
+        if is_damaged(held):
             self.check_readable()
         if held and put.put_id in held:
             existing = self._find_written(held, put)
@@ -330,7 +331,7 @@ class VersionWriter:
         last writes, so continuing the actor from the backup would reuse their dots.
         """
         held = self._store.get(key)
-        if held is not None and not held:
+        if is_damaged(held):
             self.check_readable()
         own, merged = NO_OWN, record
         if held:

@@ -10,9 +10,11 @@ from typing import Final
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
+    DAMAGED,
     HEAD_BYTES,
     NO_OWN,
     checked_record_offset,
+    is_damaged,
     longer_successor,
     plain_successor,
     with_own,
@@ -144,7 +146,7 @@ class ReplicaHandler(Answers):
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
             return MALFORMED
-        if stored is not None and not stored and self._is_engine_unavailable():
+        if is_damaged(stored) and self._is_engine_unavailable():
             return self._refuse(key, generation, epoch)
         counters.replica_puts += 1
         self._merger.merge_in(key, stored, copy, offset)
@@ -379,7 +381,7 @@ class ReplicaHandler(Answers):
             self.payload = b""
             self.generation = generation
             return NOTHING_BEHIND
-        if not stored:
+        if is_damaged(stored):
             self.payload = b"the copy here is damaged"
             self._env.counters.replica_refusals += 1
             return FAILED_HERE
@@ -431,7 +433,7 @@ class ReplicaHandler(Answers):
         return status
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
-        """Return the local record for a get, None if it is absent, or ``b""`` if it is damaged."""
+        """Return the local record for a get, None if it is absent, or ``DAMAGED``."""
         stored = self._records.get(key)
         if not stored:
             return stored
@@ -439,5 +441,5 @@ class ReplicaHandler(Answers):
         if stored[HEAD_BYTES:offset] != partition_key or stored[2] | stored[3] << 8 != len(
             partition_key
         ):
-            return b""
+            return DAMAGED
         return stored[offset:]
