@@ -40,6 +40,7 @@ from kvorum.wire.client_frames import (
     GET_OK_HEAD_BYTES,
     SLICE,
     TOMBSTONE,
+    failure_code,
     get_frame,
     put_frame,
     unpack_get_ok,
@@ -557,10 +558,11 @@ def value_of(payload: bytes) -> bytes | None:
         return None if value.tombstone else value.data
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     if payload[0] == REFUSED:
-        if payload[1] in (CONFLICT, BAD_CONTEXT):  # A function of the leader has refused it.
+        # These codes mean that a function on the leader has refused the request.
+        if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
             name, message, fields = msgspec.json.decode(text)
             raise Failure(name, message, **fields)
-        raise refusal_of(payload[1], text.decode("utf-8", "replace"))
+        raise refusal_of(failure_code(payload), text.decode("utf-8", "replace"))
     raise Failure("InternalServerError", text.decode("utf-8", "replace"))
 
 

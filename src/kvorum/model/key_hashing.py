@@ -32,6 +32,9 @@ POSITION_BYTES: Final = 16
 SECOND_HASH_BYTES: Final = 8
 LOCATION_BYTES: Final = POSITION_BYTES + SECOND_HASH_BYTES
 
+_RECORD_SPACE: Final = 1  # ``SPACE_RECORDS`` as a number, which compiled code compares faster.
+assert SPACE_RECORDS[0] == _RECORD_SPACE
+
 POSITION_OFFSET: Final = 1
 TABLE_ID_OFFSET: Final = POSITION_OFFSET + POSITION_BYTES
 SECOND_HASH_OFFSET: Final = TABLE_ID_OFFSET + TABLE_ID_BYTES
@@ -132,6 +135,31 @@ def partition_shift(partitions: int) -> int:
 def partition_of(position: bytes, shift: int) -> int:
     """Return the partition of a ring position: its uppermost bits."""
     return (position[0] << 8 | position[1]) >> shift
+
+
+def partition_of_key(key: bytes, shift: int) -> int:
+    """Return the partition of an engine key."""
+    return (key[1] << 8 | key[2]) >> shift
+
+
+def position_prefix_16(key: bytes) -> int:
+    """Return the first 16 bits of the ring position in an engine key."""
+    return key[1] << 8 | key[2]
+
+
+def position_prefix_32(key: bytes) -> int:
+    """Return the first 32 bits of the ring position in an engine key."""
+    return key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
+
+
+def table_id_of(key: bytes) -> bytes:
+    """Return the table id in an engine key."""
+    return key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET]
+
+
+def is_in_record_space(key: bytes) -> bool:
+    """Return whether an engine key belongs to a record, rather than a hint or other data."""
+    return key[0] == _RECORD_SPACE
 
 
 def partition_range(

@@ -22,6 +22,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, count_duration
 from kvorum.wire.client_frames import (
     CHANGE,
+    CODE_OFFSET,
     FAILURE_HEAD_BYTES,
     GET_HEAD_BYTES,
     PUT_HEAD_BYTES,
@@ -33,6 +34,8 @@ from kvorum.wire.client_frames import (
     TOUCH,
     WHOLE_RECORD,
     PutRequest,
+    frame_flags,
+    get_head,
     refused_frame,
     unknown_frame,
 )
@@ -54,7 +57,7 @@ def allowing_for_write(frame: bytes) -> bytes:
     the code would tell the client that it can safely send the write as a new one. A conflict is
     returned unchanged, because the leader's decision applies to all attempts with the same put id.
     """
-    kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + 1]
+    kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + CODE_OFFSET]
     if kind not in (REFUSED, UNKNOWN) or code == CONFLICT:
         return frame
     text = frame[LENGTH_BYTES + FAILURE_HEAD_BYTES :].partition(b"\0")[0].decode("utf-8", "replace")
@@ -79,11 +82,11 @@ def count_response(
         return
     kind = frame[LENGTH_BYTES]
     if kind == REFUSED:
-        code = frame[LENGTH_BYTES + 1]
+        code = frame[LENGTH_BYTES + CODE_OFFSET]
         # A change request has no context that could be bad. Leader-side functions use this code to
         # make the caller prepare the write and send it again, for example for each new entry of a
         # DynamoDB index.
-        is_retry = code == BAD_CONTEXT and payload[0] == PUT and payload[1] & CHANGE != 0
+        is_retry = code == BAD_CONTEXT and payload[0] == PUT and frame_flags(payload) & CHANGE != 0
         _add_refusal(counts, CONFLICT if is_retry else code)
     elif kind == UNKNOWN:
         counts.unknown += 1
@@ -149,11 +152,12 @@ def _probes_log(payload: bytes) -> bool:
     The reader tries the owners one after another, so a refusal is not a failed request.
     """
     reads_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
-    return payload[1] & SLICE != 0 and reads_log and payload[8] != 0
+    flags, _, r, _, _, _ = get_head(payload)
+    return flags & SLICE != 0 and reads_log and r != 0
 
 
 def _is_delete(payload: bytes) -> bool:
-    flags = payload[1]
+    flags = frame_flags(payload)
     if flags & CHANGE:
         return PutRequest(payload).content_type.endswith(DELETE_FUNCTION_SUFFIX)
     return flags & TOMBSTONE != 0 and flags & NOT_DELETES == 0

@@ -19,7 +19,7 @@ from kvorum.model.records.record import REPEATABLE
 from kvorum.protocol.outcomes import allowing_for_write
 from kvorum.rest.headers import PutId
 from kvorum.rest.url_parsing import Options
-from kvorum.wire.client_frames import AGAIN, put_frame
+from kvorum.wire.client_frames import AGAIN, CODE_OFFSET, put_frame
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
 
 CLIENT_ID_BYTES: Final = 8
@@ -81,7 +81,9 @@ class SentPut:
         A put with the caller's own id may be the retry of one that was applied. If the cluster is
         unavailable, nobody can rule that out, so the outcome is unknown.
         """
-        is_unavailable = frame[LENGTH_BYTES] == REFUSED and frame[LENGTH_BYTES + 1] in UNAVAILABLE
+        is_unavailable = (
+            frame[LENGTH_BYTES] == REFUSED and frame[LENGTH_BYTES + CODE_OFFSET] in UNAVAILABLE
+        )
         if is_unavailable and self._open is None:
             frame = allowing_for_write(frame)
         self.end(frame[LENGTH_BYTES] != UNKNOWN)

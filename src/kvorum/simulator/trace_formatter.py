@@ -44,6 +44,7 @@ from kvorum.wire.client_frames import (
     GET_HEAD_BYTES,
     TOMBSTONE,
     PutRequest,
+    frame_flags,
     unpack_get,
 )
 from kvorum.wire.codec import decode_control
@@ -242,7 +243,7 @@ class Story:
             self._tell(f"{machine}  {line}")
 
     def _request(self, payload: bytes) -> str:
-        relayed = "  (forwarded)" if payload[1] & FORWARDED else ""
+        relayed = "  (forwarded)" if frame_flags(payload) & FORWARDED else ""
         if payload[0] == PUT:
             put = PutRequest(payload)
             name = self._learn(put.table_id, put.partition_key, put.sort_key)

@@ -118,6 +118,8 @@ WAIT_MS_MAX: Final = 0xFFFF
 _request_number: Final = Struct("<I")
 unpack_request_number: Final[Unpack[tuple[int]]] = _request_number.unpack_from
 REQUEST_NUMBER_OFFSET: Final = 4  # in every request and answer
+FLAGS_OFFSET: Final = 1  # In puts, gets and ``GET_OK`` responses.
+CODE_OFFSET: Final = 1  # In ``REFUSED`` and ``UNKNOWN`` responses.
 
 
 def put_frame(
@@ -365,6 +367,50 @@ def unknown_frame(request: int, text: str, code: int = 0) -> bytes:
     body = text.encode()
     head = _pack_failure(UNKNOWN, code, 0, request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
+
+
+def frame_flags(payload: bytes) -> int:
+    """Return the flags of a put, a get, or the successful response to a get."""
+    return payload[FLAGS_OFFSET]
+
+
+def failure_code(payload: bytes) -> int:
+    """Return the error code of a ``REFUSED`` or ``UNKNOWN`` response."""
+    return payload[CODE_OFFSET]
+
+
+def coordinator_of(payload: bytes) -> int:
+    """Return the coordinator's member id in a ``PUT_OK`` or ``GET_OK`` response."""
+    return payload[8] | payload[9] << 8
+
+
+def get_head(payload: bytes) -> tuple[int, int, int, int, int, int]:
+    """Return a get's flags, request number, ``r``, ``sloppy``, and the lengths of its two keys.
+
+    The payload must have at least ``GET_HEAD_BYTES``. Unlike ``unpack_get``, this function
+    allocates nothing when it is compiled.
+    """
+    key_length, sort_length = payload[2] | payload[3] << 8, payload[10] | payload[11] << 8
+    request: int = u32(payload, REQUEST_NUMBER_OFFSET)
+    return payload[FLAGS_OFFSET], request, payload[8], payload[9], key_length, sort_length
+
+
+def put_id_of(payload: bytes) -> tuple[bytes, int]:
+    """Return the client id and the counter of a put."""
+    return payload[28:36], u64(payload, 36)
+
+
+def as_retry(payload: bytes) -> bytes:
+    """Return the payload of a put with the flag ``AGAIN``, which marks it as a retry."""
+    flags = bytes((payload[AGAIN_IN_PUT] | AGAIN,))
+    return payload[:AGAIN_IN_PUT] + flags + payload[AGAIN_IN_PUT + 1 :]
+
+
+def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:
+    """Return the payload of a put with ``offset_us`` added to the time it was first sent."""
+    # Clamp the result, because clients can send any value.
+    first_sent = min(max(u64(payload, 44) + offset_us, 0), (1 << 64) - 1)
+    return payload[:44] + first_sent.to_bytes(8, "little") + payload[52:]
 
 
 def renumbered(payload: bytes, request: int, flags: int) -> bytes:

@@ -52,7 +52,14 @@ from kvorum.errors import (
 )
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.model.cluster.topology import TopologyInvalid
-from kvorum.wire.client_frames import FAILURE_HEAD_BYTES, unpack_failure, unpack_request_number
+from kvorum.wire.client_frames import (
+    FAILURE_HEAD_BYTES,
+    REQUEST_NUMBER_OFFSET,
+    coordinator_of,
+    failure_code,
+    unpack_failure,
+    unpack_request_number,
+)
 from kvorum.wire.codec import ClientAnswer, MessageInvalid, decode_answer, decode_reply
 from kvorum.wire.framing import (
     CONTROL,
@@ -316,7 +323,7 @@ class Session(OpenRequests):
         if kind in (PUT_OK, GET_OK):
             if len(payload) < FAILURE_HEAD_BYTES:
                 raise MessageInvalid("an answer is cut short")
-            number = unpack_request_number(payload, 4)[0]
+            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             request = contact.in_flight.get(number)
             # It has reached as many others as it needed, whoever still waits for the answer.
             contact.short_at = -SHORT_FOR
@@ -327,7 +334,7 @@ class Session(OpenRequests):
                 and not request.done
             ):
                 result = request.read(payload, None)
-                coordinator = payload[8] | payload[9] << 8
+                coordinator = coordinator_of(payload)
                 if coordinator != contact.member:
                     self.tables.on_passed_on(request, coordinator)
                 request.finish(result)  # First, as in all endings: see _forget.
@@ -356,11 +363,11 @@ class Session(OpenRequests):
         elif len(payload) < FAILURE_HEAD_BYTES:
             raise MessageInvalid("an answer is cut short")
         else:
-            number = unpack_request_number(payload, 4)[0]
+            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         if number not in contact.in_flight:
             raise MessageInvalid(f"an answer to request {number}, which was never sent")
         request = contact.in_flight[number]
-        if kind == REFUSED and payload[1] == QUORUM_NOT_MET:
+        if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
             contact.short_at = self.shell.now
         if request is None or request.done:
             del contact.in_flight[number]

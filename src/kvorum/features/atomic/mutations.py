@@ -43,6 +43,7 @@ from kvorum.model.records.record import (
     check_record,
     lww_record,
     pack_value,
+    record_flags,
     split_values,
 )
 from kvorum.model.records.version_vector import DOT_BYTES
@@ -73,7 +74,7 @@ _exact: Final = Context(prec=NUMBER_BYTES_MAX, traps=[Inexact, InvalidOperation]
 
 def is_alive(record: bytes) -> bool:
     """Return whether a record holds a value, rather than being empty or a tombstone."""
-    return record != b"" and not record[1] & HAS_TOMBSTONE
+    return record != b"" and not record_flags(record, 0) & HAS_TOMBSTONE
 
 
 def index_of(data: bytes, at: int = 0) -> int:
@@ -94,7 +95,9 @@ def next_record_index(record: bytes, minimum: int) -> int:
 def expires_by(record: bytes, wall: int) -> bool:
     """Return whether a record holds a value that has expired at the wall time ``wall``."""
     return (
-        is_alive(record) and record[1] & EXPIRES != 0 and Value(record[HEAD_BYTES:]).expiry <= wall
+        is_alive(record)
+        and record_flags(record, 0) & EXPIRES != 0
+        and Value(record[HEAD_BYTES:]).expiry <= wall
     )
 
 

@@ -55,6 +55,7 @@ from kvorum.model.records.record import (
     Value,
     lww_record,
     pack_value,
+    record_flags,
 )
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, partition_key_of, record_of
 from kvorum.protocol.core import Core
@@ -84,6 +85,8 @@ from kvorum.wire.client_frames import (
     SLICE,
     WHOLE_RECORD,
     PutRequest,
+    frame_flags,
+    get_head,
     get_ok_frame,
     put_ok_frame,
     refused_frame,
@@ -272,7 +275,7 @@ class AtomicRequests(TableKind):
         if leader is not None:
             self._serve(request, leader)
             return
-        flags = request.payload[1]
+        flags = frame_flags(request.payload)
         if groups.primary_region.owns(partition):
             log = groups.open(partition)
             leader_id = groups.reachable_leader(log) or groups.primary_region.preferred_leader(
@@ -343,7 +346,7 @@ class AtomicRequests(TableKind):
         put = request.put
         request.refusal = ""
         try:
-            if request.payload[0] == GET and request.payload[1] & SLICE:
+            if request.payload[0] == GET and frame_flags(request.payload) & SLICE:
                 try:
                     request.record = scan_on_leader(self._core, leader, request.payload)
                 except EngineFailed as error:
@@ -353,7 +356,7 @@ class AtomicRequests(TableKind):
                 leader.wait_for_commit(request, False)
                 return
             record = self._newest_record(request.key, leader, put)
-            if record and record[1] & EXPIRES:
+            if record and record_flags(record, 0) & EXPIRES:
                 self._delete_expired(request.key, self._partition_key(request), leader)
                 record = self._newest_record(request.key, leader)
             if put is None:
@@ -557,7 +560,7 @@ class AtomicRequests(TableKind):
     def _partition_key(self, request: AtomicRequest) -> bytes:
         if request.put is not None:
             return request.put.partition_key
-        length = request.payload[2] | request.payload[3] << 8
+        _, _, _, _, length, _ = get_head(request.payload)
         return request.payload[GET_HEAD_BYTES : GET_HEAD_BYTES + length]
 
     # Responses.

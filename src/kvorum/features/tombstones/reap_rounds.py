@@ -35,7 +35,7 @@ from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.model.keyspace import SPACE_RAISED
 from kvorum.model.records.reapable import dead_actors, without_actors
 from kvorum.model.records.record import record_digest
-from kvorum.model.records.stored_record import NO_OWN, own_dot, record_offset
+from kvorum.model.records.stored_record import NO_OWN, own_dot, record_offset, with_own
 from kvorum.model.records.version_vector import ACTOR_BYTES
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
@@ -520,7 +520,7 @@ class Reaping(Task):
         if reaped.retired:
             kept = without_actors(held[offset:], reaped.retired)
             if own_dot(held)[:ACTOR_BYTES] in reaped.retired:
-                held_head = held[:4] + NO_OWN + held[20:offset]
+                held_head = with_own(held[:offset], NO_OWN)
             else:
                 held_head = held[:offset]
             core.records.write(key, held, held_head + kept)

@@ -16,7 +16,7 @@ from kvorum.model.cluster.topology import (
     Topology,
     changed_entries,
 )
-from kvorum.model.key_hashing import partition_range, partition_shift
+from kvorum.model.key_hashing import partition_of_key, partition_range, partition_shift
 from kvorum.model.placement.legacy_fallbacks import written_down
 
 
@@ -130,11 +130,11 @@ class Ring:
         return Ring(self.topology, me)
 
     def partition_of_engine_key(self, key: bytes) -> int:
-        return (key[1] << 8 | key[2]) >> self.shift
+        return partition_of_key(key, self.shift)
 
     def owners_of_engine_key(self, key: bytes) -> tuple[int, ...]:
         """Return the counting owners of a record, first owner first."""
-        return self._owners[(key[1] << 8 | key[2]) >> self.shift]
+        return self._owners[partition_of_key(key, self.shift)]
 
     def owners(self, partition: int) -> tuple[int, ...]:
         """Return the counting owners of a partition, first owner first."""

@@ -27,6 +27,7 @@ from kvorum.model.records.record import (
     assemble,
     highest_clock,
     pack_value,
+    record_flags,
     split_values,
 )
 from kvorum.model.records.version_vector import ACTOR_BYTES, DOT_BYTES, Seen
@@ -110,7 +111,7 @@ def total_of(record: bytes) -> int:
 
 def is_cleared(record: bytes) -> bool:
     """Return whether the record is that of a counter which was deleted and shows nothing."""
-    if not record[1] & HAS_TOMBSTONE:
+    if not record_flags(record, 0) & HAS_TOMBSTONE:
         return False
     _, notes = _parts(record)
     return bool(notes) and total_of(record) == 0

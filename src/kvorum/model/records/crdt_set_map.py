@@ -31,6 +31,7 @@ from kvorum.model.records.record import (
     extended_by,
     holds_value,
     pack_value,
+    record_flags,
     split_values,
     unpack_value_lengths,
 )
@@ -137,7 +138,10 @@ def changed(
             new.append(last + head + content)
             seen.add(last)
     if (
-        record and new and not record[1] and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
+        record
+        and new
+        and not record_flags(record, 0)
+        and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
     ):
         # The usual add: as no name occurs in the record's bytes, nothing is replaced.
         return extended_by(record, *seen.encode(), new), last
@@ -155,10 +159,10 @@ def changed(
 
 def _present(record: bytes, wall: int) -> list[bytes]:
     """Return the encoded values of a record that readers see: none if it has expired."""
-    if not record or (record[1] & EXPIRES and not holds_value(record, 0, wall)):
+    if not record or (record_flags(record, 0) & EXPIRES and not holds_value(record, 0, wall)):
         return []
     values = split_values(record)
-    if record[1] & HAS_TOMBSTONE:
+    if record_flags(record, 0) & HAS_TOMBSTONE:
         return [value for value in values if not value[FLAGS_AT] & TOMBSTONE]
     return values
 

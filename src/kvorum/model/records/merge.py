@@ -20,8 +20,10 @@ from kvorum.model.records.record import (
     assemble,
     head_of,
     is_repeatable,
+    is_tombstone,
     lww_record,
     order_of,
+    record_flags,
     split_values,
     values_offset,
 )
@@ -67,7 +69,7 @@ def merge(left: bytes, right: bytes) -> bytes:
             values[dot] = value
     for dot, value in right_alive.items():
         if dot in left_alive:
-            if not value[52] & TOMBSTONE:  # Else the left one may have its data.
+            if not is_tombstone(value):  # Else the left one may have its data.
                 values[dot] = value
         elif not left_seen.covers(dot):
             values[dot] = value
@@ -103,7 +105,7 @@ def update_lww(record: bytes | None, value: bytes) -> bytes:
 
 def knows_of(record: bytes, dot: bytes, clock: int) -> bool:
     """Return whether a record has seen the write ``dot``; for lww, whether it wins over it."""
-    if record[1] & LWW:
+    if record_flags(record, 0) & LWW:
         return order_of(record) >= (clock, dot)
     return seen_of(record).covers(dot)
 
@@ -177,8 +179,8 @@ def without_data(record: bytes) -> bytes:
 
 def lacks_data(copy: bytes, offset: int) -> bool:
     """Return whether the record at ``offset`` has an expired value whose data was dropped."""
-    return copy[offset + 1] & DROPPED == DROPPED and any(
-        [value[52] & TOMBSTONE and Value(value).expiry for value in split_values(copy[offset:])]  # noqa: C419 (for mypyc)
+    return record_flags(copy, offset) & DROPPED == DROPPED and any(
+        [is_tombstone(value) and Value(value).expiry for value in split_values(copy[offset:])]  # noqa: C419 (for mypyc)
     )
 
 

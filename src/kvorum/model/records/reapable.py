@@ -8,7 +8,7 @@ from typing import Final
 
 from kvorum.model.records.crdt_counter import is_cleared
 from kvorum.model.records.merge import alive, encode, seen_of
-from kvorum.model.records.record import LWW, Value, highest_clock, split_values
+from kvorum.model.records.record import LWW, Value, highest_clock, record_flags, split_values
 from kvorum.model.records.version_vector import ACTOR_BYTES
 
 NEVER: Final = 1 << 63  # later than any wall clock
@@ -22,7 +22,7 @@ def gone_at(record: bytes, max_clock_skew: int) -> int:
     every clock in the cluster has passed its time. Otherwise a node whose clock is behind could
     write a later put at an earlier time, and that would lose to a copy which some owner still has.
     """
-    last = highest_clock(record) + max_clock_skew + 1 if record[1] & LWW else 0
+    last = highest_clock(record) + max_clock_skew + 1 if record_flags(record, 0) & LWW else 0
     if is_cleared(record):
         return 0
     for encoded in split_values(record):
@@ -47,7 +47,7 @@ def dead_actors(record: bytes, minting: dict[bytes, None]) -> list[bytes]:
 
     ``minting`` are the owners' local actors for this key.
     """
-    if record[1] & LWW:
+    if record_flags(record, 0) & LWW:
         return []
     resting = {dot[:ACTOR_BYTES] for dot in alive(record)}
     return [

@@ -88,6 +88,26 @@ def glance(record: bytes) -> tuple[int, int, int, int]:
     return record[1], value_count, position, clock
 
 
+def record_flags(data: bytes, offset: int) -> int:
+    """Return the flags of the record that starts at ``offset``."""
+    return data[offset + 1]
+
+
+def actor_count(data: bytes, offset: int) -> int:
+    """Return the length of the version vector of the record that starts at ``offset``."""
+    return data[offset + 2] | data[offset + 3] << 8
+
+
+def has_one_value(data: bytes, offset: int) -> bool:
+    """Return whether the record that starts at ``offset`` has exactly one value."""
+    return data[offset + 6] == 1 and not data[offset + 7]
+
+
+def is_tombstone(value: bytes) -> bool:
+    """Return whether an encoded value is a tombstone."""
+    return value[52] & TOMBSTONE != 0
+
+
 def values_offset(record: bytes) -> int:
     """Return the offset of the first value, after the head and the set of dots."""
     entry_count, run_count = record[2] | record[3] << 8, record[4] | record[5] << 8

@@ -63,6 +63,7 @@ NO_RUN: Final = b"\0\0"  # count of runs in the head of a record
 ONE_VALUE: Final = b"\1\0"
 NO_RUN_ONE_VALUE: Final = NO_RUN + ONE_VALUE
 PLAIN_HEAD: Final = RECORD_FORMAT | 1 << 48  # of a record with one value that stays, as a number
+FLAGS_SHIFT: Final = 8  # The position of the flags in a record's head, read as a number.
 ENTRIES_SHIFT: Final = 16  # where the count of entries stands in that number
 NO_COUNTER: Final = b"\0\0\0\0"
 STORE_ID_BYTES: Final = 8
@@ -109,9 +110,23 @@ def record_offset(copy: bytes) -> int:
     return HEAD_BYTES + (copy[2] | copy[3] << 8)
 
 
+def record_head(copy: bytes) -> i64:
+    """Return the record's head as one number, so that several fields can be tested at once.
+
+    The flags are at ``FLAGS_SHIFT``, and the length of the version vector at ``ENTRIES_SHIFT``.
+    """
+    return read_i64_le(copy, HEAD_BYTES + (copy[2] | copy[3] << 8))
+
+
 def record_of(copy: bytes) -> bytes:
     """Return the record in a stored entry."""
     return copy[HEAD_BYTES + (copy[2] | copy[3] << 8) :]
+
+
+def record_if_key_matches(copy: bytes, partition_key: bytes) -> bytes:
+    """Return the record, or ``DAMAGED`` if it is stored with a different partition key."""
+    offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
+    return copy[offset:] if copy[HEAD_BYTES:offset] == partition_key else DAMAGED
 
 
 def partition_key_of(copy: bytes) -> bytes:

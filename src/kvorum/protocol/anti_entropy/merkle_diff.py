@@ -29,7 +29,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Generator
 from typing import Final, TypeAlias, TypeVar
 
-from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, Trees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.anti_entropy.repair_batch import Shipment
 from kvorum.protocol.background_scheduler import (
@@ -180,7 +180,7 @@ class Reading:
 
     def hides(self, key: bytes) -> bool:
         """Return whether the key's table has been dropped."""
-        return key[17:25] in self.core.registry.dropped_ids
+        return table_id_of(key) in self.core.registry.dropped_ids
 
     def charge_received(
         self, records: int, most: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED

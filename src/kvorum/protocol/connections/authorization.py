@@ -24,6 +24,7 @@ from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
     SLICE,
     WHOLE_RECORD,
+    frame_flags,
     refused_frame,
     unpack_request_number,
 )
@@ -194,13 +195,13 @@ class Access:
         if not table:
             return True  # It is not a request, and the node says so.
         if kind == PUT:
-            kind += payload[1] & WHOLE_RECORD
+            kind += frame_flags(payload) & WHOLE_RECORD
         if self._changes != self._users.changes:
             self._changes = self._users.changes
             self._free.clear()
         settings = self._tables.live(table)
         name = "" if settings is None else settings.name
-        if settings is None and kind == GET and payload[1] & SLICE:
+        if settings is None and kind == GET and frame_flags(payload) & SLICE:
             name = EVERYTHING  # Logs still have the changes of dropped tables.
         request = (caller, kind, name)
         if request in self._free:

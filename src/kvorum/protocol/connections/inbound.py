@@ -26,6 +26,7 @@ from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Acc
 from kvorum.protocol.connections.session import Session, SessionConnection
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.client_frames import (
+    FLAGS_OFFSET,
     REQUEST_NUMBER_OFFSET,
     RESOLUTION_SHIFT,
     refused_frame,
@@ -243,7 +244,7 @@ class AcceptedSession(Session):
             number = unpack_request_number(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET)[0]
             self.node.env.counters.overloads += 1
             text = "too much waits here to be read already"
-            if frame[LENGTH_BYTES + 1] >> RESOLUTION_SHIFT == Resolution.ATOMIC:
+            if frame[LENGTH_BYTES + FLAGS_OFFSET] >> RESOLUTION_SHIFT == Resolution.ATOMIC:
                 # In an atomic table this can be the result of a write that has been applied.
                 return unknown_frame(number, text)
             return refused_frame(number, OVERLOADED, text)

@@ -11,7 +11,7 @@ An owner answers a query when what it reports is on its disk.
 from functools import partial
 from typing import Final
 
-from kvorum.model.records.record import LWW, order_of, supersedes, values_offset
+from kvorum.model.records.record import LWW, order_of, record_flags, supersedes, values_offset
 from kvorum.model.records.stored_record import HEAD_BYTES, record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import first_request_number
@@ -33,12 +33,12 @@ ON_DISK: Final = 2  # a covering version on disk
 def claim_of(record: bytes) -> bytes:
     """Return a record without its values, which is enough to tell whether another covers it."""
     end = values_offset(record)
-    return record[: end + ORDER_BYTES] if record[1] & LWW else record[:end]
+    return record[: end + ORDER_BYTES] if record_flags(record, 0) & LWW else record[:end]
 
 
 def is_covered(claim: bytes, record: bytes) -> bool:
     """Return whether ``record`` has seen everything in ``claim``."""
-    if claim[1] & LWW:
+    if record_flags(claim, 0) & LWW:
         return order_of(record) >= order_of(claim)
     return supersedes(record, claim)
 
@@ -205,4 +205,6 @@ class Eviction:
         if not held:
             return False
         record = record_of(held)
-        return (record[1] ^ claim[1]) & LWW == 0 and is_covered(claim, record)
+        return (record_flags(record, 0) ^ record_flags(claim, 0)) & LWW == 0 and is_covered(
+            claim, record
+        )

@@ -19,6 +19,7 @@ is this node alone, it keeps them as records.
 
 from typing import Final, NamedTuple
 
+from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_SENT, Task
 from kvorum.protocol.core import Core
@@ -163,7 +164,7 @@ class Handoff(Task):
         held = core.hints.hint(key)
         if held is None:
             return not core.store.buffer.away  # Else it is damaged, and found by ``_send``.
-        is_dropped = key[17:25] in core.registry.dropped_ids
+        is_dropped = table_id_of(key) in core.registry.dropped_ids
         if (
             is_mine
             and not is_dropped
@@ -234,7 +235,7 @@ class Handoff(Task):
         if hint is None:
             core.hints.give_up(key)
             return RECORD_READ
-        if key[17:25] in core.registry.dropped_ids:
+        if table_id_of(key) in core.registry.dropped_ids:
             core.hints.forget(key)
             return RECORD_READ
         partition = core.ring.partition_of_engine_key(key)

@@ -20,11 +20,11 @@ from kvorum.model.keyspace import BEYOND_HINTS
 from kvorum.model.records.hint import Hint, OtherKey, decode_hint, joined
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
-    DAMAGED,
     HEAD_BYTES,
     NO_OWN,
     checked_record_offset,
     own_dot,
+    record_if_key_matches,
     record_offset,
 )
 from kvorum.model.tables import TableSettings
@@ -138,8 +138,7 @@ class Hints:
         held = self._core.records.get_hinted(key)
         if not held:
             return held
-        offset = record_offset(held)
-        return held[offset:] if held[HEAD_BYTES:offset] == partition_key else DAMAGED
+        return record_if_key_matches(held, partition_key)
 
     def hint(self, key: bytes) -> Hint | None:
         """Return the hint for a key; None if there is none or it is damaged."""
@@ -190,7 +189,7 @@ class Hints:
         except RecordInvalid as error:
             self.refusal = str(error)
             return MALFORMED
-        if copy[4:HEAD_BYTES] != NO_OWN:
+        if own_dot(copy) != NO_OWN:
             self.refusal = "a record must be sent without the sender's local actor"
             return MALFORMED
         stored = core.store.get(SPACE_HINTS + key[1:])

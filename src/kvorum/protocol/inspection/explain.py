@@ -9,7 +9,13 @@ from functools import partial
 from typing import Final
 
 from kvorum.errors import BadRequest
-from kvorum.model.key_hashing import SPACE_RECORDS, TABLE_ID_BYTES, engine_key
+from kvorum.model.key_hashing import (
+    POSITION_OFFSET,
+    SPACE_RECORDS,
+    TABLE_ID_BYTES,
+    TABLE_ID_OFFSET,
+    engine_key,
+)
 from kvorum.model.records.stored_record import own_dot, record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
@@ -101,7 +107,7 @@ class Inspection:
         self._number += 1
         answer = ExplainAnswer(
             query.request,
-            key[1:17],
+            key[POSITION_OFFSET:TABLE_ID_OFFSET],
             partition,
             ring.partition_epoch(partition),
             list(owners),

@@ -6,7 +6,7 @@ of the key is preserved in the stored record.
 """
 
 from kvorum.model.records.merge import lacks_data, merge
-from kvorum.model.records.record import LWW, supersedes_at
+from kvorum.model.records.record import LWW, record_flags, supersedes_at
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
     NO_OWN,
@@ -77,7 +77,7 @@ class Merger:
             self._records.write(key, held, stored)
             return
         if supersedes_at(held, offset, copy, offset):
-            if copy[offset + 1] & LWW:
+            if record_flags(copy, offset) & LWW:
                 self._env.counters.lww_dropped += 1
             return
         self._env.counters.replica_merges += 1

@@ -25,6 +25,7 @@ The rounds that raise generations are in ``features/tombstones/reap_rounds.py``.
 from struct import Struct
 from typing import Final
 
+from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import DAMAGED, NO_OWN, with_own
 from kvorum.protocol.core import Core
@@ -192,7 +193,7 @@ class ReapGenerations:
         if generation < reported or generation == NOT_READY:
             return DAMAGED, reported
         stored = core.records.get_hinted(key) if hinted else core.records.get(key)
-        if not stored or key[17:25] in core.registry.dropped_ids:
+        if not stored or table_id_of(key) in core.registry.dropped_ids:
             return (None if stored is None else DAMAGED), generation
         return with_own(stored, NO_OWN), generation
 

@@ -24,7 +24,6 @@ extended the value's expiry, its version is newer and includes the data.
 from itertools import chain, islice
 from typing import Final
 
-from librt.strings import read_i64_le
 from mypy_extensions import i64
 
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range
@@ -32,8 +31,20 @@ from kvorum.model.merkle import LEAVES, Trees
 from kvorum.model.records.hint import hinted_copy
 from kvorum.model.records.merge import without_data
 from kvorum.model.records.reapable import NEVER, gone_at, is_gone
-from kvorum.model.records.record import EXPIRES, HAS_TOMBSTONE, holds_value
-from kvorum.model.records.stored_record import ENTRIES_SHIFT, HEAD_BYTES, is_damaged
+from kvorum.model.records.record import (
+    EXPIRES,
+    HAS_TOMBSTONE,
+    actor_count,
+    holds_value,
+    record_flags,
+)
+from kvorum.model.records.stored_record import (
+    ENTRIES_SHIFT,
+    FLAGS_SHIFT,
+    is_damaged,
+    record_head,
+    record_offset,
+)
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 
@@ -109,17 +120,18 @@ class RecordStore:
         """Replace the stored record ``held`` by ``copy``. ``held`` must be the
         result of ``get``.
         """
-        # The first eight bytes of the record, which contain its flags and counts.
-        head = read_i64_le(copy, HEAD_BYTES + (copy[2] | copy[3] << 8))
-        if head >> 8 & REAPABLE_FLAGS or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual:
+        head = record_head(copy)
+        if (
+            head >> FLAGS_SHIFT & REAPABLE_FLAGS
+            or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual
+        ):
             self.track_for_reaping(key, copy)
         self.trees.change(key, held, copy)
         if (
             held is None
             or len(held) != len(copy)
             # If either record has a tombstone, equal lengths do not imply that both hold a value.
-            or (head | read_i64_le(held, HEAD_BYTES + (held[2] | held[3] << 8))) >> 8
-            & HAS_TOMBSTONE
+            or (head | record_head(held)) >> FLAGS_SHIFT & HAS_TOMBSTONE
         ):  # Skipped for most puts, because they do not change the table's statistics.
             self.table_stats.change(key, held, copy)
         if self._is_watched:
@@ -164,13 +176,13 @@ class RecordStore:
 
     def track_for_reaping(self, key: bytes, copy: bytes) -> None:
         """Make a record a reap candidate, or schedule a scan, if any part of it can be reaped."""
-        offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
-        flags = copy[offset + 1]
+        offset = record_offset(copy)
+        flags = record_flags(copy, offset)
         if flags & HAS_TOMBSTONE:
             self._add_candidate(self.unreaped, key)
         elif flags & EXPIRES:
             self.schedule_expiry_scan(key, copy[offset:])
-        if copy[offset + 2] > self._actors_usual or copy[offset + 3]:
+        if actor_count(copy, offset) > self._actors_usual:
             self._add_candidate(self.many_actors, key)
 
     def track_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
@@ -178,8 +190,10 @@ class RecordStore:
 
         The caller must have checked that the partition has room for another candidate.
         """
-        offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
-        if copy[offset + 1] & EXPIRES and self.is_reapable(key, copy[offset:], expired_by):
+        offset = record_offset(copy)
+        if record_flags(copy, offset) & EXPIRES and self.is_reapable(
+            key, copy[offset:], expired_by
+        ):
             self._add_candidate(self.unreaped, key)
             if holds_value(copy, offset, 0):
                 partition = self._core.ring.partition_of_engine_key(key)
@@ -215,9 +229,9 @@ class RecordStore:
         """Return a record without its data if it expired over an hour ago, and
         otherwise unchanged.
         """
-        at = HEAD_BYTES + (copy[2] | copy[3] << 8)
+        at = record_offset(copy)
         if (
-            not copy[at + 1] & EXPIRES
+            not record_flags(copy, at) & EXPIRES
             or not is_gone(
                 copy[at:],
                 self._core.clocks.expired_by - EXPIRED_DATA_GRACE_US,

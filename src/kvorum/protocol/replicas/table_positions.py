@@ -14,7 +14,7 @@ from array import array
 from bisect import bisect_left
 from typing import Final
 
-from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, position_prefix_32
 
 PREFIX_BYTES: Final = 4
 PREFIXES: Final = 1 << 8 * PREFIX_BYTES
@@ -30,7 +30,7 @@ FRESH_MAX: Final = 64
 
 def prefix_of(key: bytes) -> int:
     """Return the prefix of an engine key."""
-    return key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
+    return position_prefix_32(key)
 
 
 def prefix_of_bound(key: bytes) -> int:
@@ -83,7 +83,7 @@ class TablePositions:
 
     def add(self, key: bytes) -> None:
         """Track the prefix of a new record."""
-        prefix = key[1] << 24 | key[2] << 16 | key[3] << 8 | key[4]
+        prefix = position_prefix_32(key)
         if prefix == self._last:
             return  # The records of one partition key are often written consecutively.
         self._last = prefix

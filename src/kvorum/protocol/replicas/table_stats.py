@@ -17,8 +17,8 @@ from kvorum.model.key_hashing import (
     SPACE_RECORDS,
     TABLE_ID_OFFSET,
 )
-from kvorum.model.records.record import HAS_TOMBSTONE, holds_value
-from kvorum.model.records.stored_record import HEAD_BYTES, is_damaged
+from kvorum.model.records.record import HAS_TOMBSTONE, holds_value, record_flags
+from kvorum.model.records.stored_record import is_damaged, record_offset
 from kvorum.protocol.replicas.table_positions import (
     PREFIXES,
     TablePositions,
@@ -248,5 +248,5 @@ def _has_value(copy: bytes) -> bool:
     """
     if not copy:
         return False
-    offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
-    return not copy[offset + 1] & HAS_TOMBSTONE or holds_value(copy, offset, 0)
+    offset = record_offset(copy)
+    return not record_flags(copy, offset) & HAS_TOMBSTONE or holds_value(copy, offset, 0)

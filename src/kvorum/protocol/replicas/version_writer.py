@@ -57,19 +57,23 @@ from kvorum.model.records.merge import (
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
+    LWW,
     NO_PUT_ID,
     RecordInvalid,
     Value,
     count_siblings,
     entry_counter,
     first_record,
+    has_one_value,
     head_of,
     highest_clock,
     pack_value,
+    record_flags,
     split_values,
 )
 from kvorum.model.records.stored_record import (
     NO_OWN,
+    STORE_ID_BYTES,
     extended,
     is_damaged,
     is_own,
@@ -150,7 +154,7 @@ class CreatedVersion:
         if not new_record:
             return self._response
         at = record_offset(new_record)
-        if new_record[at + 6] == 1 and not new_record[at + 7]:  # The record has a single value.
+        if has_one_value(new_record, at):
             return context_of_record(key, new_record, self.clock, at), 0
         record = new_record[at:]
         seen = context_after_put(record, self.dot)
@@ -556,7 +560,7 @@ class VersionWriter:
         """
         store = self._store
         try:
-            if own[:8] == store.store_id:
+            if own[:STORE_ID_BYTES] == store.store_id:
                 counter = counter_of(own)
                 actor = own[:ACTOR_BYTES]
                 if self._is_ahead(actor, counter, record, context):
@@ -630,7 +634,7 @@ class VersionWriter:
         """Renew the store id if a received record shows a later local write than
         ``own`` (rule 4).
         """
-        if own[:8] == self._store.store_id and not record[1] & 1:
+        if own[:STORE_ID_BYTES] == self._store.store_id and not record_flags(record, 0) & LWW:
             actor = own[:ACTOR_BYTES]
             if entry_counter(record, actor) > counter_of(own):
                 self.renew_store_id_soon(

@@ -7,16 +7,22 @@ replaces it.
 
 from typing import Final
 
-from kvorum.model.key_hashing import SORT_KEY_OFFSET
+from kvorum.model.key_hashing import (
+    SORT_KEY_OFFSET,
+    is_in_record_space,
+    partition_of_key,
+    table_id_of,
+)
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
-    DAMAGED,
-    HEAD_BYTES,
     NO_OWN,
     checked_record_offset,
     is_damaged,
     longer_successor,
+    own_dot,
     plain_successor,
+    record_if_key_matches,
+    record_of,
     with_own,
 )
 from kvorum.protocol.core import Core
@@ -47,7 +53,6 @@ from kvorum.wire.batch_server import Answers
 from kvorum.wire.messages.ranges import SliceInvalid, decode_slice_query, encode_slice
 from kvorum.wire.record_runs import unpack_run
 
-RECORDS: Final = 1  # The first byte of the engine key of a record.
 RETRY_LATER: Final = "ask again"  # A transient refusal that applies only to the current batch.
 
 
@@ -118,13 +123,13 @@ class ReplicaHandler(Answers):
 
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Store or merge a record, and return the response status."""
-        partition = (key[1] << 8 | key[2]) >> self._shift
+        partition = partition_of_key(key, self._shift)
         if (
             self._refusal
-            or key[0] != RECORDS
+            or not is_in_record_space(key)
             or self._taken[partition] != generation
             or self._epochs[partition] > epoch
-            or (self._dropped and key[17:25] in self._dropped)
+            or (self._dropped and table_id_of(key) in self._dropped)
         ):
             return self._refuse(key, generation, epoch)
         counters = self._env.counters
@@ -141,7 +146,7 @@ class ReplicaHandler(Answers):
             counters.replica_refusals += 1
             self.payload = str(error).encode()
             return MALFORMED
-        if copy[4:HEAD_BYTES] != NO_OWN:
+        if own_dot(copy) != NO_OWN:
             # If this store adopted another store's actor, it could create dots that already exist.
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
@@ -178,7 +183,7 @@ class ReplicaHandler(Answers):
         if status != OK:
             return status
         if self._dropped:
-            rows = [row for row in rows if row[0][17:25] not in self._dropped]
+            rows = [row for row in rows if table_id_of(row[0]) not in self._dropped]
         if not rows:
             return OK
         if self._generations.reaped_lately or self._holds_any(rows[0][0], rows[-1][0]):
@@ -199,7 +204,7 @@ class ReplicaHandler(Answers):
         partition = -1
         last = b""
         for key, copy in rows:
-            if key <= last or len(key) < SORT_KEY_OFFSET or copy[4:HEAD_BYTES] != NO_OWN:
+            if key <= last or len(key) < SORT_KEY_OFFSET or own_dot(copy) != NO_OWN:
                 return self._refuse_run(
                     "the records of a run are out of order or have a local actor"
                 )
@@ -208,7 +213,7 @@ class ReplicaHandler(Answers):
                 partition = self._ring.partition_of_engine_key(key)
                 if (
                     self._refusal
-                    or key[0] != RECORDS
+                    or not is_in_record_space(key)
                     or self._taken[partition] != generation
                     or self._epochs[partition] > epoch
                 ):
@@ -219,7 +224,7 @@ class ReplicaHandler(Answers):
                 return self._refuse_run(str(error))
         if (
             partition < 0
-            or last[0] != RECORDS
+            or not is_in_record_space(last)
             or self._ring.partition_of_engine_key(last) > partition
         ):
             return self._refuse_run("the run is empty or spans several partitions")
@@ -246,10 +251,10 @@ class ReplicaHandler(Answers):
         partition = self._ring.partition_of_engine_key(key)
         if (
             self._refusal
-            or key[0] != RECORDS
+            or not is_in_record_space(key)
             or self._current[partition] != generation
             or self._epochs[partition] > epoch
-            or key[17:25] in self._dropped
+            or table_id_of(key) in self._dropped
         ):
             return self._refuse(key, generation, epoch, True)
         owner, w, disks = unpack_hint(body, 0)
@@ -283,7 +288,7 @@ class ReplicaHandler(Answers):
         if self._refusal:
             self.payload = self._refusal.encode()
             return UNWRITABLE
-        if key[0] != RECORDS:
+        if not is_in_record_space(key):
             self.payload = b"the key is not that of a record"
             return NOT_TAKEN
         partition = self._ring.partition_of_engine_key(key)
@@ -341,7 +346,7 @@ class ReplicaHandler(Answers):
         if (
             self._taken[self._ring.partition_of_engine_key(key)] == generation
             and not self._buffer.refusal
-            and key[17:25] not in self._dropped
+            and table_id_of(key) not in self._dropped
         ):
             self._merger.merge_received(key, copy)
 
@@ -361,13 +366,13 @@ class ReplicaHandler(Answers):
         large records.
         """
         self._env.counters.replica_gets += 1
-        partition = (key[1] << 8 | key[2]) >> self._shift
+        partition = partition_of_key(key, self._shift)
         if self._epochs[partition] > epoch:
             return self._refuse_get(key, generation, epoch)
-        if key[0] == RECORDS and self._taken[partition] == generation:
+        if is_in_record_space(key) and self._taken[partition] == generation:
             stored = self._records.get(key)
         elif (
-            key[0] == RECORDS
+            is_in_record_space(key)
             and self._taken[partition] < 0 <= self._current[partition]
             and (self._current[partition] == generation)
         ):
@@ -385,7 +390,7 @@ class ReplicaHandler(Answers):
             self.payload = b"the copy here is damaged"
             self._env.counters.replica_refusals += 1
             return FAILED_HERE
-        record = stored[HEAD_BYTES + (stored[2] | stored[3] << 8) :]
+        record = record_of(stored)
         if len(record) > self._large_bytes and not large:
             self.payload = b""
             return ELSEWHERE
@@ -401,7 +406,11 @@ class ReplicaHandler(Answers):
         partition = self._ring.partition_of_engine_key(key)
         hinted = self._taken[partition] < 0
         local_generation = self._current[partition] if hinted else self._taken[partition]
-        if key[0] != RECORDS or local_generation != generation or self._epochs[partition] > epoch:
+        if (
+            not is_in_record_space(key)
+            or local_generation != generation
+            or self._epochs[partition] > epoch
+        ):
             return self._refuse_get(key, generation, epoch)
         self.payload = b""
         if not self.chunks.admit_peer_chunk():
@@ -437,9 +446,4 @@ class ReplicaHandler(Answers):
         stored = self._records.get(key)
         if not stored:
             return stored
-        offset = HEAD_BYTES + len(partition_key)
-        if stored[HEAD_BYTES:offset] != partition_key or stored[2] | stored[3] << 8 != len(
-            partition_key
-        ):
-            return DAMAGED
-        return stored[offset:]
+        return record_if_key_matches(stored, partition_key)

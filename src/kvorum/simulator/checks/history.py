@@ -13,7 +13,7 @@ from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_seen
 from kvorum.model.records.hint import Hint, decode_hint, hinted_copy
 from kvorum.model.records.merge import alive, lacks_data, seen_of
-from kvorum.model.records.record import LWW, Value, order_of, split_values, supersedes
+from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.simulator.checks.hint_bounds import judge_hint_bounds
@@ -432,7 +432,7 @@ class History(OutcomeWitness):
             world.fail(f"refused appears: {write.text} was refused and is written now")
         history = self.keys.get(key)
         if history is None:
-            history = self.keys[key] = KeyHistory(key, bool(record[1] & LWW))
+            history = self.keys[key] = KeyHistory(key, bool(record_flags(record, 0) & LWW))
         mint = Mint(
             dot, len(history.mints), encoded, write, process.machine.member, world.schedule.now
         )
@@ -483,7 +483,7 @@ class History(OutcomeWitness):
 
     def covers(self, record: bytes, mint: Mint) -> bool:
         """Return whether a record has seen this dot, whether or not its value is alive."""
-        if record[1] & LWW:
+        if record_flags(record, 0) & LWW:
             return order_of(record) >= mint.order
         return seen_of(record).covers(mint.dot)
 

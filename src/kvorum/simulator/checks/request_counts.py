@@ -14,6 +14,7 @@ from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
     TOMBSTONE,
     PutRequest,
+    failure_code,
     unpack_get,
     unpack_request_number,
 )
@@ -129,5 +130,5 @@ def _parse_response(payload: bytes) -> tuple[int, str]:
         return -1, ""
     number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
     if kind == REFUSED:
-        return number, OUTCOME_OF_CODE.get(payload[1], "refused")
+        return number, OUTCOME_OF_CODE.get(failure_code(payload), "refused")
     return number, "unknown" if kind == UNKNOWN else "ok"

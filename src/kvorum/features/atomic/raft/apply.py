@@ -9,7 +9,7 @@ from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import changes_of
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
-from kvorum.model.records.record import EXPIRES, HEAD_BYTES, Value
+from kvorum.model.records.record import EXPIRES, HEAD_BYTES, Value, record_flags
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableRegistry
 from kvorum.protocol.anti_entropy.region_lag import Lag
@@ -104,7 +104,7 @@ class StateMachine:
         if current is not None and not current and self._store.buffer.away:
             return False
         self._records.write(key, current, stored)
-        if stored[at + 1] & EXPIRES:
+        if record_flags(stored, at) & EXPIRES:
             # The leader deletes an expired value by its own clock, so the usual allowance for clock
             # skew is subtracted here.
             expiry = Value(stored[at + HEAD_BYTES :]).expiry
