@@ -31,7 +31,7 @@ COMPILED: Final = {
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock merge record"
     " stored_record version_vector",
     "protocol": "clock_monitor core durability_queue environment feature node outcomes"
-    " request_handlers timers",
+    " request_handlers shared_state timers",
     "protocol/connections": "inbound outbound peer_connector session",
     "protocol/replicas": "merge_remote reap_generations record_sender record_store"
     " table_positions table_stats version_writer",

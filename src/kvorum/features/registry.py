@@ -15,7 +15,7 @@ from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.features.rebalancing.feature import Moves
 from kvorum.features.request_tracing import Tracer
 from kvorum.features.tombstones.feature import Deletes
-from kvorum.protocol.feature import FeatureType
+from kvorum.protocol.node import FeatureType
 
 PARTS: Final[tuple[FeatureType, ...]] = (
     Deletes, RangeReads, KeyWatches, ReadYourWrites, Tracer, Listing, BackupReader, AtomicTables, Moves,

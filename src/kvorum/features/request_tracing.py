@@ -22,6 +22,7 @@ from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import Link, ReplyHandler
 from kvorum.wire.client_frames import DEFAULT, get_frame, put_frame
 from kvorum.wire.codec import encode
@@ -290,10 +291,10 @@ class Tracer(Feature):
         self._core.schedule_sweep()
 
 
-def _needs(core: Core, query: TraceQuery) -> list[RequiredRight]:
+def _needs(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
     """Return the right that the traced request needs."""
     level = Level.WRITE if query.put else Level.READ
-    return [right_for_table(core, level, query.table_id)]
+    return [right_for_table(shared, level, query.table_id)]
 
 
 def _check(query: TraceQuery) -> None:

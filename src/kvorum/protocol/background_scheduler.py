@@ -33,7 +33,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from typing import Final
 
-from kvorum.protocol.core import Core
+from kvorum.protocol.shared_state import SharedState
 
 STEP_UNITS_MAX: Final = 400  # Maximum units of work in one event loop iteration.
 STEP_UNITS_MIN: Final = 50  # Fewer units than this are not worth setting a timer.
@@ -84,12 +84,12 @@ class BackgroundScheduler:
         "_adjusted_at",
         "_armed",
         "_charged",
-        "_core",
         "_due",
         "_floor",
         "_gathered_since",
         "_refilled_at",
         "_share_max",
+        "_shared",
         "_target",
         "_tokens",
         "_used_at_adjustment",
@@ -98,9 +98,9 @@ class BackgroundScheduler:
         "spent",
     )  # fmt: skip
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        env, config = core.env, core.config
+    def __init__(self, shared: SharedState) -> None:
+        self._shared = shared
+        env, config = shared.env, shared.config
         self._target = config.background_latency_limit_ms * 1000 // 2
         self._floor = config.background_share_min_percent * FULL_SHARE // 100
         self._share_max = config.background_share_max_percent * FULL_SHARE // 100
@@ -124,14 +124,14 @@ class BackgroundScheduler:
             return
         self._active.append(task)
         if not self._armed:
-            now = self._core.env.now
+            now = self._shared.env.now
             if now - self._adjusted_at > IDLE_RESET_US:
                 self._restart_measurement(now)
             self._arm(now)
 
     def _restart_measurement(self, now: int) -> None:
         """Discard the latencies that were measured before the current background work began."""
-        latencies = self._core.env.latencies
+        latencies = self._shared.env.latencies
         self.share = self._floor if latencies else self._share_max
         latencies.clear()
         self._adjusted_at = self._gathered_since = now
@@ -158,10 +158,10 @@ class BackgroundScheduler:
     def _arm(self, time: int) -> None:
         self._armed = True
         self._due = time
-        self._core.timers.at(time, self._on_timer)
+        self._shared.timers.at(time, self._on_timer)
 
     def _on_timer(self) -> None:
-        now = self._core.env.now
+        now = self._shared.env.now
         if now - self._adjusted_at >= ADJUST_INTERVAL_US:
             self._adjust_share(now)
         self._refill(now)
@@ -197,7 +197,7 @@ class BackgroundScheduler:
         used_since = used - self._used_at_adjustment
         self._adjusted_at = now
         self._used_at_adjustment = used
-        latencies = self._core.env.latencies
+        latencies = self._shared.env.latencies
         if not latencies:
             self._gathered_since = now
             self.p99 = -1

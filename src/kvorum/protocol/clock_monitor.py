@@ -19,8 +19,8 @@ from typing import Final
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.records.hybrid_clock import is_skewed, median_offset
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import Environment
+from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.store import Store
 
 CLOCK_REPORT_LIFETIME_US: Final = 60_000_000  # How long a peer's clock report remains valid.
@@ -155,10 +155,11 @@ def clock_floor(store: Store) -> int:
 class ClockLease:
     """Renews the on-disk lease of the node's hybrid clock."""
 
-    __slots__ = ("_core", "_pending")
+    __slots__ = ("_clocks", "_pending", "_shared")
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, shared: SharedState, clocks: PeerClocks) -> None:
+        self._shared = shared
+        self._clocks = clocks
         self._pending = 0  # The lease that is being synced to disk, or 0 if there is none.
 
     def renew(self) -> None:
@@ -167,20 +168,20 @@ class ClockLease:
         This does nothing if no table resolves conflicts by timestamp, or if the wall clock is
         skewed.
         """
-        core = self._core
-        if not core.registry.clocked or core.clocks.ours_is_skewed:
+        shared = self._shared
+        if not shared.registry.clocked or self._clocks.ours_is_skewed:
             return
-        if self._pending or not core.store.writable:
+        if self._pending or not shared.store.writable:
             return
-        lease = core.clock.needs_lease(core.env.wall)
+        lease = shared.clock.needs_lease(shared.env.wall)
         if not lease:
             return
-        core.clock.take_back(lease)
-        if not core.store.volatile:
-            core.store.put(KEY_LEASE, lease.to_bytes(8, "big"))
+        shared.clock.take_back(lease)
+        if not shared.store.volatile:
+            shared.store.put(KEY_LEASE, lease.to_bytes(8, "big"))
         self._pending = lease
-        core.when_durable.then(self._extend)
+        shared.when_durable.then(self._extend)
 
     def _extend(self) -> None:
-        self._core.clock.extend_lease(self._pending)
+        self._shared.clock.extend_lease(self._pending)
         self._pending = 0

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from random import Random
 
     from kvorum.config import NodeConfig
-    from kvorum.protocol.connections.peer_connector import Peers
 
 # Maximum number of latency samples kept until the background scheduler reads them.
 LATENCIES_KEPT: Final = 2048
@@ -99,6 +98,35 @@ def refused(request: int, error: Refused) -> bytes:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
+class PeerNetwork(ABC):
+    """The connections to other members, as implemented in ``connections/peer_connector.py``."""
+
+    @abstractmethod
+    def on_topology(self, others: Sequence[Member]) -> None:
+        """Keep connections to exactly these members."""
+
+    @abstractmethod
+    def send(self, target: int, message: Message) -> bool:
+        """Queue a control message. Returns False if there is no connection for it."""
+
+    @abstractmethod
+    def write(self, link: Link, frames: list[bytes]) -> None:
+        """Send the frames that a link has queued in the current iteration."""
+
+    @abstractmethod
+    def forward(self, target: int) -> ClientPort | None:
+        """Return the connection for forwarded requests, or None if it is not open yet."""
+
+    @abstractmethod
+    def call(self, target: int) -> None:
+        """Open the missing connections to a member without delay, because it is alive."""
+
+    @abstractmethod
+    def drop(self, target: int) -> None:
+        """Close all connections to a member after the current iteration, and reconnect."""
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Environment(ABC):
     """Everything outside the node that the protocol can observe or affect."""
 
@@ -123,7 +151,7 @@ class Environment(ABC):
         self.dirty: list[Link] = []  # The links with queued data, which the driver must flush.
         self.in_use: dict[int, None] = {}  # The members whose links may have outstanding requests.
         # Manages the connections to peers. None until the driver has set it up.
-        self.peers: Peers | None = None
+        self.peers: PeerNetwork | None = None
         self._config = config
 
     def random_of(self, feature: str) -> "Random":

@@ -12,7 +12,7 @@ it.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -26,9 +26,6 @@ from kvorum.wire.client_frames import (
     unpack_request_number,
 )
 from kvorum.wire.messages import Message, StatusAnswer
-
-if TYPE_CHECKING:
-    from kvorum.protocol.core import Core
 
 UNSUPPORTED_KIND: Final = (
     "this node does not support this kind of table; upgrade it to the release that the other "
@@ -167,6 +164,3 @@ class UnsupportedKind(TableKind):
 
     def may_reap(self, key: bytes, record: bytes) -> bool:
         return False
-
-
-FeatureType = Callable[["Core"], Feature]

@@ -18,8 +18,8 @@ from kvorum.errors import BAD_CONTEXT, CONFLICT, NOT_ALLOWED, THROTTLED, without
 from kvorum.model.binary import u32
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, count_duration
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import (
     CHANGE,
     CODE_OFFSET,
@@ -65,19 +65,19 @@ def allowing_for_write(frame: bytes) -> bytes:
     return unknown_frame(number, without_assurance(text))
 
 
-def refuse(core: Core, client: ClientPort, payload: bytes, code: int, text: str) -> None:
+def refuse(shared: SharedState, client: ClientPort, payload: bytes, code: int, text: str) -> None:
     """Refuse and count a get or put that has not been admitted. Raises ``FrameInvalid``."""
     if len(payload) < GET_HEAD_BYTES:
         raise FrameInvalid("the request is truncated")
-    count_refusal(core, client, payload, code)
+    count_refusal(shared, client, payload, code)
     client.send(refused_frame(u32(payload, REQUEST_NUMBER_OFFSET), code, text))
 
 
 def count_response(
-    core: Core, client: ClientPort, payload: bytes, frame: bytes, received_at: int
+    shared: SharedState, client: ClientPort, payload: bytes, frame: bytes, received_at: int
 ) -> None:
     """Count the get or put in ``payload``, whose response is ``frame``."""
-    counts = None if client.forwards else _counts_of(core, payload)
+    counts = None if client.forwards else _counts_of(shared, payload)
     if counts is None:
         return
     kind = frame[LENGTH_BYTES]
@@ -91,19 +91,19 @@ def count_response(
     elif kind == UNKNOWN:
         counts.unknown += 1
     else:
-        count_duration(counts, core.env.now - received_at)
+        count_duration(counts, shared.env.now - received_at)
 
 
-def count_refusal(core: Core, client: ClientPort, payload: bytes, code: int) -> None:
+def count_refusal(shared: SharedState, client: ClientPort, payload: bytes, code: int) -> None:
     """Count a refused request. Requests that neither read nor write records are ignored."""
-    counts = None if client.forwards else _counts_of(core, payload)
+    counts = None if client.forwards else _counts_of(shared, payload)
     if counts is not None:
         _add_refusal(counts, code)
 
 
-def count_refused_query(core: Core, query: object) -> None:
+def count_refused_query(shared: SharedState, query: object) -> None:
     """Count a refused control message, if it is a request to read records."""
-    counts = _counts_of_query(core, query)
+    counts = _counts_of_query(shared, query)
     if counts is not None:
         counts.refused += 1
 
@@ -117,11 +117,11 @@ def _add_refusal(counts: OperationCounts, code: int) -> None:
         counts.refused += 1
 
 
-def _counts_of(core: Core, payload: bytes) -> OperationCounts | None:
+def _counts_of(shared: SharedState, payload: bytes) -> OperationCounts | None:
     """Return the counters for a request's table and operation, or None if it is not counted."""
     kind = payload[0]
     if kind == CONTROL:
-        return _counts_of_query(core, decode_control(payload))
+        return _counts_of_query(shared, decode_control(payload))
     if kind == GET and len(payload) >= GET_HEAD_BYTES and not _probes_log(payload):
         at = TABLE_IN_GET
     elif kind == PUT and len(payload) >= PUT_HEAD_BYTES:
@@ -129,19 +129,19 @@ def _counts_of(core: Core, payload: bytes) -> OperationCounts | None:
     else:
         return None
     table_id = payload[at : at + TABLE_ID_BYTES]
-    if core.registry.live(table_id) is None:
+    if shared.registry.live(table_id) is None:
         return None
-    counts = core.env.counters.tables[table_id]
+    counts = shared.env.counters.tables[table_id]
     if kind == GET:
         return counts.get
     return counts.delete if _is_delete(payload) else counts.put
 
 
-def _counts_of_query(core: Core, query: object) -> OperationCounts | None:
-    tables = core.env.counters.tables
-    if isinstance(query, AfterQuery) and core.registry.live(query.table_id) is not None:
+def _counts_of_query(shared: SharedState, query: object) -> OperationCounts | None:
+    tables = shared.env.counters.tables
+    if isinstance(query, AfterQuery) and shared.registry.live(query.table_id) is not None:
         return tables[query.table_id].get
-    if isinstance(query, RangeQuery) and core.registry.live(query.table_id) is not None:
+    if isinstance(query, RangeQuery) and shared.registry.live(query.table_id) is not None:
         return tables[query.table_id].range
     return None
 

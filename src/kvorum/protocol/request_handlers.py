@@ -14,7 +14,7 @@ from kvorum.model.users import EVERYTHING, MONITOR, Level
 from kvorum.protocol.environment import ClientPort
 
 if TYPE_CHECKING:
-    from kvorum.protocol.core import Core
+    from kvorum.protocol.shared_state import SharedState
 
 
 class RequiredRight(NamedTuple):
@@ -25,48 +25,48 @@ class RequiredRight(NamedTuple):
 
 
 NO_RIGHT: Final = RequiredRight(Level.NONE, "")
-RightsFunction: TypeAlias = Callable[["Core", Any], list[RequiredRight]]
+RightsFunction: TypeAlias = Callable[["SharedState", Any], list[RequiredRight]]
 
 
-def anybody(core: "Core", request: Any) -> list[RequiredRight]:
+def anybody(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require no rights: every authenticated user may send the request."""
     return []
 
 
-def operators(core: "Core", request: Any) -> list[RequiredRight]:
+def operators(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to monitor the cluster."""
     return [RequiredRight(Level.READ, MONITOR)]
 
 
-def owners(core: "Core", request: Any) -> list[RequiredRight]:
+def owners(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to administer the whole cluster."""
     return [RequiredRight(Level.ADMIN, EVERYTHING)]
 
 
-def readers(core: "Core", request: Any) -> list[RequiredRight]:
+def readers(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to read the table that the request's ``table_id`` names."""
-    return [right_for_table(core, Level.READ, request.table_id)]
+    return [right_for_table(shared, Level.READ, request.table_id)]
 
 
-def writers(core: "Core", request: Any) -> list[RequiredRight]:
+def writers(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to write the table that the request's ``table_id`` names."""
-    return [right_for_table(core, Level.WRITE, request.table_id)]
+    return [right_for_table(shared, Level.WRITE, request.table_id)]
 
 
-def right_for_table(core: "Core", level: Level, table_id: bytes) -> RequiredRight:
+def right_for_table(shared: "SharedState", level: Level, table_id: bytes) -> RequiredRight:
     """Return the right needed for a table id. An unknown table needs none; it is refused later."""
-    settings = core.registry.live(table_id)
+    settings = shared.registry.live(table_id)
     return NO_RIGHT if settings is None else RequiredRight(level, settings.name)
 
 
-def right_to_create(core: "Core", name: str) -> RequiredRight:
+def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
     """Return the right needed to create a table with this name.
 
     If the table exists, the request changes nothing, and read access is enough, because
     applications send it at every start. A user who may write to the table of consumer positions may
     also create that table.
     """
-    if core.registry.by_name(name) is not None:
+    if shared.registry.by_name(name) is not None:
         return RequiredRight(Level.READ, name)
     return RequiredRight(
         Level.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else Level.ADMIN, name

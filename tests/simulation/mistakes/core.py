@@ -381,7 +381,7 @@ def exchange_deletes(patch: Patch) -> None:
 
     def send(self: Descent, answer: EntriesAnswer) -> Work[None]:
         for key in answer.wanted:
-            self._reading.core.records.forget(key, self._reading.get(key))
+            self._reading.records.forget(key, self._reading.get(key))
         yield 1
 
     patch.setattr(Descent, "_send", send)

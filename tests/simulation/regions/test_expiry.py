@@ -44,7 +44,7 @@ def dates_what_it_drops_anew(patch: Patch) -> None:
         if made == copy or not record[1] & merge.LWW:
             return made
         value = Value(record[HEAD_BYTES:])
-        wall = self._core.env.wall
+        wall = self._shared.env.wall
         later = pack_value(value.dot, wall, value.expiry, value.put_id, True, b"", b"")
         return made[: -len(record)] + lww_record(later)
 

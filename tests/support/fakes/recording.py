@@ -21,9 +21,13 @@ from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort, Environment
 from kvorum.protocol.node import Node
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain, sync_now
@@ -215,6 +219,12 @@ def core_on(
             None, MemoryEngine(), cluster_id=bytes(16), member_id=1, member_name="a", draw=bytes
         )
     return Core(env, store, ring or Ring(some_topology()), config, 1)
+
+
+def record_store_on(core: Core) -> RecordStore:
+    """Return a record store with the collaborators that it needs, but without a node."""
+    clocks = PeerClocks(core.env, core.config.max_clock_skew_ms * 1000, core.ring)
+    return RecordStore(core, CatchUp(core, Partitions(core), b""), clocks)
 
 
 class RecordingHandler(ReplyHandler):

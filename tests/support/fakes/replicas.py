@@ -140,14 +140,18 @@ class OneReplica:
         core.clock.extend_lease(1 << 62)
         core.clocks = PeerClocks(self.environment, 60_000_000, core.ring)
         core.background = BackgroundScheduler(core)
-        core.records = RecordStore(core)
-        core.partitions = Partitions(core)
-        core.catch_up = CatchUp(core, b"")
-        core.generations = ReapGenerations(core)
-        core.version_writer = self.minter = self.minting(core)
-        core.merger = self.merger = Merger(core)
-        core.hints = Hints(core)
-        core.replica = self.replica = ReplicaHandler(core)
+        partitions = core.partitions = Partitions(core)
+        catch_up = core.catch_up = CatchUp(core, partitions, b"")
+        records = core.records = RecordStore(core, catch_up, core.clocks)
+        generations = ReapGenerations(core, partitions, records, lambda *stale: None)
+        core.generations = generations
+        core.version_writer = self.minter = self.minting(core, records, catch_up)
+        core.merger = self.merger = Merger(core, records, generations, self.minter)
+        core.hints = Hints(core, records, self.minter, lambda: None)
+        self.replica = ReplicaHandler(
+            core, records, partitions, generations, self.merger, core.hints
+        )
+        core.replica = self.replica
 
     @property
     def copy(self) -> bytes | None:

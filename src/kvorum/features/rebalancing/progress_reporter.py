@@ -49,7 +49,7 @@ class _Confirmation(RecordSender):
 
     def __init__(self, core: Core, farewell: _Farewell, owner: int, key: bytes) -> None:
         has_disk = not core.peer_features.volatile.get(owner, False)
-        super().__init__(core, owner, key, farewell.epoch, wants_disk=has_disk)
+        super().__init__(core, core.generations, owner, key, farewell.epoch, wants_disk=has_disk)
         self._farewell = farewell
 
     def on_end(self, status: int) -> None:

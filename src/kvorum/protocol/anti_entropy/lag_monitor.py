@@ -1,13 +1,14 @@
 """The lag monitor of a region: probes all members, and tells them the region's watermarks."""
 
+from collections.abc import Callable
 from itertools import count
 from typing import Final
 
 from kvorum.model.cluster.regions import region_at
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.anti_entropy.watermark import Watermark
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import first_request_number
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
 PROBE_INTERVAL_US: Final = 250_000
@@ -28,9 +29,12 @@ def monitor_of(topology: Topology, region: str) -> int:
 class LagMonitor:
     """Keeps a ``Watermark`` from this node's region to each other region."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._tasks = count(first_request_number(core.env) + 1)
+    def __init__(
+        self, shared: SharedState, probe_locally: Callable[[int, LagProbe], LagReport]
+    ) -> None:
+        self._shared = shared
+        self._probe_locally = probe_locally
+        self._tasks = count(first_request_number(shared.env) + 1)
         self._watermarks: dict[str, Watermark] = {}  # by target region
         self._region_of: dict[int, str] = {}  # by member
         # By member: its last report, and when that arrived.
@@ -44,7 +48,7 @@ class LagMonitor:
 
     def on_topology(self) -> None:
         """Follow the regions and members of the topology in force."""
-        ring = self._core.ring
+        ring = self._shared.ring
         topology = ring.topology
         before = self._region_of
         self._region_of = {
@@ -71,27 +75,25 @@ class LagMonitor:
 
     def _schedule(self) -> None:
         interval = max(PROBE_INTERVAL_US, PROBE_INTERVAL_PER_MEMBER_US * len(self._region_of))
-        self._core.timers.at(self._core.env.now + interval, self._probe_all)
+        self._shared.timers.at(self._shared.env.now + interval, self._probe_all)
 
     def _probe_all(self) -> None:
         if self._is_stopped:
             return
-        core, env = self._core, self._core.env
+        shared, env = self._shared, self._shared.env
         for watermark in self._watermarks.values():
             watermark.advance(env.now)
         for member in self._region_of:
-            if member == core.me:
-                self.on_report(
-                    member, core.anti_entropy.lag.on_probe(member, self._probe_for(member))
-                )
-            elif core.peer_features.reports_lag.get(member):
+            if member == shared.me:
+                self.on_report(member, self._probe_locally(member, self._probe_for(member)))
+            elif shared.peer_features.reports_lag.get(member):
                 env.send(member, self._probe_for(member))
             elif member in env.on_demand and (link := env.link_to(member)) is not None:
                 link.call()  # The handshake will tell whether the member understands probes.
         self._schedule()
 
     def _probe_for(self, member: int) -> LagProbe:
-        ring = self._core.ring
+        ring = self._shared.ring
         report, arrived_at = self._reports.get(member, (None, 0))
         targets = [
             TargetState(
@@ -105,17 +107,17 @@ class LagMonitor:
             if self._region_of[member] in (ring.region, region)
         ]
         nonce, reported_at = (b"", 0) if report is None else (report.nonce, report.reported_at)
-        return LagProbe(self._core.env.now, ring.epoch, ring.region, nonce, reported_at, targets)
+        return LagProbe(self._shared.env.now, ring.epoch, ring.region, nonce, reported_at, targets)
 
     def on_report(self, member: int, report: LagReport) -> None:
         """Take a member's answer to a probe."""
-        now = self._core.env.now
+        now = self._shared.env.now
         last = self._reports.get(member)
         is_outdated = last is not None and report.probe_sent_at <= last[0].probe_sent_at
         if member not in self._region_of or is_outdated or report.probe_sent_at > now:
             return
         self._reports[member] = report, now
-        if report.epoch != self._core.ring.epoch:
+        if report.epoch != self._shared.ring.epoch:
             return  # The member may stream to other regions, or own other partitions.
         for progress in report.targets:
             watermark = self._watermarks.get(progress.region)

@@ -40,9 +40,13 @@ from kvorum.protocol.background_scheduler import (
     RECORD_SENT,
     RUN_RECEIVED,
     RUN_SENT,
+    BackgroundScheduler,
 )
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import Scanner
+from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
@@ -86,29 +90,50 @@ Work: TypeAlias = Generator[int, None, R]  # done in steps; it yields the cost o
 class Reading:
     """Reads this node's leaves and records for exchange."""
 
-    __slots__ = ("_walk", "block_shift", "core", "env", "trees")
+    __slots__ = (
+        "_walk",
+        "background",
+        "block_shift",
+        "env",
+        "generations",
+        "partitions",
+        "records",
+        "shared",
+        "trees",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self.core = core
-        self.env = core.env
-        self._walk = Scanner(core.store)
-        self.trees: Trees = core.records.trees
-        self.block_shift = min(core.ring.shift, BLOCK_SHIFT)
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        partitions: Partitions,
+        generations: ReapGenerations,
+        background: BackgroundScheduler,
+    ) -> None:
+        self.shared = shared
+        self.records = records
+        self.partitions = partitions
+        self.generations = generations
+        self.background = background
+        self.env = shared.env
+        self._walk = Scanner(shared.store)
+        self.trees: Trees = records.trees
+        self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)
 
     def partition_of(self, leaf: int) -> int:
         """Return the partition of a leaf."""
-        return leaf >> self.core.ring.shift
+        return leaf >> self.shared.ring.shift
 
     def is_known(self, first: int, end: int) -> bool:
         """Return whether a run of leaves in one partition can be compared now."""
         trees = self.trees
         if trees.stale_count and trees.first_stale(first, end) >= 0:
             return False
-        return self.core.partitions.synced[self.partition_of(first)] >= 0
+        return self.partitions.synced[self.partition_of(first)] >= 0
 
     def tells(self, spans: list[tuple[int, int]]) -> bool:
         """Return whether all partitions of some runs of leaves may be compared now."""
-        copied = self.core.partitions.synced
+        copied = self.partitions.synced
         return all(
             copied[partition] >= 0
             for first, end in spans
@@ -157,16 +182,16 @@ class Reading:
     def ship(self, shipment: Shipment, key: bytes, copy: bytes | None) -> int:
         """Add one of this node's records to a shipment, if it may be sent; return the cost."""
         partition = self.partition_of(leaf_of(key))
-        if shipment.peer in self.core.ring.keepers(partition):
+        if shipment.peer in self.shared.ring.keepers(partition):
             return 1  # A keeper takes nothing more.
-        generation = self.core.partitions.synced[partition]
+        generation = self.partitions.synced[partition]
         if generation < 0:
             shipment.failed += 1
         if generation < 0 or not copy:
             return 1  # It was removed or damaged meanwhile.
-        if self.core.ring.far:
-            copy = self.core.records.drop_data(key, copy)  # The peer may have done so already.
-        self.core.records.track_for_reaping(
+        if self.shared.ring.far:
+            copy = self.records.drop_data(key, copy)  # The peer may have done so already.
+        self.records.track_for_reaping(
             key, copy
         )  # Perhaps the peer lacks it because it was reaped there.
         size = shipment.add(key, copy, generation)
@@ -176,18 +201,18 @@ class Reading:
 
     def get(self, key: bytes) -> bytes | None:
         """Return this node's entry for a key, None if the key's table has been dropped."""
-        return None if self.hides(key) else self.core.records.get(key)
+        return None if self.hides(key) else self.records.get(key)
 
     def hides(self, key: bytes) -> bool:
         """Return whether the key's table has been dropped."""
-        return table_id_of(key) in self.core.registry.dropped_ids
+        return table_id_of(key) in self.shared.registry.dropped_ids
 
     def charge_received(
         self, records: int, most: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
     ) -> None:
         """Charge the background budget for records that an exchange makes peers send here."""
         # The number is a peer's, so it is bounded: it must not stop this node's background work.
-        self.core.background.charge(min(max(records, 0), most) * units)
+        self.background.charge(min(max(records, 0), most) * units)
 
 
 class Misled(Exception):
@@ -229,7 +254,7 @@ class Descent:
         self._thorough = thorough
         self._go_on = go_on
         self._first = first
-        self._is_far = reading.core.ring.is_far(member)
+        self._is_far = reading.shared.ring.is_far(member)
         self._work = self._compare(spans)
         self._allowance = 0  # units for the present step
         self._answer: Answer | None = None  # the last one
@@ -446,7 +471,7 @@ class Descent:
                 del some[bisect_left(some, leaf_of(end) + (end > leaf_start(leaf_of(end)))) :]
             hashes = [entry_hash(key, copy) for key, copy in rows]
             keys = [key for key, _ in rows]
-            earned = reading.core.background.share * max(self._round_trip, FILL_TIME) // FULL_SHARE
+            earned = reading.background.share * max(self._round_trip, FILL_TIME) // FULL_SHARE
             self._most = max(earned // RUN_RECEIVED, KEYS_MAX) if self._fills else 0
             query = EntriesQuery(self.number, some, start, end, keys, packed(hashes), self._most)
             answer = yield from self._query(query, EntriesAnswer, QUESTION_COST + cost)
@@ -497,7 +522,7 @@ class Descent:
         reading = self._reading
         wanted = [key for key in answer.wanted[: 2 * KEYS_MAX * self._longer] if is_record_key(key)]
         theirs = dict(zip(answer.wanted, unpacked(answer.hashes), strict=False))
-        shipment = Shipment(reading.core, self.member)
+        shipment = Shipment(reading.shared, reading.generations, self.member)
         while wanted:
             cost = sent = 0
             while sent < len(wanted) and (not sent or cost < self._allowance):

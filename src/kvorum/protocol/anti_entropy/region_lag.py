@@ -13,14 +13,19 @@ No wall clock is used. The monitor gives a watermark relative to the member's ow
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.lag_monitor import LagMonitor, monitor_of
 from kvorum.protocol.anti_entropy.region_stream import RegionStream
-from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import ReplicaRole
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
+
+if TYPE_CHECKING:
+    from kvorum.protocol.anti_entropy.sessions import Exchange
 
 CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is taken to deliver all writes.
 
@@ -45,10 +50,31 @@ class _Task(NamedTuple):
 class Lag:
     """This node's part in measuring the replication lag."""
 
-    __slots__ = ("_core", "_known", "_monitor", "_streams", "_tasks")
+    __slots__ = (
+        "_anti_entropy",
+        "_catch_up",
+        "_hints",
+        "_known",
+        "_monitor",
+        "_partitions",
+        "_shared",
+        "_streams",
+        "_tasks",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(
+        self,
+        shared: SharedState,
+        partitions: Partitions,
+        catch_up: CatchUp,
+        hints: Hints,
+        anti_entropy: "Exchange",
+    ) -> None:
+        self._shared = shared
+        self._anti_entropy = anti_entropy
+        self._partitions = partitions
+        self._catch_up = catch_up
+        self._hints = hints
         self._streams: dict[str, RegionStream] = {}  # by target region
         self._known: dict[Route, _Known] = {}
         self._tasks: dict[Route, _Task] = {}
@@ -57,7 +83,7 @@ class Lag:
 
     def on_topology(self) -> None:
         """Follow the topology in force. Monitors restart their verifications under it."""
-        core, ring = self._core, self._core.ring
+        shared, ring = self._shared, self._shared.ring
         regions = ring.topology.regions
         self._streams = {
             region: self._streams.get(region) or RegionStream()
@@ -70,32 +96,32 @@ class Lag:
             if source in regions and target in regions
         }
         self._tasks.clear()
-        is_monitor = bool(ring.far) and monitor_of(ring.topology, ring.region) == core.me
+        is_monitor = bool(ring.far) and monitor_of(ring.topology, ring.region) == shared.me
         if self._monitor is not None and is_monitor:
             self._monitor.on_topology()
         elif self._monitor is not None:
             self._monitor.stop()
             self._monitor = None
         elif is_monitor:
-            self._monitor = LagMonitor(core)
+            self._monitor = LagMonitor(shared, self.on_probe)
 
     # The lag. All results are microseconds, or None if the lag is unknown.
 
     def between(self, source: str, target: str) -> int | None:
         """Return the lag from ``source`` to ``target``, one of which is this node's region."""
         known = self._known.get((source, target))
-        return None if known is None else self._core.env.now - known.watermark
+        return None if known is None else self._shared.env.now - known.watermark
 
     def last_heard(self, source: str) -> int | None:
         """Return what the lag from ``source`` to this region was when ``source`` last reported."""
-        known = self._known.get((source, self._core.ring.region))
+        known = self._known.get((source, self._shared.ring.region))
         return None if known is None else known.heard_at - known.watermark
 
     # Streamed writes.
 
     def stream_to(self, member: int) -> RegionStream:
         """Return the stream to the region of a remote owner."""
-        owner = self._core.ring.member(member)
+        owner = self._shared.ring.member(member)
         stream = None if owner is None else self._streams.get(owner.region)
         if stream is None:
             self.note_unsent()  # The write goes to an owner of an earlier topology.
@@ -104,10 +130,10 @@ class Lag:
 
     def is_streaming_to(self, member: int) -> bool:
         """Return whether writes are in flight to a member's region, and neither region lags."""
-        ring = self._core.ring
+        ring = self._shared.ring
         peer = ring.member(member)
         stream = None if peer is None else self._streams.get(peer.region)
-        if peer is None or stream is None or not stream.in_flight_for(self._core.env.now):
+        if peer is None or stream is None or not stream.in_flight_for(self._shared.env.now):
             return False
         lags = self.between(ring.region, peer.region), self.between(peer.region, ring.region)
         return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
@@ -125,42 +151,42 @@ class Lag:
 
     def on_probe(self, member: int, probe: LagProbe) -> LagReport:
         """Learn the watermarks in a monitor's probe, work on its steps, and return the report."""
-        core, store = self._core, self._core.store
+        shared, store = self._shared, self._shared.store
         progress: list[TargetProgress] = []
-        if probe.epoch == core.ring.epoch:
+        if probe.epoch == shared.ring.epoch:
             for target in probe.targets:
                 self._learn(probe, target)
                 progress.append(self._progress(probe.source, target))
         return LagReport(
             probe_sent_at=probe.sent_at,
-            epoch=core.ring.epoch,
+            epoch=shared.ring.epoch,
             nonce=store.nonce,
-            reported_at=core.env.now,
-            losses=core.catch_up.losses,
+            reported_at=shared.env.now,
+            losses=self._catch_up.losses,
             is_new_store=store.volatile or store.start_count == 1,
             is_complete=self._is_complete(),
             targets=progress,
         )
 
     def _is_complete(self) -> bool:
-        awaiting = self._core.partitions.awaiting.values()
+        awaiting = self._partitions.awaiting.values()
         return all(
             partition.complete for partition in awaiting if partition.role == ReplicaRole.OWNER
         )
 
     def _learn(self, probe: LagProbe, target: TargetState) -> None:
-        route, now = (probe.source, target.region), self._core.env.now
+        route, now = (probe.source, target.region), self._shared.env.now
         known = self._known.pop(route, None)
         if target.revoked:
             return
         watermarks = [] if known is None else [known.watermark]
-        if target.lag is not None and probe.nonce == self._core.store.nonce:
+        if target.lag is not None and probe.nonce == self._shared.store.nonce:
             watermarks.append(min(probe.reported_at - target.lag, now))
         if watermarks:
             self._known[route] = _Known(max(watermarks), now)
 
     def _progress(self, source: str, target: TargetState) -> TargetProgress:
-        route, now = (source, target.region), self._core.env.now
+        route, now = (source, target.region), self._shared.env.now
         task = self._tasks.get(route)
         if task is None or task.number != target.task:
             task = self._tasks[route] = self._begin(target)
@@ -179,7 +205,7 @@ class Lag:
         return [task.comparison for task in self._tasks.values() if task.comparison is not None]
 
     def _begin(self, target: TargetState) -> _Task:
-        if target.region == self._core.ring.region:
+        if target.region == self._shared.ring.region:
             if target.step == Step.SYNC:
                 return self._sync(target.task)
         elif target.step == Step.DRAIN:
@@ -192,8 +218,8 @@ class Lag:
 
     def _drain(self, number: int) -> _Task:
         """Wait until the writes that this node keeps as hints or in logs are stored as records."""
-        hints = self._core.hints
-        pending = [part.drain_writes() for part in self._core.features]
+        hints = self._hints
+        pending = [part.drain_writes() for part in self._shared.features]
         pending.append(lambda: hints.loaded and hints.count == 0)
 
         def is_done() -> bool:
@@ -206,27 +232,27 @@ class Lag:
         """Return the owners of the moving partitions that this node holds but does not own."""
         return {
             partition.number: partition.owners
-            for partition in self._core.partitions.held()
+            for partition in self._partitions.held()
             if partition.role in (ReplicaRole.DRAINING, ReplicaRole.PENDING)
         }
 
     def _remote_owners(self, region: str) -> dict[int, tuple[int, ...]]:
         """Return, for each partition that this node owns, its anti-entropy peers in a region."""
-        core = self._core
-        there = {member.id for member in core.ring.topology.members if member.region == region}
+        shared = self._shared
+        there = {member.id for member in shared.ring.topology.members if member.region == region}
         return {
             partition: tuple(
-                peer for peer in core.anti_entropy.counterparts(partition) if peer in there
+                peer for peer in self._anti_entropy.counterparts(partition) if peer in there
             )
-            for partition in core.ring.partitions_of(core.me)
+            for partition in shared.ring.partitions_of(shared.me)
         }
 
     def _compare(self, number: int, peers: dict[int, tuple[int, ...]]) -> _Task:
         comparison = Comparison(peers)
-        self._core.anti_entropy.hasten(comparison)
+        self._anti_entropy.hasten(comparison)
         return _Task(number, comparison.is_done, comparison)
 
     def _sync(self, number: int) -> _Task:
-        store = self._core.store
+        store = self._shared.store
         position = store.position
         return _Task(number, lambda: store.volatile or store.durable_position >= position)

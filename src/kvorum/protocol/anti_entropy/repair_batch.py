@@ -8,8 +8,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.model.records.stored_record import NO_OWN, with_own
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import RecordSender
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import OK, STALE_GENERATION, ReplyHandler
 from kvorum.wire.record_runs import pack_run
 
@@ -20,12 +21,25 @@ class Shipment:
     """The records sent to one peer."""
 
     __slots__ = (
-        "_done", "_run", "_run_bytes", "_run_generation", "_run_partition", "core",
-        "failed", "in_runs", "left", "peer", "sent",
-    )  # fmt: skip
+        "_done",
+        "_run",
+        "_run_bytes",
+        "_run_generation",
+        "_run_partition",
+        "failed",
+        "generations",
+        "in_runs",
+        "left",
+        "peer",
+        "sent",
+        "shared",
+    )
 
-    def __init__(self, core: Core, peer: int, in_runs: bool = False) -> None:
-        self.core = core
+    def __init__(
+        self, shared: SharedState, generations: ReapGenerations, peer: int, in_runs: bool = False
+    ) -> None:
+        self.shared = shared
+        self.generations = generations
         self.peer = peer
         self.in_runs = in_runs
         self._done: Callable[[], None] | None = None
@@ -42,10 +56,10 @@ class Shipment:
         self.left += 1
         copy = with_own(copy, NO_OWN)
         size = len(key) + len(copy)
-        if self.core.env.faults.hit("exchange.record_lost"):
+        if self.shared.env.faults.hit("exchange.record_lost"):
             self.finish(False)
         elif self.in_runs and size < RUN_BYTES:
-            partition = self.core.ring.partition_of_engine_key(key)
+            partition = self.shared.ring.partition_of_engine_key(key)
             if partition != self._run_partition or generation != self._run_generation:
                 self._send_run()
                 self._run_partition, self._run_generation = partition, generation
@@ -62,8 +76,8 @@ class Shipment:
         self._run_bytes = 0
         if rows:
             generation = self._run_generation
-            epoch = self.core.ring.epoch_for(self.peer, self._run_partition)
-            link = self.core.env.links[self.peer]
+            epoch = self.shared.ring.epoch_for(self.peer, self._run_partition)
+            link = self.shared.env.links[self.peer]
             handler = _RunDelivery(self, rows[0][0], len(rows))
             if not link.put_entry(pack_run(rows, epoch, generation), handler):
                 self.finish(False, len(rows))
@@ -92,9 +106,9 @@ class _RecordDelivery(RecordSender):
     __slots__ = ("_shipment",)
 
     def __init__(self, shipment: Shipment, key: bytes) -> None:
-        core = shipment.core
-        epoch = core.ring.epoch_for(shipment.peer, core.ring.partition_of_engine_key(key))
-        super().__init__(core, shipment.peer, key, epoch)
+        shared = shipment.shared
+        epoch = shared.ring.epoch_for(shipment.peer, shared.ring.partition_of_engine_key(key))
+        super().__init__(shared, shipment.generations, shipment.peer, key, epoch)
         self._shipment = shipment
 
     def on_end(self, status: int) -> None:
@@ -121,7 +135,7 @@ class _RunDelivery(ReplyHandler):
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
             # This enters the higher one.
-            self._shipment.core.generations.read_again(self._key, payload, hinted=False)
+            self._shipment.generations.read_again(self._key, payload, hinted=False)
         self._shipment.finish(False, self._count)
 
     def on_lost(self, peer: int) -> None:

@@ -192,7 +192,7 @@ class Answerer:
         left = min(max(question.most, KEYS_MAX), FILL_MAX)  # records still to be compared
         wanted: list[bytes] = []  # keys of records that this node lacks
         hashes: list[int] = []  # of what it holds in their place
-        shipment = Shipment(reading.core, member, in_runs=question.most > 0)
+        shipment = Shipment(reading.shared, reading.generations, member, in_runs=question.most > 0)
         end = question.start  # the key up to which both sides have been compared
         cost = 0
         while True:

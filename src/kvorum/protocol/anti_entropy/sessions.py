@@ -27,10 +27,14 @@ from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.merkle_diff import Descent, Reading
 from kvorum.protocol.anti_entropy.region_lag import Lag
 from kvorum.protocol.anti_entropy.responder import Answerer
-from kvorum.protocol.background_scheduler import Task
-from kvorum.protocol.core import Core
+from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
 from kvorum.protocol.environment import first_request_number
-from kvorum.protocol.replicas.partition_state import ReplicaRole, is_set
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole, is_set
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,
@@ -160,24 +164,49 @@ class Exchange(Task):
     """This node's exchange sessions with all other owners of its partitions."""
 
     __slots__ = (
-        "_answerer", "_core", "_interval", "_number", "_reading", "_ready", "_sharers",
-        "env", "lag", "sessions", "shift", "timers",
-    )  # fmt: skip
+        "_answerer",
+        "_background",
+        "_catch_up",
+        "_interval",
+        "_number",
+        "_partitions",
+        "_reading",
+        "_ready",
+        "_shared",
+        "_sharers",
+        "env",
+        "lag",
+        "sessions",
+        "shift",
+        "timers",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self.env = core.env
-        self.timers = core.timers
-        self._reading = Reading(core)
-        self._interval = core.config.exchange_interval_ms * 1000
-        self._number = first_request_number(core.env)
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        partitions: Partitions,
+        catch_up: CatchUp,
+        generations: ReapGenerations,
+        hints: Hints,
+        background: BackgroundScheduler,
+    ) -> None:
+        self._shared = shared
+        self._partitions = partitions
+        self._catch_up = catch_up
+        self._background = background
+        self.env = shared.env
+        self.timers = shared.timers
+        self._reading = Reading(shared, records, partitions, generations, background)
+        self._interval = shared.config.exchange_interval_ms * 1000
+        self._number = first_request_number(shared.env)
         self._ready: deque[Descent] = deque()  # descents with a step to do
         self._answerer = Answerer(self._reading)
         self.sessions: dict[int, Session] = {}
-        self.lag = Lag(core)
+        self.lag = Lag(shared, partitions, catch_up, hints, self)
         self._sharers: dict[int, tuple[int, ...]] = {}  # by partition: with whom it is compared
-        self.shift = core.ring.shift
-        self.on_topology(range(core.ring.partitions))
+        self.shift = shared.ring.shift
+        self.on_topology(range(shared.ring.partitions))
 
     def on_topology(self, changed: Sequence[int]) -> None:
         """Share with each member what the topology says, after a change of these partitions.
@@ -201,11 +230,11 @@ class Exchange(Task):
             self._drop(sessions[member])
             self._answerer.forget(member)
             del sessions[member]
-        for member in self._core.ring.member_ids:
+        for member in self._shared.ring.member_ids:
             partitions = added.get(member, ())
             session = sessions.get(member)
             if session is None and partitions:
-                session = sessions[member] = Session(self, member, self._core.ring.is_far(member))
+                session = sessions[member] = Session(self, member, self._shared.ring.is_far(member))
             if session is None:
                 continue
             for partition in partitions:
@@ -218,41 +247,41 @@ class Exchange(Task):
 
         Takers do so with each other and with keepers.
         """
-        core = self._core
-        part = core.partitions.role_in(partition)
+        shared = self._shared
+        part = self._partitions.role_in(partition)
         if part in (ReplicaRole.NONE, ReplicaRole.FALLBACK):
             return ()
-        members = core.ring.takers(partition)
+        members = shared.ring.takers(partition)
         if part != ReplicaRole.DRAINING:
-            members += core.ring.keepers(partition)
+            members += shared.ring.keepers(partition)
         if part == ReplicaRole.OWNER:
             members += self.counterparts(partition)
-        return tuple([each for each in members if each != core.me])
+        return tuple([each for each in members if each != shared.me])
 
     def counterparts(self, partition: int) -> tuple[int, ...]:
         """Return the owners in other regions that have this node's place there.
 
         Where one side has fewer owners, each of them has several places.
         """
-        core = self._core
-        near = core.ring.owners(partition)
+        shared = self._shared
+        near = shared.ring.owners(partition)
         found: list[int] = []
-        for entries in core.ring.far:
+        for entries in shared.ring.far:
             far = entries[partition].owners
             least = min(len(near), len(far))
-            place = near.index(core.me) % least
+            place = near.index(shared.me) % least
             found += [owner for at, owner in enumerate(far) if at % least == place]
         return tuple(found)
 
     def _is_first(self, partition: int, member: int) -> bool:
         """Return whether this node and a member of another region own the partition first."""
-        ring = self._core.ring
-        return ring.owners(partition)[0] == self._core.me and any(
+        ring = self._shared.ring
+        return ring.owners(partition)[0] == self._shared.me and any(
             entries[partition].owners[0] == member for entries in ring.far
         )
 
     def _wake(self) -> None:
-        self._core.background.wake(self)
+        self._background.wake(self)
 
     # Requested comparisons.
 
@@ -317,16 +346,16 @@ class Exchange(Task):
             self._drop(session)
         member = session.member
         digest = self._digest(session)
-        waits = self._core.catch_up.waits_for(member)
+        waits = self._catch_up.waits_for(member)
         is_requested = bool(self._requested(session))
         asks = waits or is_requested
-        message = ExchangeDigest(self._core.ring.epoch, digest or 0, digest is not None, asks)
+        message = ExchangeDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
         # Normally the peer begins the next round, after half of this time.
         # It is not compared either as long as one of the two has an older topology.
         again = is_requested or (
-            waits and (digest is None or bool(self._core.partitions.with_unsynced_owners))
+            waits and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
         session.due(env.now + self._spread(CHECK if again else 2 * self._interval))
 
@@ -344,8 +373,8 @@ class Exchange(Task):
             trees.first_stale(first, end) >= 0 for first, end in session.spans
         ):
             return None
-        copied = self._core.partitions.synced
-        if self._core.partitions.initializing and any(copied[p] < 0 for p in session.partitions):
+        copied = self._partitions.synced
+        if self._partitions.initializing and any(copied[p] < 0 for p in session.partitions):
             return None
         return trees.digest(session.spans)
 
@@ -363,7 +392,7 @@ class Exchange(Task):
                 if message.number != session.peer_descent:
                     session.peer_descent = message.number
                     session.count_descent()
-                if session.is_far and member < self._core.me:
+                if session.is_far and member < self._shared.me:
                     self._yield_to(session)
                 self._answerer.queue_query(member, message)
                 self._wake()
@@ -378,17 +407,17 @@ class Exchange(Task):
 
         Both would send the same records over the sea.
         """
-        descent, waits = session.descent, self._core.catch_up.waits_for(session.member)
+        descent, waits = session.descent, self._catch_up.waits_for(session.member)
         if descent is not None and not (descent.found or waits or session.comparisons):
             session.descent = None
 
     def _on_digest(self, session: Session, theirs: ExchangeDigest) -> None:
-        env, epoch = self.env, self._core.ring.epoch
+        env, epoch = self.env, self._shared.ring.epoch
         if theirs.epoch != epoch:
             return  # The two may share other partitions now; gossip spreads the newer topology.
         digest = self._digest(session)
         if theirs.asks:
-            if self._core.ring.far:
+            if self._shared.ring.far:
                 env.send(session.member, self._whole_copies(session))
             env.send(session.member, ExchangeDigest(epoch, digest or 0, digest is not None))
         if theirs.known and theirs.digest == digest:
@@ -400,8 +429,8 @@ class Exchange(Task):
                 comparison.note_compared(session.member, session.partitions)
             session.failures = 0
             session.firsts = False
-            if self._core.catch_up.busy:
-                self._caught_up(session, session.partitions, self._core.catch_up.losses, epoch)
+            if self._catch_up.busy:
+                self._caught_up(session, session.partitions, self._catch_up.losses, epoch)
             session.due(env.now + self._spread(self._interval))
             return
         if session.descent is not None:
@@ -413,7 +442,7 @@ class Exchange(Task):
 
     def _whole_copies(self, session: Session) -> WholeCopies:
         """Return how complete this node's copies are."""
-        partitions = self._core.partitions
+        partitions = self._partitions
         taken = [each for each in session.partitions if partitions.writable[each] >= 0]
         return WholeCopies(
             partitions.bitmap(each for each in taken if not partitions.behind[each]),
@@ -425,7 +454,7 @@ class Exchange(Task):
     def _begin_descent(self, session: Session) -> None:
         """Start a descent, unless the peer has one under way, or it can wait for a later round."""
         env = self.env
-        waits = self._core.catch_up.waits_for(session.member)
+        waits = self._catch_up.waits_for(session.member)
         requested = [] if session.firsts else self._requested(session)
         thorough = waits or bool(requested)
         if not thorough and (self._answerer.is_asked_by(session.member) or self._defers(session)):
@@ -452,8 +481,8 @@ class Exchange(Task):
             self._first_partition(session) if waits else 0,
         )
         session.descent = descent
-        session.losses = self._core.catch_up.losses
-        session.epoch = self._core.ring.epoch
+        session.losses = self._catch_up.losses
+        session.epoch = self._shared.ring.epoch
         env.counters.exchange_narrowed += 1
         session.due(env.now + STEP_PATIENCE)
         self.go_on(descent)
@@ -500,7 +529,7 @@ class Exchange(Task):
                 continue
             reached = descent.reached
             cost = descent.work_for(allowance)
-            if self._core.catch_up.busy and descent.reached > reached:
+            if self._catch_up.busy and descent.reached > reached:
                 passed = descent.settled(session.compared, reached)
                 self._caught_up(session, passed, session.losses, session.epoch)
             if descent.over:
@@ -523,7 +552,7 @@ class Exchange(Task):
         session.count_descent()
         for comparison in session.comparisons:
             comparison.note_compared(session.member, descent.settled(session.compared))
-        is_unfinished = (descent.uncertain and self._core.catch_up.busy) or self._requested(session)
+        is_unfinished = (descent.uncertain and self._catch_up.busy) or self._requested(session)
         if descent.found or was_part or is_unfinished:
             session.due(env.now + self._spread(CHECK))
         else:
@@ -531,7 +560,7 @@ class Exchange(Task):
 
     def _caught_up(self, session: Session, partitions: list[int], losses: int, epoch: int) -> None:
         whole = self._find_whole(session, partitions)
-        catch_up = self._core.catch_up
+        catch_up = self._catch_up
         done = catch_up.on_synced(session.member, partitions, losses, epoch, whole)
         if done:
             self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
@@ -541,7 +570,7 @@ class Exchange(Task):
 
         If two regions have nothing but new copies, nobody can have more than both together.
         """
-        told, copies, ring = session.told, self._core.partitions, self._core.ring
+        told, copies, ring = session.told, self._partitions, self._shared.ring
         if told is NO_COPIES:
             return {}
         completes = len(ring.far) == 1 and ring.is_far(session.member)

@@ -17,7 +17,7 @@ its own, so the one for forwarded requests is judged by the answers that are owe
 The server and the simulator connect, each in its way (``Peers.dial``).
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -25,7 +25,7 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.model.cluster.topology import Member
 from kvorum.protocol.connections.session import SessionConnection
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientPort, PeerNetwork
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
@@ -275,7 +275,7 @@ def _place(member: Member) -> tuple[str, int]:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Peers(ABC):
+class Peers(PeerNetwork):
     """All connections of a node to other members."""
 
     def __init__(self, node: "Node") -> None:

@@ -13,8 +13,11 @@ from typing import Final
 
 from kvorum.model.records.record import LWW, order_of, record_flags, supersedes, values_offset
 from kvorum.model.records.stored_record import HEAD_BYTES, record_of
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import first_request_number
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
 
 ASKED_AT_ONCE: Final = 64  # hints in one query
@@ -47,15 +50,32 @@ class Eviction:
     """Asks owners about this node's hints, and answers such queries for its records."""
 
     __slots__ = (
-        "_asked", "_asked_for", "_bytes_max", "_core", "_cursors", "_evicted_for", "_number",
-        "_paused", "_per_peer_max", "_waiting", "asked_at",
-    )  # fmt: skip
+        "_asked",
+        "_asked_for",
+        "_bytes_max",
+        "_cursors",
+        "_evicted_for",
+        "_hints",
+        "_number",
+        "_partitions",
+        "_paused",
+        "_per_peer_max",
+        "_records",
+        "_shared",
+        "_waiting",
+        "asked_at",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._bytes_max = core.config.hint_bytes_max
-        self._per_peer_max = core.config.hint_bytes_per_peer_max
-        self._number = first_request_number(core.env)
+    def __init__(
+        self, shared: SharedState, hints: Hints, partitions: Partitions, records: RecordStore
+    ) -> None:
+        self._shared = shared
+        self._hints = hints
+        self._partitions = partitions
+        self._records = records
+        self._bytes_max = shared.config.hint_bytes_max
+        self._per_peer_max = shared.config.hint_bytes_per_peer_max
+        self._number = first_request_number(shared.env)
         # Of each key in the open query: the hint's copy then, and what owners have answered.
         self._asked: dict[bytes, tuple[bytes, list[int]]] = {}
         self._waiting: dict[int, list[bytes]] = {}  # owner that has not answered -> its keys
@@ -69,10 +89,10 @@ class Eviction:
 
     def look(self) -> None:
         """Send the next query if room is needed. Runs at intervals, and when a hint is refused."""
-        now = self._core.env.now
+        now = self._shared.env.now
         if self._waiting and now - self.asked_at >= PATIENCE:
             self._judge()
-        if self._waiting or not self._core.store.writable:
+        if self._waiting or not self._shared.store.writable:
             return
         owner = self._crowded()
         if owner:
@@ -83,11 +103,11 @@ class Eviction:
 
         Owners in a pause are left out, so 0 can also mean that no hint may be removed.
         """
-        core = self._core
-        hints = core.hints
+        shared = self._shared
+        hints = self._hints
         if not hints.bytes or not hints.loaded:
             return 0
-        now = core.env.now
+        now = shared.env.now
         sizes = {
             member: backlog.bytes
             for member, backlog in hints.backlogs.items()
@@ -100,17 +120,17 @@ class Eviction:
             return owner
         if sizes[owner] * 8 >= self._per_peer_max * NEARLY_FULL:
             return owner
-        return owner if hints.refused_at + PATIENCE >= core.env.now else 0
+        return owner if hints.refused_at + PATIENCE >= shared.env.now else 0
 
     def _ask_for_cover(self, owner: int) -> None:
         """Ask the owners of the keys about the next hints in one owner's backlog."""
-        core = self._core
+        shared = self._shared
         begin = self._cursors.get(owner, 0)
-        chosen = core.hints.backlogs[owner].some(begin, ASKED_AT_ONCE)
+        chosen = self._hints.backlogs[owner].some(begin, ASKED_AT_ONCE)
         if not chosen:
             self._cursors[owner] = 0
             if owner not in self._evicted_for:
-                self._paused[owner] = core.env.now + PAUSE
+                self._paused[owner] = shared.env.now + PAUSE
             self._evicted_for.pop(owner, None)
             return
         questions: dict[int, tuple[list[bytes], list[bytes]]] = {}
@@ -119,13 +139,13 @@ class Eviction:
             if size >= BYTES_AT_ONCE:
                 break
             looked_at += 1
-            hint = core.hints.hint(key)
+            hint = self._hints.hint(key)
             if hint is None:
                 continue  # Handoff removes damaged hints.
             size += len(hint.copy)
             self._asked[key] = hint.copy, []
             claim = claim_of(record_of(hint.copy))
-            for member in core.ring.owners_of_engine_key(key):
+            for member in shared.ring.owners_of_engine_key(key):
                 asked, claims = questions.setdefault(member, ([], []))
                 asked.append(key)
                 claims.append(claim)
@@ -133,9 +153,9 @@ class Eviction:
         self._number += 1
         self._asked_for = owner
         for member, (asked, claims) in questions.items():
-            if core.env.send(member, CoverQuery(self._number, asked, claims)):
+            if shared.env.send(member, CoverQuery(self._number, asked, claims)):
                 self._waiting[member] = asked
-        self.asked_at = core.env.now
+        self.asked_at = shared.env.now
         if not self._waiting:
             self._asked.clear()
 
@@ -153,20 +173,20 @@ class Eviction:
 
     def _judge(self) -> None:
         """Remove the hints that are covered as their puts asked for and have not changed since."""
-        core = self._core
+        shared = self._shared
         asked, self._asked = self._asked, {}
         self._waiting.clear()
-        if not core.store.writable:
+        if not shared.store.writable:
             return
         evict = 0
         for key, (copy, states) in asked.items():
-            hint = core.hints.hint(key)
+            hint = self._hints.hint(key)
             if hint is None or hint.copy[HEAD_BYTES:] != copy[HEAD_BYTES:]:
                 continue
             held = sum(state >= HELD for state in states)
             on_disk = states.count(ON_DISK)
             if held >= hint.w and on_disk >= hint.disks:
-                core.hints.evict(key)
+                self._hints.evict(key)
                 evict += 1
         if evict:
             self._evicted_for[self._asked_for] = None
@@ -180,8 +200,8 @@ class Eviction:
 
         Returns None if the answer is sent later, or if this node cannot answer.
         """
-        core = self._core
-        store = core.store
+        shared = self._shared
+        store = shared.store
         if len(query.keys) != len(query.claims) or not store.writable:
             return None
         state = HELD if store.volatile else ON_DISK
@@ -190,18 +210,18 @@ class Eviction:
             for key, claim in zip(query.keys, query.claims, strict=True)
         )
         answer = CoverAnswer(query.number, states)
-        if not any(states) or core.when_durable.all_on_disk:
+        if not any(states) or shared.when_durable.all_on_disk:
             return answer
-        core.when_durable.then(partial(core.env.send, member, answer))
+        shared.when_durable.then(partial(shared.env.send, member, answer))
         return None
 
     def _covers(self, key: bytes, claim: bytes) -> bool:
         """Return whether this node owns the key and has a record that covers ``claim``."""
-        core = self._core
-        partition = core.ring.partition_of_engine_key(key)
-        if core.partitions.owned[partition] < 0:
+        shared = self._shared
+        partition = shared.ring.partition_of_engine_key(key)
+        if self._partitions.owned[partition] < 0:
             return False
-        held = core.records.get(key)
+        held = self._records.get(key)
         if not held:
             return False
         record = record_of(held)

@@ -21,10 +21,19 @@ from typing import Final, NamedTuple
 
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.stored_record import NO_OWN, with_own
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_SENT, Task
-from kvorum.protocol.core import Core
-from kvorum.protocol.hints.hint_store import LOAD_SLICE, Backlog
+from kvorum.protocol.background_scheduler import (
+    BYTES_SHIFT,
+    RECORD_READ,
+    RECORD_SENT,
+    BackgroundScheduler,
+    Task,
+)
+from kvorum.protocol.hints.hint_store import LOAD_SLICE, Backlog, Hints
+from kvorum.protocol.replicas.merge_remote import Merger
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_TAKEN, OK, OTHER_EPOCH, STALE_GENERATION
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
@@ -79,10 +88,17 @@ class HintDelivery(RecordSender):
     __slots__ = ("_handoff", "size")
 
     def __init__(
-        self, handoff: "Handoff", core: Core, owner: int, key: bytes, epoch: int, size: int
+        self,
+        handoff: "Handoff",
+        shared: SharedState,
+        generations: ReapGenerations,
+        owner: int,
+        key: bytes,
+        epoch: int,
+        size: int,
     ) -> None:
-        has_disk = not core.peer_features.volatile.get(owner, False)
-        super().__init__(core, owner, key, epoch, hinted=True, wants_disk=has_disk)
+        has_disk = not shared.peer_features.volatile.get(owner, False)
+        super().__init__(shared, generations, owner, key, epoch, hinted=True, wants_disk=has_disk)
         self._handoff = handoff
         self.size = size  # of the first attempt, which the owner's credit counts
 
@@ -93,25 +109,47 @@ class HintDelivery(RecordSender):
 class Handoff(Task):
     """Sends this node's hints to their owners, and gives credit to nodes with hints for it."""
 
-    __slots__ = ("_core", "_current", "_offerers", "_recipients", "_turn", "env")
+    __slots__ = (
+        "_background",
+        "_current",
+        "_generations",
+        "_hints",
+        "_merger",
+        "_offerers",
+        "_recipients",
+        "_shared",
+        "_turn",
+        "env",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self.env = core.env
-        self._current = core.partitions.current
+    def __init__(
+        self,
+        shared: SharedState,
+        hints: Hints,
+        partitions: Partitions,
+        generations: ReapGenerations,
+        merger: Merger,
+        background: BackgroundScheduler,
+    ) -> None:
+        self._shared = shared
+        self._generations = generations
+        self._hints = hints
+        self._merger = merger
+        self._background = background
+        self.env = shared.env
+        self._current = partitions.current
         self._recipients: dict[int, Recipient] = {}
         self._offerers: dict[int, Offerer] = {}  # members with hints for this node
         self._turn = 0  # place of the owner served first in the last step
-        core.hints.load()
+        hints.load()
         self.wake()
 
     # Sending.
 
     def wake(self) -> None:
         """Run soon: an owner may be back, or a hint has come."""
-        core = self._core
-        if core.hints.bytes or not core.hints.loaded:
-            core.background.wake(self)
+        if self._hints.bytes or not self._hints.loaded:
+            self._background.wake(self)
 
     def on_open(self, member: int) -> None:
         """Offer a member's hints anew on its new control connection: nothing else may have come."""
@@ -121,13 +159,13 @@ class Handoff(Task):
         self.wake()
 
     def work_for(self, allowance: int) -> int:
-        core = self._core
-        if not core.hints.loaded:
-            core.hints.load()
+        shared = self._shared
+        if not self._hints.loaded:
+            self._hints.load()
             return LOAD_SLICE * RECORD_READ
-        if core.hints.outdated and core.store.writable:
+        if self._hints.outdated and shared.store.writable:
             return self._review_some(allowance)
-        owners = [owner for owner, keys in core.hints.backlogs.items() if len(keys) > 0]
+        owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
         if not owners:
             return 0
         # The owners take turns in being first, so that none of them uses up every allowance.
@@ -135,17 +173,17 @@ class Handoff(Task):
         cost = 0
         for owner in owners[self._turn :] + owners[: self._turn]:
             if cost < allowance:
-                cost += self._step(owner, core.hints.backlogs[owner], allowance - cost)
+                cost += self._step(owner, self._hints.backlogs[owner], allowance - cost)
         return cost
 
     def _review_some(self, allowance: int) -> int:
         """Bring the owners of some hints up to date, in partitions that have changed hands."""
-        core = self._core
-        hints = core.hints
+        shared = self._shared
+        hints = self._hints
         partition, keys = next(iter(hints.outdated.items()))
         if keys is None:
             keys = hints.outdated[partition] = hints.keys_of(partition)
-        is_mine = core.ring.takers(partition) == (core.me,)
+        is_mine = shared.ring.takers(partition) == (shared.me,)
         cost = 1
         while keys and cost < allowance and self._review(keys[-1], is_mine):
             del keys[-1]
@@ -160,18 +198,18 @@ class Handoff(Task):
         With ``is_mine`` the owners that it waits for are lost, and nobody but this node would get
         it.
         """
-        core = self._core
-        held = core.hints.hint(key)
+        shared = self._shared
+        held = self._hints.hint(key)
         if held is None:
-            return not core.store.buffer.away  # Else it is damaged, and found by ``_send``.
-        is_dropped = table_id_of(key) in core.registry.dropped_ids
+            return not shared.store.buffer.away  # Else it is damaged, and found by ``_send``.
+        is_dropped = table_id_of(key) in shared.registry.dropped_ids
         if (
             is_mine
             and not is_dropped
-            and not core.merger.merge_received(key, with_own(held.copy, NO_OWN))
+            and not self._merger.merge_received(key, with_own(held.copy, NO_OWN))
         ):
             return False
-        core.hints.reassign(key, held)
+        self._hints.reassign(key, held)
         return True
 
     def _step(self, owner: int, keys: Backlog, allowance: int) -> int:
@@ -189,7 +227,7 @@ class Handoff(Task):
             or not link.connected
             or link.silent
             or now < recipient.not_before
-            or not self._core.store.writable
+            or not self._shared.store.writable
         ):
             return 0
         if now - recipient.offered_at >= OFFER_INTERVAL:
@@ -230,23 +268,25 @@ class Handoff(Task):
 
         Returns the cost, 0 if the link is full.
         """
-        core = self._core
-        hint = core.hints.hint(key)
+        shared = self._shared
+        hint = self._hints.hint(key)
         if hint is None:
-            core.hints.give_up(key)
+            self._hints.give_up(key)
             return RECORD_READ
-        if table_id_of(key) in core.registry.dropped_ids:
-            core.hints.forget(key)
+        if table_id_of(key) in shared.registry.dropped_ids:
+            self._hints.forget(key)
             return RECORD_READ
-        partition = core.ring.partition_of_engine_key(key)
+        partition = shared.ring.partition_of_engine_key(key)
         generation = self._current[partition]
         if generation < 0:
             self._park(owner, recipient, key, PAUSE_FIRST)  # It is served soon after a start.
             return RECORD_READ
         self.env.faults.crash("handoff.before_send")
         copy = with_own(hint.copy, NO_OWN)
-        epoch = core.ring.partition_epoch(partition)
-        if not HintDelivery(self, core, owner, key, epoch, len(copy)).send(copy, generation):
+        epoch = shared.ring.partition_epoch(partition)
+        if not HintDelivery(self, shared, self._generations, owner, key, epoch, len(copy)).send(
+            copy, generation
+        ):
             return 0
         self.env.counters.hints_offered += 1
         recipient.sent[key] = None
@@ -257,7 +297,7 @@ class Handoff(Task):
         """Skip one key for a while."""
         now = self.env.now
         if len(recipient.parked) >= PARKED_MAX:
-            waiting = self._core.hints.backlogs[owner]
+            waiting = self._hints.backlogs[owner]
             recipient.parked = {
                 each: until
                 for each, until in recipient.parked.items()
@@ -287,13 +327,13 @@ class Handoff(Task):
 
     def _on_delivered(self, delivery: HintDelivery, recipient: Recipient) -> None:
         """Remove a delivered hint, unless it has changed meanwhile."""
-        core = self._core
+        shared = self._shared
         recipient.pause = PAUSE_FIRST
-        if not core.store.writable or self.env.faults.hit("handoff.send_again"):
+        if not shared.store.writable or self.env.faults.hit("handoff.send_again"):
             return  # The removal cannot be stored, so the hint is sent again later.
-        if core.hints.settle(delivery.key, delivery.peer, delivery.copy) and not core.hints.backlog(
-            delivery.peer
-        ):
+        if self._hints.settle(
+            delivery.key, delivery.peer, delivery.copy
+        ) and not self._hints.backlog(delivery.peer):
             self.env.report("hints_home", member=delivery.peer)
             self.env.send(delivery.peer, HandoffOffer(0, 0))
             recipient.forget_credit()
@@ -321,11 +361,11 @@ class Handoff(Task):
         if before is not None and before.entries > offer.entries:
             elapsed = min(now - before.offered_at, CREDIT_LASTS)
             taken = before.entries - offer.entries
-            self._core.background.charge_received(taken, elapsed // (len(offerers) + 1))
+            self._background.charge_received(taken, elapsed // (len(offerers) + 1))
         if offer.entries <= 0:
             return HandoffCredit(0, 0)
         offerers[member] = Offerer(offer.entries, now)
-        if not self._core.store.writable:
+        if not self._shared.store.writable:
             return HandoffCredit(0, 0)
         count = len(offerers)
         return HandoffCredit(max(CREDIT_ENTRIES // count, 1), max(CREDIT_BYTES // count, 1))

@@ -11,6 +11,7 @@ refused, and the coordinator looks for another fallback.
 
 from bisect import bisect_left, insort
 from collections import defaultdict
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
@@ -28,9 +29,10 @@ from kvorum.model.records.stored_record import (
     record_offset,
 )
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import Scanner
-from kvorum.protocol.replicas.version_writer import CreatedVersion, NotWritten
+from kvorum.protocol.replicas.version_writer import CreatedVersion, NotWritten, VersionWriter
+from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import MALFORMED, NOT_TAKEN, OK, OVERLOADED, UNWRITABLE
 from kvorum.wire.client_frames import PutRequest
@@ -111,14 +113,35 @@ class Hints:
     """All hints of one store. Callers name a hint by the engine key of its record."""
 
     __slots__ = (
-        "_by_partition", "_bytes_max", "_bytes_per_peer_max", "_core", "_walk", "backlogs",
-        "bytes", "loaded", "outdated", "refusal", "refused_at",
-    )  # fmt: skip
+        "_by_partition",
+        "_bytes_max",
+        "_bytes_per_peer_max",
+        "_on_full",
+        "_records",
+        "_shared",
+        "_version_writer",
+        "_walk",
+        "backlogs",
+        "bytes",
+        "loaded",
+        "outdated",
+        "refusal",
+        "refused_at",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._bytes_max = core.config.hint_bytes_max
-        self._bytes_per_peer_max = core.config.hint_bytes_per_peer_max
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        version_writer: VersionWriter,
+        on_full: Callable[[], None],
+    ) -> None:
+        self._shared = shared
+        self._on_full = on_full
+        self._records = records
+        self._version_writer = version_writer
+        self._bytes_max = shared.config.hint_bytes_max
+        self._bytes_per_peer_max = shared.config.hint_bytes_per_peer_max
         self._by_partition: dict[int, dict[bytes, int]] = {}  # partition -> key -> size
         # By owner: what waits for it. Others read it by ``backlog``, which makes no new ones.
         self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
@@ -128,33 +151,33 @@ class Hints:
         # Partitions whose hints may wait for members that do not own them any more, and the keys
         # that are still to be looked at; None: all.
         self.outdated: dict[int, list[bytes] | None] = {}
-        self._walk = Scanner(core.store, SPACE_HINTS, BEYOND_HINTS)  # of ``load``
+        self._walk = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)  # of ``load``
         self.loaded = False  # the index is complete
 
     # Reading.
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
         """Return the record in the hint for a key: None if there is none, empty if damaged."""
-        held = self._core.records.get_hinted(key)
+        held = self._records.get_hinted(key)
         if not held:
             return held
         return record_if_key_matches(held, partition_key)
 
     def hint(self, key: bytes) -> Hint | None:
         """Return the hint for a key; None if there is none or it is damaged."""
-        stored = self._core.store.get(SPACE_HINTS + key[1:])
+        stored = self._shared.store.get(SPACE_HINTS + key[1:])
         return decode_hint(stored) if stored else None
 
     def holds(self, key: bytes) -> bool:
         """Return whether there is a hint for a key, damaged or not."""
-        return self._core.store.get(SPACE_HINTS + key[1:]) is not None
+        return self._shared.store.get(SPACE_HINTS + key[1:]) is not None
 
     def keys_of(self, partition: int) -> list[bytes]:
         """Return the keys of all hints in one partition."""
         if self.loaded:
             return list(self._by_partition.get(partition, ()))
-        core = self._core
-        walk = Scanner(core.store, *partition_range(partition, core.ring.shift, SPACE_HINTS))
+        shared = self._shared
+        walk = Scanner(shared.store, *partition_range(partition, shared.ring.shift, SPACE_HINTS))
         keys: list[bytes] = []
         while rows := walk.read(LOAD_SLICE):
             keys += [SPACE_RECORDS + key[1:] for key, _ in rows]
@@ -176,12 +199,12 @@ class Hints:
 
         ``w`` and ``disks`` are what the put has asked for; eviction respects them.
         """
-        core = self._core
-        partition = core.ring.partition_of_engine_key(key)
-        if owner not in core.ring.takers(partition):
+        shared = self._shared
+        partition = shared.ring.partition_of_engine_key(key)
+        if owner not in shared.ring.takers(partition):
             self.refusal = f"member {owner} does not own the key's partition"
             return NOT_TAKEN
-        if core.me not in core.ring.fallbacks(partition):
+        if shared.me not in shared.ring.fallbacks(partition):
             self.refusal = "this node is no listed fallback of the key's partition"
             return NOT_TAKEN
         try:
@@ -192,21 +215,21 @@ class Hints:
         if own_dot(copy) != NO_OWN:
             self.refusal = "a record must be sent without the sender's local actor"
             return MALFORMED
-        stored = core.store.get(SPACE_HINTS + key[1:])
-        made = Hint(w, disks, core.env.wall, (owner,), copy)
+        stored = shared.store.get(SPACE_HINTS + key[1:])
+        made = Hint(w, disks, shared.env.wall, (owner,), copy)
         if stored:
             held = decode_hint(stored)
             own = own_dot(held.copy)
             if own != NO_OWN:
-                core.version_writer.check_received(own, copy[record_offset(copy) :])
+                self._version_writer.check_received(own, copy[record_offset(copy) :])
             try:
                 made = joined(held, made)
             except OtherKey:
-                core.env.report("key_mismatch", engine_key=key.hex())
+                shared.env.report("key_mismatch", engine_key=key.hex())
                 self.refusal = "another key has the same hash; this key cannot be stored"
                 return NOT_TAKEN
         elif stored is not None:
-            self.refusal = core.store.buffer.away
+            self.refusal = shared.store.buffer.away
             if self.refusal:
                 return UNWRITABLE
             made.owners = tuple(sorted({*self._owners_by_index(key), owner}))
@@ -215,10 +238,10 @@ class Hints:
             self.note_refusal()
             self.refusal = "no more hints fit here; the owners they are for have been away too long"
             return OVERLOADED
-        core.env.counters.hints_taken += 1
+        shared.env.counters.hints_taken += 1
         if encoded != stored:
             self._write(key, made.owners, made.created, encoded)
-            core.env.faults.crash("hint.before_ack")
+            shared.env.faults.crash("hint.before_ack")
         return OK
 
     def mint(
@@ -235,24 +258,24 @@ class Hints:
 
         The hint gets a local actor of its own, and waits for all owners. Raises ``NotWritten``.
         """
-        core = self._core
-        stored = core.store.get(SPACE_HINTS + key[1:])
+        shared = self._shared
+        stored = shared.store.get(SPACE_HINTS + key[1:])
         held = decode_hint(stored) if stored else None
         if held is None and stored is not None:
-            core.version_writer.check_readable()
+            self._version_writer.check_readable()
         copy = held.copy if held is not None else b""
-        owners = tuple(sorted(core.ring.takers(core.ring.partition_of_engine_key(key))))
+        owners = tuple(sorted(shared.ring.takers(shared.ring.partition_of_engine_key(key))))
         if not self.has_room(key, owners, len(copy) + len(put.payload) + MINTED_EXTRA):
             self.note_refusal()
             text = "no owner of the key answers, and no more hints fit here"
             raise NotWritten(REFUSED, text)
-        version = core.version_writer.create_hinted_version(copy, key, table, context, ttl, put)
-        created = core.env.wall
+        version = self._version_writer.create_hinted_version(copy, key, table, context, ttl, put)
+        created = shared.env.wall
         if held is not None:
             w, disks = max(w, held.w), max(disks, held.disks)
             created = min(created, held.created)
-        core.env.counters.fallback_puts += 1
-        core.env.counters.hints_taken += 1
+        shared.env.counters.fallback_puts += 1
+        shared.env.counters.hints_taken += 1
         self._write(key, owners, created, Hint(w, disks, created, owners, version.copy).encode())
         return version
 
@@ -262,12 +285,12 @@ class Hints:
 
     def reassign(self, key: bytes, held: Hint) -> None:
         """Keep a hint for all present owners, if one that it waits for is none any more."""
-        core = self._core
-        partition = core.ring.partition_of_engine_key(key)
-        takers = core.ring.takers(partition)
+        shared = self._shared
+        partition = shared.ring.partition_of_engine_key(key)
+        takers = shared.ring.takers(partition)
         owners = [each for each in held.owners if each in takers]
         if len(owners) < len(held.owners):
-            owners += [each for each in core.ring.owners(partition) if each != core.me]
+            owners += [each for each in shared.ring.owners(partition) if each != shared.me]
             self._keep_for(sorted({*owners}), key, held)
 
     def drop(self, partition: int) -> None:
@@ -277,13 +300,13 @@ class Hints:
 
     def note_refusal(self) -> None:
         """Note that a hint was refused for lack of room, and try to evict others."""
-        self._core.env.counters.hints_refused += 1
-        self.refused_at = self._core.env.now
-        self._core.eviction.look()
+        self._shared.env.counters.hints_refused += 1
+        self.refused_at = self._shared.env.now
+        self._on_full()
 
     def has_room(self, key: bytes, owners: tuple[int, ...], size: int) -> bool:
         """Return whether there is room for a hint of ``size`` bytes in place of the present one."""
-        partition = self._core.ring.partition_of_engine_key(key)
+        partition = self._shared.ring.partition_of_engine_key(key)
         size += len(key)
         before = self._by_partition.get(partition, {}).get(key, 0)
         backlogs = [self.backlog(owner) for owner in owners]
@@ -309,8 +332,8 @@ class Hints:
             return True
         if held.copy[HEAD_BYTES:] != copy[HEAD_BYTES:]:
             return False
-        self._core.env.faults.crash("hint.before_drop")
-        self._core.env.counters.hints_handed += 1
+        self._shared.env.faults.crash("hint.before_drop")
+        self._shared.env.counters.hints_handed += 1
         self._keep_for([other for other in held.owners if other != owner], key, held)
         return True
 
@@ -324,29 +347,29 @@ class Hints:
 
     def give_up(self, key: bytes) -> None:
         """Remove a damaged hint. Exchange brings its owners up to date."""
-        if self._core.store.buffer.away:
+        if self._shared.store.buffer.away:
             return  # It is not damaged.
-        self._core.env.counters.hints_damaged += 1
+        self._shared.env.counters.hints_damaged += 1
         self.forget(key)
 
     def evict(self, key: bytes) -> None:
         """Remove a hint that enough owners cover, though the one it waits for does not."""
-        self._core.env.counters.hints_shed += 1
-        self._core.env.faults.crash("hint.before_shed")
+        self._shared.env.counters.hints_shed += 1
+        self._shared.env.faults.crash("hint.before_shed")
         self.forget(key)
 
     def forget(self, key: bytes) -> None:
         """Remove a hint."""
-        self._core.store.delete(SPACE_HINTS + key[1:])
+        self._shared.store.delete(SPACE_HINTS + key[1:])
         self._account(key, (), 0, 0)
 
     def _write(self, key: bytes, owners: tuple[int, ...], created: int, encoded: bytes) -> None:
-        self._core.store.put(SPACE_HINTS + key[1:], encoded)
+        self._shared.store.put(SPACE_HINTS + key[1:], encoded)
         self._account(key, owners, created, len(key) + len(encoded))
 
     def _account(self, key: bytes, owners: tuple[int, ...], created: int, size: int) -> None:
         """Update the index: the hint for ``key`` has ``size`` bytes and waits for ``owners``."""
-        partition = self._core.ring.partition_of_engine_key(key)
+        partition = self._shared.ring.partition_of_engine_key(key)
         sizes = self._by_partition.setdefault(partition, {})
         before = sizes.pop(key, 0)
         if size:
@@ -354,7 +377,7 @@ class Hints:
         elif not sizes:
             del self._by_partition[partition]
         self.bytes += size - before
-        concerned = dict.fromkeys((*self._core.ring.takers(partition), *owners))
+        concerned = dict.fromkeys((*self._shared.ring.takers(partition), *owners))
         if partition in self.outdated:
             concerned |= dict.fromkeys(self.backlogs)
         for owner in concerned:
@@ -371,7 +394,7 @@ class Hints:
     # After a start.
     def load(self) -> None:
         """Index the next slice of hints; ``loaded`` is set after the last one."""
-        core = self._core
+        shared = self._shared
         try:
             rows = self._walk.read(LOAD_SLICE)
         except EngineFailed:
@@ -380,14 +403,14 @@ class Hints:
             hint = decode_hint(stored)
             key = SPACE_RECORDS + stored_key[1:]
             self._account(key, hint.owners, hint.created, len(key) + len(stored))
-            partition = core.ring.partition_of_engine_key(key)
-            takers = core.ring.takers(partition)
+            partition = shared.ring.partition_of_engine_key(key)
+            takers = shared.ring.takers(partition)
             if any(owner not in takers for owner in hint.owners):
                 self.outdated[partition] = None  # The topology has changed before this start.
         if rows:
             return
-        damaged = [key for key in core.store.buffer.quarantined() if key[:1] == SPACE_HINTS]
-        if damaged and not core.store.writable:
+        damaged = [key for key in shared.store.buffer.quarantined() if key[:1] == SPACE_HINTS]
+        if damaged and not shared.store.writable:
             return
         for stored_key in damaged:  # They are in no backlog, and would block reap rounds.
             self.give_up(SPACE_RECORDS + stored_key[1:])

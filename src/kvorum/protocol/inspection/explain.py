@@ -17,8 +17,9 @@ from kvorum.model.key_hashing import (
     engine_key,
 )
 from kvorum.model.records.stored_record import own_dot, record_of
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
     LOCAL_KEYS_MAX,
@@ -47,36 +48,37 @@ class _Explanation:
 class Inspection:
     """Answers queries about keys."""
 
-    __slots__ = ("_core", "_gathering", "_number")
+    __slots__ = ("_gathering", "_hints", "_number", "_shared")
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, shared: SharedState, hints: Hints) -> None:
+        self._shared = shared
+        self._hints = hints
         self._number = 0
         self._gathering: dict[int, _Explanation] = {}  # by the number of its query to members
 
     def local_read(self, request: int, key: bytes) -> LocalRecord:
         """Return this node's own copy of a key, and its hint."""
         found = self._own_copy(request, key)
-        hint = self._core.hints.hint(key) if key[:1] == SPACE_RECORDS else None
+        hint = self._hints.hint(key) if key[:1] == SPACE_RECORDS else None
         if hint is not None:
             found.hint = record_of(hint.copy)
             found.hint_for = list(hint.owners)
-            found.hint_age = max(self._core.env.wall - hint.created, 0)
+            found.hint_age = max(self._shared.env.wall - hint.created, 0)
         return found
 
     def _own_copy(self, request: int, key: bytes) -> LocalRecord:
-        core = self._core
+        shared = self._shared
         # Other spaces hold no records, so nothing is read there.
-        held = core.store.get(key) if key[:1] == SPACE_RECORDS else None
+        held = shared.store.get(key) if key[:1] == SPACE_RECORDS else None
         if held is None:
-            return LocalRecord(request, core.me, None)
+            return LocalRecord(request, shared.me, None)
         if not held:
-            return LocalRecord(request, core.me, None, quarantined=True)
-        store = core.store
+            return LocalRecord(request, shared.me, None, quarantined=True)
+        store = shared.store
         on_disk = not store.volatile and store.durable_position >= store.position
         own = own_dot(held)
         local_dot = b"" if own[:8] != store.store_id else own
-        copy = LocalRecord(request, core.me, record_of(held), False, on_disk, local_dot)
+        copy = LocalRecord(request, shared.me, record_of(held), False, on_disk, local_dot)
         copy.volatile = store.volatile
         return copy
 
@@ -87,7 +89,7 @@ class Inspection:
                 f"a table id has {TABLE_ID_BYTES} bytes, and at most {LOCAL_KEYS_MAX} keys are "
                 "looked up at once"
             )
-        hash_key = self._core.ring.hash_key
+        hash_key = self._shared.ring.hash_key
         copies = [
             self.local_read(0, engine_key(hash_key, query.table_id, partition_key, sort_key))
             for partition_key, sort_key in query.keys
@@ -96,14 +98,14 @@ class Inspection:
 
     def on_explain(self, client: ClientPort, query: ExplainQuery) -> None:
         """Ask all owners and fallbacks for their copies of a key."""
-        core = self._core
-        ring = core.ring
+        shared = self._shared
+        ring = shared.ring
         if len(query.table_id) != TABLE_ID_BYTES:
             raise BadRequest(f"a table id has {TABLE_ID_BYTES} bytes, not {len(query.table_id)}")
         key = engine_key(ring.hash_key, query.table_id, query.partition_key, query.sort_key)
         partition = ring.partition_of_engine_key(key)
         owners = ring.owners(partition)
-        table = core.registry.by_id(query.table_id)
+        table = shared.registry.by_id(query.table_id)
         self._number += 1
         answer = ExplainAnswer(
             query.request,
@@ -121,15 +123,15 @@ class Inspection:
         for fallback in ring.fallbacks(partition):
             answer.fallbacks.append(self._ask_for_copy(fallback, key, explanation))
         self._gathering[self._number] = explanation
-        core.timers.at(core.env.now + EXPLAIN_PATIENCE, partial(self._finish, self._number))
+        shared.timers.at(shared.env.now + EXPLAIN_PATIENCE, partial(self._finish, self._number))
         if not explanation.missing:
             self._finish(self._number)
 
     def _ask_for_copy(self, member: int, key: bytes, explanation: _Explanation) -> LocalRecord:
         """Ask a member for its copy; return what the answer says until the member replies."""
-        if member == self._core.me:
+        if member == self._shared.me:
             return self.local_read(0, key)
-        if not self._core.env.send(member, LocalRead(self._number, key)):
+        if not self._shared.env.send(member, LocalRead(self._number, key)):
             return LocalRecord(0, member, None, text="not connected")
         explanation.missing[member] = None
         return LocalRecord(0, member, None, text="no answer within 1 s")

@@ -26,9 +26,9 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.ring import Ring
-from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import ReplicaRole
+from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
 from kvorum.protocol.replicas.table_stats import EncodedTableStats
+from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.store import Store
 
 # Minimum size of a partition's bit mask of owners. It is larger with more than 15 owners.
@@ -83,12 +83,13 @@ def _mask_bytes(ring: Ring) -> int:
 class CatchUp:
     """Tracks the anti-entropy runs that this node's partitions need before they serve reads."""
 
-    __slots__ = ("_core", "_lost_all", "_mask_bytes", "losses")
+    __slots__ = ("_lost_all", "_mask_bytes", "_partitions", "_shared", "losses")
 
-    def __init__(self, core: Core, awaited: bytes) -> None:
+    def __init__(self, shared: SharedState, partitions: Partitions, awaited: bytes) -> None:
         """Restore the state from ``awaited``, which is empty if there was no clean shutdown."""
-        self._core = core
-        partitions = core.partitions
+        self._shared = shared
+        self._partitions = partitions
+        partitions = partitions
         self.losses = 0  # Number of events since the start in which records may have been lost.
         # The value of ``losses`` at the last event that affected all partitions.
         self._lost_all = 0
@@ -116,41 +117,41 @@ class CatchUp:
         """Make every partition catch up, because records may be missing from any of them."""
         self.losses += 1
         self._lost_all = self.losses
-        for partition in self._core.partitions.held():
-            self._core.partitions.await_all(partition)
+        for partition in self._partitions.held():
+            self._partitions.await_all(partition)
 
     def clear_complete_flags(self) -> None:
         """Clear all complete flags, because this store may lack records that it once held."""
-        self._core.partitions.clear_complete(self._core.partitions.held())
+        self._partitions.clear_complete(self._partitions.held())
         self.await_all()
 
     def clear_complete_flag(self, number: int) -> None:
         """Clear the complete flag of a partition whose stale replica has been set aside."""
-        self._core.partitions.clear_complete([self._core.partitions.get(number)])
+        self._partitions.clear_complete([self._partitions.get(number)])
         self.on_record_lost(number)
 
     def on_record_lost(self, number: int) -> None:
         """Make a partition catch up, because it has lost a record."""
         self.losses += 1
-        partition = self._core.partitions.get(number)
+        partition = self._partitions.get(number)
         partition.lost_at = self.losses
-        self._core.partitions.await_all(partition)
+        self._partitions.await_all(partition)
 
     def require_sync_with(self, number: int, members: tuple[int, ...]) -> None:
         """Require an anti-entropy run with each of these members that starts after this call."""
         self.losses += 1
-        partition = self._core.partitions.get(number)
+        partition = self._partitions.get(number)
         partition.lost_at = self.losses
-        self._core.partitions.require_sync(partition, members)
+        self._partitions.require_sync(partition, members)
 
     @property
     def count(self) -> int:
         """The number of partitions that are catching up."""
-        return len(self._core.partitions.awaiting)
+        return len(self._partitions.awaiting)
 
     def waits_for(self, member: int) -> bool:
         """Return whether any partition still needs an anti-entropy run with this member."""
-        partitions = self._core.partitions
+        partitions = self._partitions
         return any(
             partition.awaits(member)
             for partitions_by_number in (partitions.awaiting, partitions.with_unsynced_owners)
@@ -160,7 +161,7 @@ class CatchUp:
     @property
     def busy(self) -> bool:
         """Whether any partition still needs an anti-entropy run."""
-        return bool(self.count or self._core.partitions.with_unsynced_owners)
+        return bool(self.count or self._partitions.with_unsynced_owners)
 
     def on_synced(
         self,
@@ -182,12 +183,12 @@ class CatchUp:
 
         ``whole`` lists the partitions whose replica on ``member`` was complete.
         """
-        core = self._core
+        shared = self._shared
         if losses < 0:
             losses = self.losses
         if losses < self._lost_all:
             return 0
-        partitions = core.partitions
+        partitions = self._partitions
         done = 0
         for number in numbers:
             partition = partitions.get(number)
@@ -200,8 +201,8 @@ class CatchUp:
                 partitions.on_synced(partition, member, number in whole)
                 done += was_behind > partitions.behind[number]
         if done:
-            core.env.counters.caught_up += done
-            core.partitions.store_complete_flags()
+            shared.env.counters.caught_up += done
+            self._partitions.store_complete_flags()
         return done
 
     def encoded(self) -> bytes:
@@ -211,8 +212,8 @@ class CatchUp:
         waits for other members, and must sync with all of them after the restart.
         """
         size = self._mask_bytes
-        masks = bytearray(size * self._core.partitions.ring.partitions)
-        for partition in self._core.partitions.held():
+        masks = bytearray(size * self._partitions.ring.partitions)
+        for partition in self._partitions.held():
             owners = partition.owners
             mask = sum(
                 1 << position for position, owner in enumerate(owners) if owner in partition.awaited

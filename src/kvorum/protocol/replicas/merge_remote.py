@@ -15,7 +15,10 @@ from kvorum.model.records.stored_record import (
     record_offset,
     with_own,
 )
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.version_writer import VersionWriter
+from kvorum.protocol.shared_state import SharedState
 
 
 class Merger:
@@ -23,12 +26,18 @@ class Merger:
 
     __slots__ = ("_buffer", "_env", "_generations", "_minter", "_records")
 
-    def __init__(self, core: Core) -> None:
-        self._env = core.env
-        self._buffer = core.store.buffer
-        self._records = core.records
-        self._generations = core.generations
-        self._minter = core.version_writer
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        generations: ReapGenerations,
+        version_writer: VersionWriter,
+    ) -> None:
+        self._env = shared.env
+        self._buffer = shared.store.buffer
+        self._records = records
+        self._generations = generations
+        self._minter = version_writer
 
     def merge_received(self, key: bytes, copy: bytes) -> bool:
         """Merge a received record into the local one. Returns False if that cannot be read now."""

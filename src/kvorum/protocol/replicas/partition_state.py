@@ -30,7 +30,7 @@ from typing import Final
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
-from kvorum.protocol.core import Core
+from kvorum.protocol.shared_state import SharedState
 
 # Stands for "any member with a complete replica" in the list of members that a replica waits for.
 # It is needed because writes that all replicas of a region have missed exist only in another
@@ -143,12 +143,12 @@ class Partitions:
         "writable",
     )  # fmt: skip
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, shared: SharedState) -> None:
         """Load the partition states from the store. ``change`` later updates the ring in place."""
-        ring = core.ring
-        self._store = core.store
+        ring = shared.ring
+        self._store = shared.store
         self.ring = ring
-        self.me = core.me
+        self.me = shared.me
         self._all: dict[int, Partition] = {}
         # Indexes of the partitions in certain states, by partition number.
         self.initializing: dict[int, Partition] = {}

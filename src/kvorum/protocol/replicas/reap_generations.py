@@ -22,21 +22,24 @@ Before a store serves a partition, it makes sure that it has not missed a round:
 The rounds that raise generations are in ``features/tombstones/reap_rounds.py``.
 """
 
+from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import DAMAGED, NO_OWN, with_own
-from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import (
     FIRST_GENERATION,
     NOT_READY,
     Partition,
+    Partitions,
     ReplicaState,
     is_agreed,
     is_set,
 )
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
 # How long a new replica waits for all assigned nodes to report, counted from the first report.
@@ -90,20 +93,31 @@ class ReapGenerations:
     """
 
     __slots__ = (
-        "_core",
         "_first_reported_at",
+        "_on_stale_replica",
         "_partition_of",
         "_partitions",
         "_queried_at",
         "_reaped",
+        "_records",
         "_reported",
+        "_shared",
         "_stale_below",
-    )  # fmt: skip
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._partitions = core.partitions
-        self._partition_of = core.ring.partition_of_engine_key
+    def __init__(
+        self,
+        shared: SharedState,
+        partitions: Partitions,
+        records: RecordStore,
+        on_stale_replica: Callable[[int, int, int], None],
+    ) -> None:
+        """``on_stale_replica`` is called with the partition, its generation and its last drop."""
+        self._shared = shared
+        self._on_stale_replica = on_stale_replica
+        self._records = records
+        self._partitions = partitions
+        self._partition_of = shared.ring.partition_of_engine_key
         # For each partition that was found stale: writes under generations below this value went
         # into the stale replica.
         self._stale_below: dict[int, int] = {}
@@ -114,11 +128,11 @@ class ReapGenerations:
         # For each partition and key, the digest of the version that was reaped under the current
         # generation.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
-        if core.partitions.verifying:
-            core.timers.at(core.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
-        if core.partitions.initializing and not self._members_to_query():
+        if partitions.verifying:
+            shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
+        if partitions.initializing and not self._members_to_query():
             # There is no other node to ask, so no report will arrive to trigger the adoption.
-            core.timers.at(core.env.now, self._ask_again)
+            shared.timers.at(shared.env.now, self._ask_again)
 
     def known(self, partition: int) -> int:
         """Return the generation that this node has entered, even if it does not serve the
@@ -163,7 +177,7 @@ class ReapGenerations:
         if dropped > generation:
             # The report is malformed: a round cannot remove records before its generation exists.
             return False
-        if not self._core.store.writable or self._core.me not in self._holders(partition):
+        if not self._shared.store.writable or self._shared.me not in self._holders(partition):
             return False
         if generation == local_generation:
             if dropped > self.dropped(partition):
@@ -185,15 +199,15 @@ class ReapGenerations:
         """
         if len(stale) != _stale.size:
             return DAMAGED, FIRST_GENERATION
-        core = self._core
+        shared = self._shared
         reported, dropped = _stale.unpack(stale)
         partition = self._partition_of(key)
         self.learn(partition, reported, dropped)
         generation = self._partitions.current[partition]
         if generation < reported or generation == NOT_READY:
             return DAMAGED, reported
-        stored = core.records.get_hinted(key) if hinted else core.records.get(key)
-        if not stored or table_id_of(key) in core.registry.dropped_ids:
+        stored = self._records.get_hinted(key) if hinted else self._records.get(key)
+        if not stored or table_id_of(key) in shared.registry.dropped_ids:
             return (None if stored is None else DAMAGED), generation
         return with_own(stored, NO_OWN), generation
 
@@ -204,7 +218,9 @@ class ReapGenerations:
         """Ask the other nodes for the generations of the partitions newly assigned to this node."""
         partitions = self._partitions
         if partitions.verifying:
-            self._core.timers.at(self._core.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
+            self._shared.timers.at(
+                self._shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification
+            )
         if partitions.initializing:
             # Discard earlier reports, because a reap round may have started since they were made.
             self._reported.clear()
@@ -217,27 +233,27 @@ class ReapGenerations:
         holders = {
             member for number in self._partitions.initializing for member in self._holders(number)
         }
-        return sorted(holders - {self._core.me})
+        return sorted(holders - {self._shared.me})
 
     def _ask_all(self) -> bool:
         """Query every member that may know a new replica's generation. Return whether any exist."""
         query = self.states()
         others = self._members_to_query()
         for member in others:
-            self._core.env.send(member, query)
+            self._shared.env.send(member, query)
         return bool(others)
 
     def ask_holders(self, partition: int) -> None:
         """Ask the other assigned nodes for their generation, after a record carried
         a higher one.
         """
-        now = self._core.env.now
+        now = self._shared.env.now
         if now - self._queried_at.get(partition, -QUERY_INTERVAL_US) < QUERY_INTERVAL_US:
             return
         self._queried_at[partition] = now
         for member in self._holders(partition):
-            if member != self._core.me:
-                self._core.env.send(member, GenerationQuery(partition))
+            if member != self._shared.me:
+                self._shared.env.send(member, GenerationQuery(partition))
 
     def on_query(self, query: GenerationQuery) -> GenerationState | None:
         """Return the response to a peer's query, or None if the partition does not exist."""
@@ -301,8 +317,8 @@ class ReapGenerations:
         if self._partitions.initializing:
             self._reported[member] = _GenerationReport(states)
             if self._first_reported_at < 0:
-                self._first_reported_at = self._core.env.now
-                self._core.timers.at(self._core.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
+                self._first_reported_at = self._shared.env.now
+                self._shared.timers.at(self._shared.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
             self._adopt(member)
 
     def is_verifying(self, partition: int) -> bool:
@@ -323,13 +339,15 @@ class ReapGenerations:
             else:
                 self.learn(number, *partition.stale_proof)
         if self._partitions.verifying:
-            self._core.timers.at(self._core.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
+            self._shared.timers.at(
+                self._shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification
+            )
 
     def _ask_again(self) -> None:
         self._adopt()
         if self._partitions.initializing:
             self._ask_all()
-            self._core.timers.at(self._core.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
+            self._shared.timers.at(self._shared.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
 
     def _adopt(self, reporter: int = 0) -> None:
         """Let new replicas adopt the highest generation that the other assigned nodes have
@@ -345,16 +363,16 @@ class ReapGenerations:
         reported, the replica keeps waiting, because only that region may know that a round took
         place.
         """
-        if not self._core.store.writable:
+        if not self._shared.store.writable:
             return
         partitions = self._partitions
-        waited = self._core.env.now - self._first_reported_at >= ADOPTION_TIMEOUT_US
+        waited = self._shared.env.now - self._first_reported_at >= ADOPTION_TIMEOUT_US
         adopted: list[Partition] = []
         for number, partition in partitions.initializing.items():
             holders = self._holders(number)
             if reporter and reporter not in holders:
                 continue
-            others = [member for member in holders if member != self._core.me]
+            others = [member for member in holders if member != self._shared.me]
             epoch = partitions.epochs[number]
             reported = [
                 member
@@ -365,7 +383,7 @@ class ReapGenerations:
                 not is_set(self._reported[member].unadopted, number) for member in reported
             )
             # This node is the only owner, so there is no other replica to wait for.
-            sole = partition.owners == (self._core.me,)
+            sole = partition.owners == (self._shared.me,)
             enough = is_known or (waited and (reported or sole))
             if enough and partitions.ring.far and not is_known:
                 enough = self._has_enough_reports(number, reported)
@@ -381,7 +399,7 @@ class ReapGenerations:
             for partition in adopted:
                 partitions.open(partition)
             partitions.store_initializing()
-            self._core.env.report("generations_adopted", partitions=len(adopted))
+            self._shared.env.report("generations_adopted", partitions=len(adopted))
         if not partitions.initializing:
             self._reported.clear()
 
@@ -419,7 +437,7 @@ class ReapGenerations:
         """Set this node's replica aside, because it has missed the reap round ``dropped``."""
         self._partitions.set_state(self._partitions.get(partition), ReplicaState.STALE)
         self._stale_below[partition] = generation
-        self._core.on_stale_copy(partition, generation, dropped)
+        self._on_stale_replica(partition, generation, dropped)
 
     def was_stale(self, key: bytes, generation: int) -> bool:
         """Return whether a write under ``generation`` went into a replica that has since proved

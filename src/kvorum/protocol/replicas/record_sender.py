@@ -11,7 +11,8 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.reap_generations import ReapGenerations
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import LATER, OK, STALE_GENERATION, ReplyHandler
 
 # A status that no peer sends: the connection was lost before the response arrived.
@@ -26,11 +27,12 @@ class RecordSender(ReplyHandler):
     any replicas that still differ.
     """
 
-    __slots__ = ("_core", "_ended", "_epoch", "_hinted", "copy", "key", "peer")
+    __slots__ = ("_ended", "_epoch", "_generations", "_hinted", "_shared", "copy", "key", "peer")
 
     def __init__(
         self,
-        core: Core,
+        shared: SharedState,
+        generations: ReapGenerations,
         peer: int,
         key: bytes,
         epoch: int,
@@ -44,7 +46,8 @@ class RecordSender(ReplyHandler):
         which an in-memory peer never reports.
         """
         self.wants_disk = wants_disk
-        self._core = core
+        self._shared = shared
+        self._generations = generations
         self._epoch = epoch
         self._hinted = hinted
         self._ended = False
@@ -54,7 +57,7 @@ class RecordSender(ReplyHandler):
 
     def send(self, copy: bytes, generation: int) -> bool:
         """Send a record that was read under ``generation``. Return whether the link accepted it."""
-        env = self._core.env
+        env = self._shared.env
         self.copy = copy
         links = env.large_links if len(copy) > env.large_bytes else env.links
         return links[self.peer].put(self.key, copy, self._epoch, generation, self)
@@ -87,7 +90,7 @@ class RecordSender(ReplyHandler):
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            generations = self._core.generations
+            generations = self._generations
             stored, generation = generations.read_again(self.key, payload, self._hinted)
             if stored is None:
                 self.end(OK)

@@ -45,8 +45,10 @@ from kvorum.model.records.stored_record import (
     record_head,
     record_offset,
 )
-from kvorum.protocol.core import Core
+from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
+from kvorum.protocol.shared_state import SharedState
 
 CHECKPOINT_CANDIDATES_MAX: Final = (
     4096  # Maximum number of reap candidates that are saved in a checkpoint.
@@ -68,11 +70,13 @@ class RecordStore:
     __slots__ = (
         "_actors_usual",
         "_buffer",
-        "_core",
+        "_catch_up",
+        "_clocks",
         "_is_watched",
         "_max_clock_skew",
         "_partitions",
         "_put",
+        "_shared",
         "_store",
         "data_due",
         "due",
@@ -80,13 +84,15 @@ class RecordStore:
         "table_stats",
         "trees",
         "unreaped",
-    )  # fmt: skip
+    )
 
-    def __init__(self, core: Core) -> None:
-        store, ring = core.store, core.ring
-        self._core = core
+    def __init__(self, shared: SharedState, catch_up: CatchUp, clocks: PeerClocks) -> None:
+        store, ring = shared.store, shared.ring
+        self._shared = shared
+        self._catch_up = catch_up
+        self._clocks = clocks
         self._store = store
-        self._max_clock_skew = core.config.max_clock_skew_ms * 1000
+        self._max_clock_skew = shared.config.max_clock_skew_ms * 1000
         self.trees = Trees()
         self.table_stats = TableStatsIndex()
         self._partitions = ring.partitions
@@ -141,8 +147,8 @@ class RecordStore:
         if is_damaged(held):
             # The replaced record was damaged, so this replica has lost data. It does not count
             # toward read quorums until it has caught up.
-            self._core.catch_up.on_record_lost(self._core.ring.partition_of_engine_key(key))
-            kind = self._core.kind_of(key)
+            self._catch_up.on_record_lost(self._shared.ring.partition_of_engine_key(key))
+            kind = self._shared.kind_of(key)
             if kind is not None:
                 kind.repair(key)
 
@@ -156,7 +162,7 @@ class RecordStore:
 
     def drop(self, partition: int) -> None:
         """Remove all records of a partition, with a single write-ahead log entry."""
-        shift = self._core.ring.shift
+        shift = self._shared.ring.shift
         low, high = partition_range(partition, shift)
         self._store.drop_range(low, high)
         first, end = partition << shift, partition + 1 << shift
@@ -170,7 +176,7 @@ class RecordStore:
         """Remove a reap candidate. Its partition stays in the dictionary until it
         is next examined.
         """
-        noted = notes.get(self._core.ring.partition_of_engine_key(key))
+        noted = notes.get(self._shared.ring.partition_of_engine_key(key))
         if noted:
             noted.pop(key, None)
 
@@ -196,8 +202,10 @@ class RecordStore:
         ):
             self._add_candidate(self.unreaped, key)
             if holds_value(copy, offset, 0):
-                partition = self._core.ring.partition_of_engine_key(key)
-                _put_earlier(self.data_due, partition, self._core.env.wall + EXPIRED_DATA_GRACE_US)
+                partition = self._shared.ring.partition_of_engine_key(key)
+                _put_earlier(
+                    self.data_due, partition, self._shared.env.wall + EXPIRED_DATA_GRACE_US
+                )
         else:
             self.track_for_reaping(key, copy)
 
@@ -207,7 +215,7 @@ class RecordStore:
         """
         if is_gone(record, expired_by, self._max_clock_skew):
             return True
-        kind = self._core.kind_of(key)
+        kind = self._shared.kind_of(key)
         return kind is not None and kind.is_deleted(record)
 
     def schedule_expiry_scan(self, key: bytes, record: bytes) -> None:
@@ -221,7 +229,7 @@ class RecordStore:
 
         While another region is unavailable, the scan is delayed by ``longer`` microseconds.
         """
-        partition = self._core.ring.partition_of_engine_key(key)
+        partition = self._shared.ring.partition_of_engine_key(key)
         _put_earlier(self.due, partition, at)
         _put_earlier(self.data_due, partition, at + longer)
 
@@ -234,10 +242,10 @@ class RecordStore:
             not record_flags(copy, at) & EXPIRES
             or not is_gone(
                 copy[at:],
-                self._core.clocks.expired_by - EXPIRED_DATA_GRACE_US,
+                self._clocks.expired_by - EXPIRED_DATA_GRACE_US,
                 self._max_clock_skew,
             )
-            or self._core.kind_of(key) is not None
+            or self._shared.kind_of(key) is not None
         ):
             return copy
         return copy[:at] + without_data(copy[at:])
@@ -271,7 +279,7 @@ class RecordStore:
         keys = dict.fromkeys(chain.from_iterable(notes))
         due = {**self.due}
         for key in islice(keys, CHECKPOINT_CANDIDATES_MAX, None):
-            due[self._core.ring.partition_of_engine_key(key)] = NOW
+            due[self._shared.ring.partition_of_engine_key(key)] = NOW
         return list(islice(keys, CHECKPOINT_CANDIDATES_MAX)), sorted(due.items())
 
     def restore_candidates(self, keys: list[bytes], due: list[tuple[int, int]]) -> None:
@@ -286,7 +294,7 @@ class RecordStore:
             if held:
                 self.track_scanned(key, held, NEVER - 1)
             elif held is not None and self._buffer.away:
-                self.due[self._core.ring.partition_of_engine_key(key)] = NOW
+                self.due[self._shared.ring.partition_of_engine_key(key)] = NOW
 
     @property
     def candidate_count(self) -> int:
@@ -295,7 +303,7 @@ class RecordStore:
         return sum(len(noted) for noted in notes)
 
     def _add_candidate(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
-        partition = self._core.ring.partition_of_engine_key(key)
+        partition = self._shared.ring.partition_of_engine_key(key)
         noted = notes.get(partition)
         if noted is None:
             notes[partition] = {key: None}

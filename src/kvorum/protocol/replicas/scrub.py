@@ -16,10 +16,11 @@ from typing import Final
 
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, Trees, leaf_of, leaf_start
-from kvorum.protocol.background_scheduler import RECORD_READ, Task
-from kvorum.protocol.core import Core
+from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_stats import EncodedTableStats
+from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 
 # Maximum number of leaves that are recomputed in one step. In a small store most are empty.
@@ -31,16 +32,32 @@ LEAVES_SHIFT: Final = 8  # Scanning 256 empty leaves costs one unit of backgroun
 class Scrub(Task):
     """The background task that recomputes and verifies the Merkle leaves of one store."""
 
-    __slots__ = ("_core", "_pause_us", "_quarantines", "_scanner", "_scrub_at", "trees")
+    __slots__ = (
+        "_background",
+        "_pause_us",
+        "_quarantines",
+        "_records",
+        "_scanner",
+        "_scrub_at",
+        "_shared",
+        "trees",
+    )
 
     def __init__(
-        self, core: Core, leaves: bytes, inventory: list[EncodedTableStats] | None
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        background: BackgroundScheduler,
+        leaves: bytes,
+        inventory: list[EncodedTableStats] | None,
     ) -> None:
         """Load the leaves and table statistics from the checkpoint, or start to rebuild them."""
-        self._core = core
-        store, records = core.store, core.records
+        self._shared = shared
+        self._records = records
+        self._background = background
+        store, records = shared.store, records
         self._pause_us = max(
-            core.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
+            shared.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
         )
         self._quarantines = 0  # Number of quarantined records at the last check.
         self._scrub_at = 0  # The next leaf for the periodic scrub.
@@ -51,13 +68,13 @@ class Scrub(Task):
         elif store.start_count > 1 and not store.volatile:
             self.trees.mark_all_stale()
             inventory = None
-            core.background.wake(self)
+            background.wake(self)
         if inventory is not None:
             records.table_stats.load(inventory)
         elif store.start_count > 1 and not store.volatile:
             records.table_stats.reset_all()
-            core.background.wake(self)
-        core.timers.at(core.env.now + self._pause_us, self.on_timer)
+            background.wake(self)
+        shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
 
     def encoded(self) -> bytes:
         """Return the leaves for the checkpoint, or empty bytes if any leaf is stale."""
@@ -65,39 +82,39 @@ class Scrub(Task):
 
     def check_quarantine(self) -> None:
         """Mark the leaves of records that were quarantined since the last call as stale."""
-        buffer = self._core.store.buffer
+        buffer = self._shared.store.buffer
         new = buffer.quarantine_count - self._quarantines
         if new:
             damaged_keys = buffer.found_since(self._quarantines)
             self._quarantines += new
             if len(damaged_keys) < new:
                 self.trees.mark_all_stale()
-                self._core.records.table_stats.is_estimate = True
+                self._records.table_stats.is_estimate = True
             for key in damaged_keys:
                 if key[:1] == SPACE_RECORDS:
-                    self._core.records.table_stats.on_damaged(key)
+                    self._records.table_stats.on_damaged(key)
                     self.trees.mark_stale(leaf_of(key))
         if self.trees.stale_count:
-            self._core.background.wake(self)
+            self._background.wake(self)
 
     def on_timer(self) -> None:
         """Scrub the next block of leaves, or resume after an engine failure."""
-        core = self._core
+        shared = self._shared
         if self._scanner.done and not self.trees.stale_count:
-            if core.records.table_stats.is_estimate:
-                core.records.table_stats.reset_counts()
+            if self._records.table_stats.is_estimate:
+                self._records.table_stats.reset_counts()
             self._begin(self._scrub_at, self._scrub_at + SCRUB_LEAVES)
             self._scrub_at = (self._scrub_at + SCRUB_LEAVES) % LEAVES
-        core.background.wake(self)
-        core.timers.at(core.env.now + self._pause_us, self.on_timer)
+        self._background.wake(self)
+        shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
 
     def _begin(self, first: int, end: int) -> None:
         self._scanner.begin(leaf_start(first), leaf_start(min(end, LEAVES)))
         self.trees.begin_scan(first)
 
     def work_for(self, allowance: int) -> int:
-        core = self._core
-        trees, scanner, inventory = self.trees, self._scanner, core.records.table_stats
+        shared = self._shared
+        trees, scanner, inventory = self.trees, self._scanner, self._records.table_stats
         if scanner.done or (trees.stale_count and not trees.stale[self._leaf]):
             stale = trees.first_stale(0) if trees.stale_count else NO_LEAF
             if stale != NO_LEAF:
@@ -116,19 +133,19 @@ class Scrub(Task):
         except EngineFailed:
             scanner.stop()  # The next timer resumes the scan.
             return 0
-        if core.store.buffer.quarantine_count != self._quarantines:
+        if shared.store.buffer.quarantine_count != self._quarantines:
             # This read found a damaged record that the leaf still includes, so restart the leaf.
             self.check_quarantine()
             scanner.stop()
             return scanner.cost
         wrong = trees.scanned(rows, scanner.at) + inventory.scanned(rows, start, scanner.at)
         if wrong:
-            core.env.counters.leaves_mended += wrong
-            core.env.report("leaves_mended", count=wrong, first_leaf=first)
-        track = core.records.track_for_reaping
+            shared.env.counters.leaves_mended += wrong
+            shared.env.report("leaves_mended", count=wrong, first_leaf=first)
+        track = self._records.track_for_reaping
         for key, copy in rows:
             track(key, copy)
-        core.env.counters.records_scanned += len(rows)
+        shared.env.counters.records_scanned += len(rows)
         settled = (LEAVES if scanner.done else self._leaf) - first
         return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
 

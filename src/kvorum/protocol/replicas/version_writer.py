@@ -94,7 +94,9 @@ from kvorum.model.records.version_vector import (
     make_dot,
 )
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import PutRequest
 
 SIBLINGS_TABLE: Final = Resolution.SIBLINGS
@@ -195,32 +197,34 @@ class VersionWriter:
     """Creates the new versions of keys in one store."""
 
     __slots__ = (
-        "_core",
+        "_catch_up",
         "_env",
         "_record_bytes_max",
         "_records",
         "_renewal_reason",
+        "_shared",
         "_store",
         "clock",
         "confirmed",
         "plain_clock",
-    )  # fmt: skip
+    )
 
-    def __init__(self, core: Core) -> None:
-        clock = core.clock
-        self._core = core
-        self._env = core.env
-        self._store = core.store
-        self._records = core.records
+    def __init__(self, shared: SharedState, records: RecordStore, catch_up: CatchUp) -> None:
+        clock = shared.clock
+        self._shared = shared
+        self._catch_up = catch_up
+        self._env = shared.env
+        self._store = shared.store
+        self._records = records
         self.clock = clock
         # The clock for tables that keep siblings, where timestamps do not resolve conflicts. It is
         # separate so that a temporarily wrong wall clock does not push ``clock`` ahead.
         self.plain_clock = HybridClock(clock.last, clock.max_clock_skew)
         # Whether the store id is known to be unique. An id generated at this start is unique, but
         # an older id may also be in use by a clone of the disk.
-        self.confirmed = not core.store.clean_start
+        self.confirmed = not shared.store.clean_start
         # Peers cannot receive a larger record.
-        self._record_bytes_max = core.config.record_bytes_max
+        self._record_bytes_max = shared.config.record_bytes_max
         # If not empty, the reason why the store id must be renewed before the next version.
         self._renewal_reason = ""
 
@@ -650,7 +654,7 @@ class VersionWriter:
         self.confirmed = False
         self._renewal_reason = reason
         if lost:
-            self._core.catch_up.clear_complete_flags()
+            self._catch_up.clear_complete_flags()
         self._store.renew(reason)
         self._renewal_reason = ""
         self.confirmed = True  # A newly generated id is unique.

@@ -40,7 +40,7 @@ class CrossRegionWrite(RecordSender):
     )
 
     def __init__(self, core: Core, key: bytes, owners: list[RemoteReplica]) -> None:
-        super().__init__(core, 0, key, core.ring.epoch)
+        super().__init__(core, core.generations, 0, key, core.ring.epoch)
         self._generation = 0
         self._owners = owners
         self._tried = 0  # The number of owners that have been tried.
@@ -70,13 +70,13 @@ class CrossRegionWrite(RecordSender):
 
     def send(self, copy: bytes, generation: int) -> bool:
         """Send the record to the current owner. Return whether the link accepted it."""
-        env = self._core.env
+        env = self._shared.env
         self.copy, self._generation = copy, generation
         links = env.large_links if len(copy) > env.large_bytes else env.links
         link = links.get(self.peer)
         if link is None:
             return False  # The owner has left the cluster.
-        self.wants_disk = not self._core.peer_features.volatile.get(self.peer, False)
+        self.wants_disk = not self._shared.peer_features.volatile.get(self.peer, False)
         entry = pack_put(self.key, copy, self._epoch, generation, OP_CROSSING)
         if not link.put_entry(entry, self):
             return False
@@ -100,7 +100,7 @@ class CrossRegionWrite(RecordSender):
         if status == STALE_GENERATION:
             # If the record no longer exists here, it does not count as delivered, because it may be
             # in a hint.
-            stored, generation = self._core.generations.read_again(self.key, payload, False)
+            stored, generation = self._generations.read_again(self.key, payload, False)
             if stored and not self._ended and self.send(stored, generation):
                 return
         self.end(status)

@@ -517,7 +517,9 @@ class QuorumRead(ReplyHandler):
         env.counters.read_repairs += 1
         copy = pack_copy(NO_OWN, self.partition_key, record)
         replicas = self.replicas
-        repair = RecordSender(self.core, owner.member, key, replicas.epoch, replicas.hinted)
+        repair = RecordSender(
+            self.core, self.core.generations, owner.member, key, replicas.epoch, replicas.hinted
+        )
         repair.send(copy, self.generation)
 
 

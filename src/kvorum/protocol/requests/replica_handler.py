@@ -25,10 +25,14 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_own,
 )
-from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.reap_generations import pack_stale
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.merge_remote import Merger
+from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.reap_generations import ReapGenerations, pack_stale
 from kvorum.protocol.replicas.record_sender import RecordSender
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests.range_chunks import ChunkReader, is_equal
+from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import (
     ELSEWHERE,
@@ -61,7 +65,6 @@ class ReplicaHandler(Answers):
 
     __slots__ = (
         "_buffer",
-        "_core",
         "_current",
         "_dropped",
         "_env",
@@ -73,6 +76,7 @@ class ReplicaHandler(Answers):
         "_records",
         "_refusal",
         "_ring",
+        "_shared",
         "_shift",
         "_taken",
         "behind",
@@ -80,32 +84,40 @@ class ReplicaHandler(Answers):
         "saw_newer_topology",
     )  # fmt: skip
 
-    def __init__(self, core: Core) -> None:
-        super().__init__(durable=not core.store.volatile)
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        partitions: Partitions,
+        generations: ReapGenerations,
+        merger: Merger,
+        hints: Hints,
+    ) -> None:
+        super().__init__(durable=not shared.store.volatile)
         # By partition: 1 if the replica is catching up, and so may lack acknowledged writes.
-        self.behind = core.partitions.behind
-        self._core = core
-        self._env = core.env
-        self._records = core.records
-        self._generations = core.generations
+        self.behind = partitions.behind
+        self._shared = shared
+        self._env = shared.env
+        self._records = records
+        self._generations = generations
         # By partition: the reap generation under which this node accepts puts, or a negative
         # number.
-        self._taken = core.partitions.writable
+        self._taken = partitions.writable
         # Like ``_taken``, but also includes the partitions for which this node is a fallback.
-        self._current = core.partitions.current
+        self._current = partitions.current
         # By partition: the topology epoch in which its assignment last changed.
-        self._epochs = core.partitions.epochs
+        self._epochs = partitions.epochs
         # Whether an operation has arrived from a coordinator with a newer topology.
         self.saw_newer_topology = False
-        self._hints = core.hints
-        self._buffer = core.store.buffer
-        self._merger = core.merger
-        self._dropped = core.registry.dropped_ids
-        self._large_bytes = core.config.large_bytes
-        self.chunks = ChunkReader(core.env, core.store, core.records.table_stats)
+        self._hints = hints
+        self._buffer = shared.store.buffer
+        self._merger = merger
+        self._dropped = shared.registry.dropped_ids
+        self._large_bytes = shared.config.large_bytes
+        self.chunks = ChunkReader(shared.env, shared.store, records.table_stats)
         self._refusal = ""  # The reason why this batch cannot write, or empty if it can.
-        self._ring = core.ring
-        self._shift = core.ring.shift
+        self._ring = shared.ring
+        self._shift = shared.ring.shift
 
     def begin(self) -> None:
         """Prepare for a batch by checking once whether the store accepts writes."""
@@ -163,12 +175,14 @@ class ReplicaHandler(Answers):
         status = self.on_put(key, copy, epoch, generation)
         stored = self._records.get(key) if status == OK else None
         if stored and stored != before:
-            core, ring = self._core, self._ring
+            shared, ring = self._shared, self._ring
             partition = ring.partition_of_engine_key(key)
             stored = with_own(stored, NO_OWN)
             for member in ring.takers(partition):
-                if member != core.me:
-                    sender = RecordSender(core, member, key, ring.partition_epoch(partition))
+                if member != shared.me:
+                    sender = RecordSender(
+                        shared, self._generations, member, key, ring.partition_epoch(partition)
+                    )
                     sender.send(stored, generation)
         return status
 
@@ -273,7 +287,7 @@ class ReplicaHandler(Answers):
         if self._refusal:
             self.payload = self._refusal.encode()
             return UNWRITABLE
-        handler = self._core.batch_handlers.get(OP_LOG)
+        handler = self._shared.batch_handlers.get(OP_LOG)
         if handler is None:
             return MALFORMED
         status, self.payload = handler(partition, epoch, body)
@@ -311,7 +325,7 @@ class ReplicaHandler(Answers):
             )
             self.payload = b""
             return LATER
-        me = self._core.me
+        me = self._shared.me
         if me in self._ring.takers(partition) or (
             as_fallback and me in self._ring.fallbacks(partition)
         ):

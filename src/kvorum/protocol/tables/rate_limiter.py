@@ -13,9 +13,10 @@ from typing import Any
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, Allowance, limit_text
-from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.outcomes import count_refusal
+from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.tables.table_service import Tables
 from kvorum.wire.client_frames import (
     GET_HEAD_BYTES,
     PUT_HEAD_BYTES,
@@ -64,28 +65,29 @@ class CountingPort(ClientPort):
 class Limits:
     """The rest of the limits of users and tables at one node."""
 
-    __slots__ = ("_allowances", "_core", "_gate", "limited_tables")
+    __slots__ = ("_allowances", "_gate", "_shared", "_tables", "limited_tables")
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, shared: SharedState, tables: Tables) -> None:
+        self._shared = shared
+        self._tables = tables
         self._allowances: dict[tuple[str, str], Allowance] = {}  # by whose it is and its kind
         self._gate: Gate | None = None
         # While there are none, nothing is counted.
-        self.limited_tables = core.tables.users.limited_tables
+        self.limited_tables = tables.users.limited_tables
 
     def count(self, subject: str, name: str) -> Throttled | None:
         """Count a request for the limits of ``subject``, which errors call by ``name``.
 
         Returns why it comes too early; None if it does not.
         """
-        core = self._core
+        shared = self._shared
         # How long the answer will be is not known yet. So whoever has bytes left may go on, and
         # what is too much is waited for the next time.
-        now = core.env.now
+        now = shared.env.now
         for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
-            limit = core.tables.users.limit(subject, kind)
+            limit = self._tables.users.limit(subject, kind)
             if limit and (wait := self._allowance(subject, kind).wait(now, limit, wanted)):
-                core.env.counters.throttled += 1
+                shared.env.counters.throttled += 1
                 wait_ms = wait // 1000 + 1
                 text = f"{name} is over its limit of {limit_text(kind, limit)} at this node: "
                 return Throttled(f"{text}come back in {wait_ms} ms", wait_ms)
@@ -95,7 +97,7 @@ class Limits:
 
     def count_bytes(self, subject: str, size: int) -> None:
         """Count bytes that were sent or received for the limits of ``subject``."""
-        if self._core.tables.users.limit(subject, BYTES):
+        if self._tables.users.limit(subject, BYTES):
             self._allowance(subject, BYTES).left -= size * SECOND
 
     def takes(self, client: ClientPort, request: int, size: int, subject: str, name: str) -> bool:
@@ -110,12 +112,12 @@ class Limits:
     def _allowance(self, subject: str, kind: str) -> Allowance:
         found = self._allowances.get((subject, kind))
         if found is None:
-            found = self._allowances[subject, kind] = Allowance(self._core.env.now)
+            found = self._allowances[subject, kind] = Allowance(self._shared.env.now)
         return found
 
     def counts(self, question: Any) -> bool:
         """Return whether limits hold for a question as for a get or put."""
-        asked = self._core.request_handlers.get(type(question))
+        asked = self._shared.request_handlers.get(type(question))
         return asked is not None and asked.is_counted
 
     def close(self, gate: Gate) -> None:
@@ -145,11 +147,11 @@ class Limits:
                 return client
             table_id, number = question.table_id, question.request
         subject = self.limited_tables.get(table_id)
-        table = self._core.registry.live(table_id)
+        table = self._shared.registry.live(table_id)
         if subject is None or table is None:
             return client
         if not self.takes(client, number, len(payload), subject, f"table {table.name}"):
-            count_refusal(self._core, client, payload, THROTTLED)
+            count_refusal(self._shared, client, payload, THROTTLED)
             return None
-        has_limit = self._core.tables.users.limit(subject, BYTES)
+        has_limit = self._tables.users.limit(subject, BYTES)
         return CountingPort(self, client, subject) if has_limit else client

@@ -11,7 +11,8 @@ from functools import partial
 from typing import Final
 
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated
 
 PATIENCE: Final = 1_000_000  # for the other members
@@ -24,12 +25,22 @@ class Counting:
     """The figures of all tables, as the members have told them last."""
 
     __slots__ = (
-        "_asked", "_awaited", "_copies", "_core", "_going", "_is_rough", "_next", "_round",
-        "_sizes", "_was_about",
-    )  # fmt: skip
+        "_asked",
+        "_awaited",
+        "_copies",
+        "_going",
+        "_is_rough",
+        "_next",
+        "_records",
+        "_round",
+        "_shared",
+        "_sizes",
+        "_was_about",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, shared: SharedState, records: RecordStore) -> None:
+        self._shared = shared
+        self._records = records
         self._sizes: Sizes = {}
         self._asked = -FRESH  # when the present figures were asked for
         self._was_about = True  # They are not exact.
@@ -52,19 +63,19 @@ class Counting:
             self._begin()
 
     def _begin(self) -> None:
-        core = self._core
+        shared = self._shared
         self._going, self._next = self._next, []
         self._round += 1
         self._copies = {}
-        self._asked = core.env.now
+        self._asked = shared.env.now
         question = TablesUpdate(0, [], counts=True)
-        near = [each for each in core.peer_ids if not core.ring.is_far(each)]
-        self._awaited = {each: None for each in near if core.env.send(each, question)}
-        inventory = core.records.table_stats
+        near = [each for each in shared.peer_ids if not shared.ring.is_far(each)]
+        self._awaited = {each: None for each in near if shared.env.send(each, question)}
+        inventory = self._records.table_stats
         self._is_rough = inventory.is_estimate
-        self._take(core.me, inventory.sizes())
+        self._take(shared.me, inventory.sizes())
         if self._awaited:
-            core.timers.at(core.env.now + PATIENCE, partial(self._on_silence, self._round))
+            shared.timers.at(shared.env.now + PATIENCE, partial(self._on_silence, self._round))
         else:
             self._finish()
 
@@ -88,7 +99,7 @@ class Counting:
 
     def _finish(self) -> None:
         """Add up, and tell those who wait."""
-        ring, told = self._core.ring, self._copies
+        ring, told = self._shared.ring, self._copies
         copies = whole = 0
         for partition in range(ring.partitions):
             owners = ring.owners(partition)
@@ -119,15 +130,15 @@ class Counting:
 
     @property
     def _is_fresh(self) -> bool:
-        return self._core.env.now - self._asked < FRESH and not self._going
+        return self._shared.env.now - self._asked < FRESH and not self._going
 
     @property
     def is_about(self) -> bool:
         """Whether what ``sizes_of`` returns now may be somewhat wrong."""
         if self._is_fresh:
             return self._was_about
-        ring, inventory = self._core.ring, self._core.records.table_stats
-        owns_all = len(ring.partitions_of(self._core.me)) == ring.partitions
+        ring, inventory = self._shared.ring, self._records.table_stats
+        owns_all = len(ring.partitions_of(self._shared.me)) == ring.partitions
         return not owns_all or not ring.is_still or inventory.is_partial or inventory.is_estimate
 
     def sizes_of(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
@@ -146,9 +157,9 @@ class Counting:
 
     def _estimated(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
         """Return what this node's own partitions tell of all, without tables that may be there."""
-        core = self._core
-        ring, inventory = core.ring, core.records.table_stats
-        counted = ring.partitions_of(core.me)
+        shared = self._shared
+        ring, inventory = shared.ring, self._records.table_stats
+        counted = ring.partitions_of(shared.me)
         if inventory.is_partial:
             end = inventory.counted_to
             counted = [each for each in counted if ring.partition_range(each)[1] <= end]

@@ -31,10 +31,15 @@ from kvorum.model.tables import (
     with_options,
 )
 from kvorum.model.users import Register, UserRegistry, register_problem
-from kvorum.protocol.core import Core
+from kvorum.protocol.background_scheduler import BackgroundScheduler
+from kvorum.protocol.clock_monitor import ClockLease
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
+from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import Scanner
+from kvorum.protocol.replicas.version_writer import VersionWriter
+from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.drop_cleanup import Dropped
 from kvorum.protocol.tables.record_counts import Counting
 from kvorum.storage.store import Store
@@ -92,26 +97,48 @@ class Tables:
     """
 
     __slots__ = (
-        "_awaiting", "_changes", "_core", "_missing", "_number", "_registry", "_tellers",
-        "counting", "dropped", "users",
-    )  # fmt: skip
+        "_awaiting",
+        "_changes",
+        "_lease",
+        "_missing",
+        "_number",
+        "_records",
+        "_registry",
+        "_shared",
+        "_tellers",
+        "_version_writer",
+        "counting",
+        "dropped",
+        "users",
+    )
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        store, ring = core.store, core.ring
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        version_writer: VersionWriter,
+        lease: ClockLease,
+        hints: Hints,
+        background: BackgroundScheduler,
+    ) -> None:
+        self._shared = shared
+        self._records = records
+        self._version_writer = version_writer
+        self._lease = lease
+        store, ring = shared.store, shared.ring
         self._number = 0
         self._changes: dict[int, _Change] = {}
         self._missing = min(len(ring.member_ids) // 2, TELLERS_MAX)  # answers after this start
         self._tellers: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
         if self._missing:
-            core.timers.at(core.env.now + CONFIRM_PATIENCE, self.wait_no_longer)
+            shared.timers.at(shared.env.now + CONFIRM_PATIENCE, self.wait_no_longer)
         self.users = UserRegistry()
         for _, encoded in _all_below(store, SPACE_USERS):
             self.users.merge(_decode_register(encoded))
-        self._registry = core.registry
-        self.dropped = Dropped(core)
-        self.counting = Counting(core)
+        self._registry = shared.registry
+        self.dropped = Dropped(shared, records, hints, background)
+        self.counting = Counting(shared, records)
         for _, encoded in _all_below(store, SPACE_TABLES):
             self._merge(_decode(encoded))
         for key, _ in _all_below(store, SPACE_SWEPT):
@@ -165,9 +192,9 @@ class Tables:
 
     def next_version(self, held: TableSettings | Register | None) -> tuple[int, int]:
         """Return a version for what this node changes, above that of what is there."""
-        core = self._core
-        clock = core.version_writer.plain_clock.tick(core.env.wall)
-        return max(clock, held.version[0] + 1 if held is not None else 0), core.me
+        shared = self._shared
+        clock = self._version_writer.plain_clock.tick(shared.env.wall)
+        return max(clock, held.version[0] + 1 if held is not None else 0), shared.me
 
     def _merge(self, settings: TableSettings) -> bool:
         """Merge settings into the registry; return whether they were new."""
@@ -180,9 +207,9 @@ class Tables:
         """Merge settings; if they are new, store them, pass them on and return True."""
         if not self._merge(settings):
             return False
-        self._core.store.put(SPACE_TABLES + settings.id, _encode(settings))
-        self._core.broadcasts.enqueue(settings.id, settings)
-        self._core.lease.renew()
+        self._shared.store.put(SPACE_TABLES + settings.id, _encode(settings))
+        self._shared.broadcasts.enqueue(settings.id, settings)
+        self._lease.renew()
         self.dropped.wake()
         return True
 
@@ -192,41 +219,41 @@ class Tables:
         """Send a newly connected member the changes that wait for it."""
         for change in self._changes.values():
             if member in change.waiting:
-                self._core.env.send(member, change.update)
+                self._shared.env.send(member, change.update)
 
     def send_all(self, member: int) -> None:
         """Send a member the settings of all tables, and all users."""
         self._number += 1
-        self._core.env.send(member, TablesUpdate(self._number, *self.everything()))
+        self._shared.env.send(member, TablesUpdate(self._number, *self.everything()))
 
     def on_update(self, update: TablesUpdate) -> TablesUpdated:
         """Merge a member's settings; return the confirmation."""
         self.learn(update.tables, update.users)
         if not update.counts:
             return TablesUpdated(update.number)
-        inventory = self._core.records.table_stats
+        inventory = self._records.table_stats
         return TablesUpdated(update.number, inventory.sizes(), inventory.is_estimate)
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[Register] = ()) -> None:
         """Merge settings and registers, and store and pass on those that are new."""
-        core = self._core
+        shared = self._shared
         for settings in tables:
-            problem = settings_problem(settings, core.ring.n)
+            problem = settings_problem(settings, shared.ring.n)
             if problem:
                 # Stored, it would fail every request for the table, and the next start.
-                core.env.report("table_refused", table=settings.name, reason=problem)
+                shared.env.report("table_refused", table=settings.name, reason=problem)
             elif self._adopt(settings):
-                core.env.report("table_learned", table=settings.name, dropped=settings.dropped)
+                shared.env.report("table_learned", table=settings.name, dropped=settings.dropped)
         for register in users:
             problem = register_problem(register)
             if problem:
-                core.env.report("user_refused", reason=problem)
+                shared.env.report("user_refused", reason=problem)
             elif self.users.merge(register):
                 held = self.users.right(register.user, register.tables)
                 assert held is not None
                 name = f"{register.user}\0{register.tables}".encode()
-                core.store.put(SPACE_USERS + name, _encode(held))
-                core.broadcasts.enqueue(name, held)
+                shared.store.put(SPACE_USERS + name, _encode(held))
+                shared.broadcasts.enqueue(name, held)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
         """Take a member's confirmation.
@@ -314,7 +341,7 @@ class Tables:
             settings = msgspec.structs.replace(
                 with_options(default, options),
                 name=wish.name,
-                id=self._core.env.entropy(8),
+                id=self._shared.env.entropy(8),
                 version=self.next_version(None),
             )
         except ValueError as error:
@@ -351,24 +378,24 @@ class Tables:
 
     def _absent_home(self) -> str:
         """Return the region that is home if this is another one, and nobody there answers."""
-        core = self._core
-        topology = core.ring.topology
+        shared = self._shared
+        topology = shared.ring.topology
         home = home_of(topology.members, topology.voters)
-        if home == core.ring.region:
+        if home == shared.ring.region:
             return ""
         there = [each.id for each in topology.members if each.region == home]
-        return "" if any(map(core.env.reaches, there)) else region_name(home)
+        return "" if any(map(shared.env.reaches, there)) else region_name(home)
 
     def _unknown_resolution(self, resolution: Resolution) -> str:
         """Return why no table may have a resolution yet; empty if all members know it.
 
         A member that does not would treat the table's values as plain ones.
         """
-        if isinstance(self._core.kinds.get(resolution), UnsupportedKind):
+        if isinstance(self._shared.kinds.get(resolution), UnsupportedKind):
             return UNSUPPORTED_KIND
-        for member in self._core.ring.topology.members:
-            known = self._core.peer_features.resolutions_of(member.id)
-            if member.id != self._core.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
+        for member in self._shared.ring.topology.members:
+            known = self._shared.peer_features.resolutions_of(member.id)
+            if member.id != self._shared.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
                 kind = resolution.name.lower()
                 why = (
                     "runs an older kvorum, which does not know it: upgrade it first"
@@ -384,15 +411,15 @@ class Tables:
         Its id follows from its name. So if two programs create it at two nodes that do not hear
         each other, it is one table all the same, and nothing can be sold in both.
         """
-        core = self._core
+        shared = self._shared
         number, name = 0, settings.name.encode()
         while True:
-            hashed = blake2b(name, digest_size=8, key=core.ring.hash_key, salt=b"%d" % number)
+            hashed = blake2b(name, digest_size=8, key=shared.ring.hash_key, salt=b"%d" % number)
             held = self._registry.by_id(hashed.digest())
             if held is None or (held.name == settings.name and not held.dropped):
                 break
             number += 1
-        majority = core.ring.n // 2 + 1
+        majority = shared.ring.n // 2 + 1
         made = msgspec.structs.replace(
             settings,
             id=hashed.digest(),
@@ -492,11 +519,11 @@ class Tables:
         limits: Sequence[Register] = (),
     ) -> None:
         """Store new settings and limits and send them to all members, unless they are invalid."""
-        problem = settings_problem(settings, self._core.ring.n)
+        problem = settings_problem(settings, self._shared.ring.n)
         held = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
         stands = 0 if held is None else held.max_record_bytes  # another node may permit more
-        allowed = self._core.config.record_bytes_max
+        allowed = self._shared.config.record_bytes_max
         if wanted > max(allowed, RECORD_BYTES, stands):
             problem = (
                 f"max_record_bytes={wanted}: this node's settings allow {allowed}, "
@@ -521,7 +548,7 @@ class Tables:
 
     def check_writable(self) -> None:
         """Raise ``Overloaded`` if nothing can be changed now."""
-        if refusal := self._core.store.refusal:
+        if refusal := self._shared.store.refusal:
             raise Overloaded(refusal)
 
     def tell(
@@ -535,16 +562,16 @@ class Tables:
 
         ``answer`` returns the answer, given the members that have not confirmed.
         """
-        core = self._core
+        shared = self._shared
         self._number += 1
         update = TablesUpdate(self._number, tables, list(users))
-        change = _Change(client, update, answer, dict.fromkeys(core.peer_ids))
+        change = _Change(client, update, answer, dict.fromkeys(shared.peer_ids))
         for member in change.waiting:
-            core.env.send(member, update)
+            shared.env.send(member, update)
         self._changes[self._number] = change
         client.begin_request()
-        core.timers.at(core.env.now + CONFIRM_PATIENCE, partial(self.finish, change))
-        core.when_durable.then(partial(self._on_durable, change))
+        shared.timers.at(shared.env.now + CONFIRM_PATIENCE, partial(self.finish, change))
+        shared.when_durable.then(partial(self._on_durable, change))
 
     def _on_durable(self, change: _Change) -> None:
         change.on_disk = True
@@ -561,17 +588,17 @@ class Tables:
             self.finish(change)
 
     def _is_in_reach(self, member: int) -> bool:
-        core = self._core
-        if member in core.env.on_demand:
-            return member not in core.members.gone
-        link = core.env.links.get(member)
+        shared = self._shared
+        if member in shared.env.on_demand:
+            return member not in shared.members.gone
+        link = shared.env.links.get(member)
         return link is not None and link.connected  # Else it has left the cluster meanwhile.
 
     def finish(self, change: _Change) -> None:
         """Answer a change, unless that has been done."""
         if self._changes.pop(change.update.number, None) is None:
             return
-        unreached = [each for each in change.waiting if self._core.ring.member(each) is not None]
+        unreached = [each for each in change.waiting if self._shared.ring.member(each) is not None]
         change.client.answer(encode(change.answer(unreached)))
 
 

@@ -60,7 +60,10 @@ class Story:
         one: OneNode | None = None,
     ) -> None:
         self.one = one or OneNode().connect()
-        self.reading = Reading(self.one.node)
+        node = self.one.node
+        self.reading = Reading(
+            node, node.records, node.partitions, node.generations, node.background
+        )
         self.went_on = 0
         self.descent = Descent(
             self.reading,

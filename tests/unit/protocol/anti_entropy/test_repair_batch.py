@@ -29,7 +29,7 @@ class Story:
         for name, key in zip(NAMES, self.keys, strict=True):
             self.one.node.records.write(key, None, pack_copy(dot(1, 1), name, self.record))
         self.done = 0
-        self.shipment = Shipment(self.one.node, 2)
+        self.shipment = Shipment(self.one.node, self.one.node.generations, 2)
 
     def on_done(self) -> None:
         self.done += 1

@@ -30,7 +30,7 @@ class Story:
         """As at a start of the same store; ``awaited`` is what a clean stop has left."""
         node = self.one.node
         self.partitions = node.partitions = Partitions(node)
-        self.catch_up = node.catch_up = CatchUp(node, awaited)
+        self.catch_up = node.catch_up = CatchUp(node, self.partitions, awaited)
         return self.catch_up
 
     @property

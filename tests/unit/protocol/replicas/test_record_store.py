@@ -9,7 +9,7 @@ from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import pack_value
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.protocol.replicas.record_store import RecordStore
-from tests.support.fakes.recording import core_on
+from tests.support.fakes.recording import core_on, record_store_on
 from tests.support.fakes.replicas import KEY, PARTITION_KEY
 from tests.support.members import some_topology
 from tests.support.records import dot
@@ -37,7 +37,7 @@ def records() -> RecordStore:
     ring = Ring(some_topology())
     assert ring.n == 3
     config = NodeConfig(max_clock_skew_ms=SKEW // 1000)
-    return RecordStore(core_on(config=config, ring=ring))
+    return record_store_on(core_on(config=config, ring=ring))
 
 
 def noted(notes: dict[int, dict[bytes, None]]) -> list[bytes]:

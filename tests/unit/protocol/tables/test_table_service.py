@@ -12,12 +12,11 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
 from kvorum.protocol.background_scheduler import BackgroundScheduler
-from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import Store
 from kvorum.wire.messages import TablesUpdate
-from tests.support.fakes.recording import OneNode, core_on
+from tests.support.fakes.recording import OneNode, core_on, record_store_on
 from tests.support.fakes.stores import store_on
 from tests.support.records import dot, record_of_dots
 
@@ -26,11 +25,8 @@ RING = Ring(make_topology((Member(1, "a", "127.0.0.1", 7401),), 1, 8, bytes(24))
 
 def tables_on(store: Store) -> Tables:
     core = core_on(store, ring=RING)
-    core.background = BackgroundScheduler(core)
-    core.records = RecordStore(core)
     ignored: Any = SimpleNamespace(renew=lambda: None)
-    core.lease = ignored
-    return Tables(core)
+    return Tables(core, record_store_on(core), ignored, ignored, ignored, BackgroundScheduler(core))
 
 
 @pytest.mark.parametrize("first_byte", [0x00, 0x7F, 0xFF])

@@ -1,0 +1,117 @@
+"""The state that all components of a node share: environment, store, ring, tables and timers.
+
+It refers to no component. A component that needs another one takes it as a constructor argument.
+"""
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from kvorum.config import NodeConfig
+from kvorum.model.cluster.member_status import Members
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.hybrid_clock import HybridClock
+from kvorum.model.tables import TableRegistry, default_table
+from kvorum.protocol.broadcast_queue import BroadcastQueue
+from kvorum.protocol.durability_queue import DurabilityQueue
+from kvorum.protocol.environment import Environment
+from kvorum.protocol.feature import (
+    BatchHandler,
+    Feature,
+    MessageHandler,
+    TableKind,
+    UnsupportedKind,
+)
+from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.request_handlers import RequestHandler
+from kvorum.protocol.timers import Timers
+from kvorum.storage.store import Store
+from kvorum.wire.messages import Message
+
+F = TypeVar("F", bound=Feature)
+
+
+class SharedState:
+    """The state of one node that belongs to no single component."""
+
+    # The hybrid logical clock. ``Node`` sets it from the store before it constructs any component.
+    clock: HybridClock
+
+    def __init__(
+        self,
+        env: Environment,
+        store: Store,
+        ring: Ring,
+        config: NodeConfig,
+        me: int,
+        software: str = "kvorum",
+        given: Topology | None = None,
+    ) -> None:
+        self.env = env
+        # The topology file that this process was started with.
+        self.initial_topology = given or ring.topology
+        self.store = store
+        self.ring = ring  # Only ``Partitions`` modifies the ring.
+        self.config = config
+        self.me = me
+        member = ring.member(me)
+        assert member is not None
+        self.name = member.name
+        self.software = software
+        self.started_at = env.now
+        # State that many components read. Each has a single writer.
+        topology = ring.topology
+        default = default_table(topology.default_r, topology.default_w, topology.default_durability)
+        self.registry = TableRegistry([default])  # Written by the table service.
+        self.members = Members(self.peer_ids, env.now)  # Written by the membership component.
+        self.peer_features = PeerFeatures(env)  # Written by the handshake component.
+        self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
+        self.timers = Timers()
+        self.when_durable = DurabilityQueue(store)
+        # Tells connected clients that partition owners have changed. Set by the connection layer.
+        self.on_new_owners: Callable[[], None] = _ignore
+        # Closes all inbound connections. Set by the connection layer.
+        self.close_inbound: Callable[[], None] = _ignore
+        # The optional features, in the order in which they are notified of events.
+        self.features: list[Feature] = []
+        # Handlers for the control requests of clients, by message type.
+        self.request_handlers: dict[type[Message], RequestHandler] = {}
+        # Handlers for the control messages of other members, by message type.
+        self.message_handlers: dict[type[Message], list[MessageHandler]] = {}
+        # Handlers for the batch operations that features add, by operation code.
+        self.batch_handlers: dict[int, BatchHandler] = {}
+        # Handlers for special kinds of tables, by conflict resolution mode.
+        self.kinds: dict[int, TableKind] = {Resolution.ATOMIC: UnsupportedKind()}
+
+    def kind_of(self, key: bytes) -> TableKind | None:
+        """Return the handler for a record's table, or None if the table is ordinary or dropped."""
+        table = self.registry.live(key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET])
+        return None if table is None else self.kinds.get(table.resolution)
+
+    def features_are_ready(self, partition: int) -> bool:
+        """Return whether every feature has received its state for a partition that moves here."""
+        return all(feature.is_ready(partition) for feature in self.features)
+
+    def feature(self, kind: type[F]) -> F:
+        """Return this node's instance of a feature class. The feature must be installed."""
+        return next(feature for feature in self.features if isinstance(feature, kind))
+
+    def schedule_sweep(self) -> None:
+        """Make sure that the timeout sweep is scheduled, because requests may be in flight."""
+
+    def disconnect_all(self) -> None:
+        """Close all connections, because their handshakes used an outdated list of lost regions."""
+        for member in self.env.links:
+            self.env.drop_peer(member)
+        self.timers.at(self.env.now, self.close_inbound)
+
+    @property
+    def peer_ids(self) -> list[int]:
+        """The ids of all other members."""
+        return [member for member in self.ring.member_ids if member != self.me]
+
+
+def _ignore() -> None:
+    """Do nothing. This is the default for callbacks that have not been set yet."""
