@@ -23,7 +23,7 @@ from kvorum.admin.rebalance_progress import (
     seconds_to_move,
 )
 from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
-from kvorum.cli.cluster.remove_region import Incomplete, give_up
+from kvorum.cli.cluster.remove_region import Incomplete, declare_lost_and_report
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,
@@ -244,7 +244,7 @@ def remove(
                 f"run kvorum remove --region {region} --lost"
             )
         with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
-            give_up(client, [region], yes, incomplete)
+            declare_lost_and_report(client, [region], yes, incomplete)
         return
     if not lost:
         raise SettingsInvalid(
@@ -427,7 +427,7 @@ def topology(
             return
         if action == "recover" and without_region:
             regions = [region for region in without_region.split(",") if region]
-            give_up(client, regions, yes, incomplete)
+            declare_lost_and_report(client, regions, yes, incomplete)
             return
         if action == "recover":
             lost = [name for name in without.split(",") if name]

@@ -28,7 +28,9 @@ OUTCOME_CHECKS: Final = 10
 OUTCOME_CHECK_INTERVAL_SECONDS: Final = 0.2
 
 
-def give_up(client: Client, regions: list[str], yes: bool, incomplete: bool) -> None:
+def declare_lost_and_report(
+    client: Client, regions: list[str], yes: bool, incomplete: bool
+) -> None:
     """Declare the named regions lost, and print the result."""
     topology = client.learn_topology()
     epoch = declare_lost(client, topology, client.statuses(), regions, yes, incomplete)

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.admin.region_status import CONNECTS_WITHIN
 from kvorum.cli.cluster.members import remove, topology
-from kvorum.cli.cluster.remove_region import give_up
+from kvorum.cli.cluster.remove_region import declare_lost_and_report
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
 from kvorum.wire.messages import StatusAnswer
 from tests.support.fakes.recording import OneNode
@@ -46,25 +46,25 @@ def test_incompletely_replicated_survivor_needs_incomplete_flag() -> None:
     client: Any = FakeClient("bdf", whole=b"\x1f")
     text = "3 of 8 partitions are not fully replicated in us, so .* only in eu .* --incomplete"
     with pytest.raises(BadRequest, match=text):
-        give_up(client, ["eu"], True, False)
+        declare_lost_and_report(client, ["eu"], True, False)
     assert client.given_up == []
-    give_up(client, ["eu"], True, True)
+    declare_lost_and_report(client, ["eu"], True, True)
     assert client.given_up == ["eu"]
 
 
 def test_result_says_whether_primary_region_changed(capsys: pytest.CaptureFixture[str]) -> None:
     client: Any = FakeClient("bdf")
-    give_up(client, ["eu"], True, False)
+    declare_lost_and_report(client, ["eu"], True, False)
     assert capsys.readouterr().out == "ok: us is now the primary region\n"
     client = FakeClient("ace")
-    give_up(client, ["us"], True, False)
+    declare_lost_and_report(client, ["us"], True, False)
     assert capsys.readouterr().out == "ok: the cluster continues without us\n"
 
 
 def test_region_is_not_declared_lost_without_confirmation() -> None:
     client: Any = FakeClient("ace")
     with pytest.raises(SettingsInvalid, match="nothing was changed: there is no terminal"):
-        give_up(client, ["us"], False, False)
+        declare_lost_and_report(client, ["us"], False, False)
     assert client.given_up == []
 
 
