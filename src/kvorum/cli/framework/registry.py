@@ -146,7 +146,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "key": "kvorum.cli.cluster.certificates:key",
                 "rotate": "kvorum.cli.cluster.certificates:rotate",
             },
-            "TLS",
+            "Manage TLS certificates and keys",
         ),
         "user": Group(
             {
@@ -282,7 +282,8 @@ SUGGESTIONS: Final = {
     "delete-table": "table drop", "truncate": "table drop", "flushall": "table drop",
     "flushdb": "table drop", "tables": "table list", "list-tables": "table list",
     "describe": "table show, explain", "describe-table": "table show", "login": "user add",
-    "users": "user list", "table delete": "table drop", "table remove": "table drop",
+    "users": "user list", "regions": "region list", "failover": "region failover",
+    "promote": "region promote", "table delete": "table drop", "table remove": "table drop",
     "table rm": "table drop", "table add": "table create", "table describe": "table show",
     "table info": "table show", "user create": "user add", "user delete": "user remove",
     "user rm": "user remove", "user show": "user list",

@@ -46,7 +46,8 @@ def test_prompt_appears_when_stdout_is_piped(
 ) -> None:
     code, seen = run_with_answer(command, answer)
     assert code == 1
-    assert b"for good? [y/N]: " in seen
+    assert (b"Drop the table carts" if "drop" in command else b"delete all stale copies") in seen
+    assert b" [y/N]: " in seen
     assert told in seen
 
 

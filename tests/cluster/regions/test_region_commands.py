@@ -1,0 +1,34 @@
+"""Fails over with ``kvorum region`` on real processes, and then restarts the lost region."""
+
+import json
+
+from kvorum.cli.node.child_processes import NodePorts, free_ports
+from kvorum.client.net.addresses import Address
+from tests.support.command_line import Done, kvorum
+from tests.support.processes.cluster import running_cluster
+from tests.support.waiting import wait_until
+
+
+def test_failover_succeeds_and_fenced_region_cannot_remove_the_survivor() -> None:
+    with running_cluster(1, "lmdb", partitions=16) as cluster:
+
+        def run_at(node: str, command: str) -> Done:
+            return kvorum(*command.split(), "--nodes", cluster.processes[node].address)
+
+        def states_at(node: str) -> dict[str, str]:
+            regions = json.loads(run_at(node, "region list --json").out or "[]")
+            return {region["name"]: region["state"] for region in regions}
+
+        cluster.add_node("b", Address("127.0.0.1", *free_ports(1)), NodePorts(), region="us")
+        wait_until(lambda: states_at("b") == {"home": "up", "us": "up"}, "us does not catch up")
+        cluster.kill("a")
+        result = run_at("b", "region failover us --yes")
+        assert result.out == "ok: us is now the primary region; declared lost: home\n", result.err
+        assert list(states_at("b")) == ["us"]
+
+        cluster.processes["a"].start()
+        wait_until(lambda: states_at("a").get("home") == "fenced", "the old primary is not fenced")
+        cluster.kill("b")
+        result = run_at("a", "region remove us --yes")
+        assert result.code == 1
+        assert "its nodes are fenced" in result.err
