@@ -6,7 +6,7 @@
 from dataclasses import replace
 
 from kvorum.features.atomic.change_feed import ChangeFeeds
-from kvorum.features.atomic.raft import leader as lead
+from kvorum.features.atomic.raft import leader as leader_module
 from kvorum.features.atomic.raft.entry import Records
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
@@ -26,12 +26,12 @@ def draw_atomic_in_a_new_cluster(seed: int) -> Plan:
 
 @convicted_of("split log", 315, draw_atomic_in_a_new_cluster)
 def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
-    original_init, original = lead._AppendResponseHandler.__init__, RaftLeader.append
+    original_init, original = leader_module._AppendResponseHandler.__init__, RaftLeader.append
 
     def init(
-        self: lead._AppendResponseHandler,
+        self: leader_module._AppendResponseHandler,
         leader: RaftLeader,
-        follower: lead.FollowerProgress,
+        follower: leader_module.FollowerProgress,
         last_index: int,
     ) -> None:
         original_init(self, leader, follower, last_index)
@@ -41,7 +41,7 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
         original(self, put_id, records, flags)
         self.on_synced(self.log.last_index)
 
-    patch.setattr(lead._AppendResponseHandler, "__init__", init)
+    patch.setattr(leader_module._AppendResponseHandler, "__init__", init)
     patch.setattr(RaftLeader, "append", append)
 
 
@@ -49,13 +49,13 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
 def responds_before_the_entry_is_committed(patch: Patch) -> None:
     original = RaftLeader.wait_for_commit
 
-    def rest(self: RaftLeader, request: PendingRequest, written: bool) -> None:
+    def wait_for_commit(self: RaftLeader, request: PendingRequest, written: bool) -> None:
         original(self, request, written)
         if request in self.pending:
             self.pending.remove(request)
             request.on_committed(self)
 
-    patch.setattr(RaftLeader, "wait_for_commit", rest)
+    patch.setattr(RaftLeader, "wait_for_commit", wait_for_commit)
 
 
 @convicted_of("not atomic", draw=draw_atomic)
@@ -84,10 +84,10 @@ def feeds_uncommitted_changes(patch: Patch) -> None:
         applied = {log: log.applied_index for log in self._groups._logs.values()}
         for log in applied:
             log.applied_index = log.last_index
-        answer = original(self, request, table_id, position)
+        response = original(self, request, table_id, position)
         for log, index in applied.items():
             log.applied_index = index
-        return answer
+        return response
 
     patch.setattr(ChangeFeeds, "read", read)
 
@@ -101,11 +101,11 @@ def treats_a_high_start_index_as_lost_entries(patch: Patch) -> None:
 def treats_an_unreadable_log_as_empty(patch: Patch) -> None:
     original = RaftLog.load_entries
 
-    def read_rows(self: RaftLog) -> None:
+    def load_entries(self: RaftLog) -> None:
         original(self)
         self.is_readable = True
 
-    patch.setattr(RaftLog, "load_entries", read_rows)
+    patch.setattr(RaftLog, "load_entries", load_entries)
 
 
 @convicted_of("feed", draw=draw_atomic)
@@ -113,11 +113,11 @@ def treats_a_lagging_owner_as_another_history(patch: Patch) -> None:
     patch.setattr(
         ChangeFeeds,
         "_verify_position",
-        lambda self, number, reader: self.on_position_verified(number, False),
+        lambda self, number, waiter: self.on_position_verified(number, False),
     )
 
 
 @convicted_of("feed", 2, draw_home)
 def promotes_a_region_that_lacks_the_logs(patch: Patch) -> None:
-    patch.setattr(primary_region_change, "has_logs", lambda topology, word: True)
-    patch.setattr(RaftGroups, "is_ready", lambda self, number: True)
+    patch.setattr(primary_region_change, "has_logs", lambda topology, progress: True)
+    patch.setattr(RaftGroups, "is_ready", lambda self, partition: True)
