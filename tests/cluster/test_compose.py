@@ -133,7 +133,7 @@ def test_tls_file_requires_credentials_and_keeps_them_across_restarts(
     assert project.execute("first", f"{add_user} > {tmp_path}/user")
     assert project.execute("first", f"kvorum secure ca > {tmp_path}/ca.pem")
     [credentials] = re.findall(r"kvorum://(shop\.1:[^@]+)@", (tmp_path / "user").read_text())
-    curl = ["curl", "--fail", "--silent", "--cacert", str(tmp_path / "ca.pem")]
+    curl = ["curl", "--fail", "--silent", "--show-error", "--cacert", str(tmp_path / "ca.pem")]
     url = "first:7480/tables/default/keys/alice"
     put = ["-X", "PUT", "--data", "book"]
     assert project.network.succeeds(*curl, "--user", credentials, *put, f"https://{url}")

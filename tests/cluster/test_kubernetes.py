@@ -124,6 +124,7 @@ pod(os.environ["POD_NAME"], stateful_set, os.environ["KVORUM_NODES"], pathlib.Pa
 
 
 @requires("namespaces")
+@pytest.mark.long
 def test_pods_with_tls_serve_scale_and_back_up(network: HostNetwork, tmp_path: Path) -> None:
     spec = pod_spec_with_tls("kvorum.yaml", "StatefulSet")
     pods = [Pod(network, tmp_path, f"kvorum-{number}", spec) for number in range(4)]
@@ -140,7 +141,9 @@ def test_pods_with_tls_serve_scale_and_back_up(network: HostNetwork, tmp_path: P
     user = ["--user", (tmp_path / "key").read_text().strip()]
 
     def curl(*arguments: str) -> bool:
-        return network.succeeds("curl", "--fail", "--silent", "--cacert", str(ca), *arguments)
+        return network.succeeds(
+            "curl", "--fail", "--silent", "--show-error", "--cacert", str(ca), *arguments
+        )
 
     def wait_until_stable() -> None:
         assert first.execute("kvorum", "status", "--check", "--wait", "2min").wait() == 0

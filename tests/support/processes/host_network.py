@@ -7,6 +7,8 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+SUBNET = "10.99.0"
+
 
 class HostNetwork:
     """A network namespace with its own ``/etc/hosts``. All processes write to the file ``log``."""
@@ -16,7 +18,11 @@ class HostNetwork:
         self._hosts = folder / "hosts"
         self._hosts.touch()
         self._addresses: dict[str, str] = {}
-        enter = 'ip link set lo up && mount --bind "$1" /etc/hosts && echo && exec sleep infinity'
+        # The hosts do not use 127.x.x.x, because a node applies other rules to loopback addresses.
+        enter = (
+            f"ip link set lo up && ip address add {SUBNET}.1/24 dev lo && "
+            'mount --bind "$1" /etc/hosts && echo && exec sleep infinity'
+        )
         self._namespace = subprocess.Popen(
             ["unshare", "--net", "--mount", "sh", "-c", enter, "sh", str(self._hosts)],
             stdout=subprocess.PIPE,
@@ -27,7 +33,7 @@ class HostNetwork:
     def address_of(self, host: str, *aliases: str) -> str:
         """Return the address of a host, and assign one if the host is new."""
         if host not in self._addresses:
-            self._addresses[host] = f"127.0.9.{len(self._addresses) + 1}"
+            self._addresses[host] = f"{SUBNET}.{len(self._addresses) + 1}"
             with self._hosts.open("a") as hosts:
                 print(self._addresses[host], host, *aliases, file=hosts)
         return self._addresses[host]
