@@ -42,9 +42,8 @@ from kvorum.wire.messages.read_your_writes import AfterQuery
 # The interval between the starts of two rounds doubles from the minimum to the maximum.
 ROUND_INTERVAL_MIN_US: Final = 25_000
 ROUND_INTERVAL_MAX_US: Final = 400_000
-KEY_SHOWN_MAX: Final = (
-    100  # Maximum number of characters of a key that are shown in an error message.
-)
+# Maximum number of characters of a key that are shown in an error message.
+KEY_SHOWN_MAX: Final = 100
 
 
 class RemoteReplicaRead(ReplyHandler):
@@ -145,15 +144,12 @@ class ReadYourWritesGet(GetCoordinator):
         self.context = context
         self.began_at = self.started_at  # The start time of the first round.
         self.round_interval_us = ROUND_INTERVAL_MIN_US
-        self.next_round_at = (
-            self.started_at + self.round_interval_us
-        )  # The earliest start time of the next round.
-        self.is_between_rounds = (
-            False  # Whether this round has ended, and a timer will start the next one.
-        )
-        self.remote_read: RemoteReplicaRead | None = (
-            None  # Set when the reads from other regions have been sent.
-        )
+        # The earliest start time of the next round.
+        self.next_round_at = self.started_at + self.round_interval_us
+        # Whether this round has ended, and a timer will start the next one.
+        self.is_between_rounds = False
+        # Set when the reads from other regions have been sent.
+        self.remote_read: RemoteReplicaRead | None = None
         # Whether all nodes responded in the previous round, and none had seen the write.
         self.is_confirming_round = False
 
@@ -191,15 +187,14 @@ class ReadYourWritesGet(GetCoordinator):
         super().on_quorum()
 
     def check_quorum(self) -> None:
+        """Keep searching for the write if a node fails after the quorum was reached."""
         if count_bits(self.counted) >= self.r:
             self.on_quorum()
         elif not self.answered:
             super().check_quorum()
 
     def _query_more_nodes(self) -> None:
-        """Query the other owners, then their substitutes, then other regions, then
-        end the round.
-        """
+        """Query the other owners, their substitutes and other regions, then end the round."""
         self.unqueried_owners = []  # The remaining owners are all queried at once below.
         for replicas in (self.replicas.other_owners, self.replicas.substitutes):
             for replica in replicas:
@@ -238,9 +233,7 @@ class ReadYourWritesGet(GetCoordinator):
         super().on_stale_generation(stale)
 
     def _end_round(self) -> None:
-        """Respond if the write is gone. Otherwise wait for unavailable members or
-        the next round.
-        """
+        """Respond if the write is gone, or else wait for unavailable members or a new round."""
         if self.is_between_rounds:
             # The round has already ended, and this late response did not contain the write either.
             return
@@ -284,10 +277,10 @@ class ReadYourWritesGet(GetCoordinator):
         if self.env.now >= self._deadline or self.client.closed:
             self.expire()
             return
-        is_last = self.is_confirming_round
+        is_confirming_round = self.is_confirming_round
         successor = self.replace(self.replicas)
         assert isinstance(successor, ReadYourWritesGet)
-        successor.is_confirming_round = is_last
+        successor.is_confirming_round = is_confirming_round
         successor.started_at = self.env.now  # The queue of open requests is ordered by start time.
         self.core.requests.begin_get(successor)
 
@@ -388,9 +381,7 @@ class ReadYourWrites(Feature):
         core.schedule_sweep()
 
     def _replicas(self, key: bytes) -> ReplicaSet:
-        """Return the key's replica set. On a fallback node, use the view that
-        includes local hints.
-        """
+        """Return the key's replica set, which on a fallback node includes the local hint."""
         core = self._core
         replicas = core.requests.replica_sets.of(key)
         partition = core.ring.partition_of_engine_key(key)

@@ -32,9 +32,8 @@ POLL_INTERVAL_US: Final = 200_000
 # A watch ends after this time even if its token is unchanged, because a value may have expired, or
 # this owner may have missed a write.
 WATCH_MAX_US: Final = 5_000_000
-NON_OWNER_WATCH_MAX_US: Final = (
-    1_000_000  # The corresponding limit on a node that does not own the key.
-)
+# The corresponding limit on a node that does not own the key.
+NON_OWNER_WATCH_MAX_US: Final = 1_000_000
 WATCHES_MAX: Final = 50_000
 
 

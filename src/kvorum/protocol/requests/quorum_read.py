@@ -95,8 +95,8 @@ class QuorumRead(ReplyHandler):
     calls ``count_response`` or ``count_catching_up``. The read ends with one call of ``deliver`` or
     ``refuse``. Responses can still arrive afterwards, and are then used only for read repair.
 
-    A subclass may also override the methods whose docstrings begin with "Hook". It must not
-    override any others.
+    A subclass may also override the methods whose docstrings begin with "Hook". The other methods
+    of this class must not be overridden.
 
     ``queried``, ``counted``, ``catching_up``, ``failed`` and ``refused`` are bit masks over the
     positions in the preference list (see ``ReplicaSet``).

@@ -45,9 +45,8 @@ class RangeChunk:
         # The chunk contains all records from ``start`` (inclusive) to ``end`` (exclusive).
         self.start = start
         self.end = end
-        self.stored_records = (
-            stored_records  # Stored records by engine key, in the order in which they were read.
-        )
+        # Stored records by engine key, in the order in which they were read.
+        self.stored_records = stored_records
         self.damaged = damaged  # Whether the range also contains records that cannot be read.
 
     def hashes(self) -> bytes:

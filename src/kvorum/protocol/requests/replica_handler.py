@@ -211,9 +211,7 @@ class ReplicaHandler(Answers):
         return OK
 
     def _check_run(self, rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> int:
-        """Return ``OK`` if the run is valid and can be stored, or else the status
-        of the refusal.
-        """
+        """Return ``OK`` if the run is valid and can be stored, or else a refusal status."""
         self.payload = b""
         partition = -1
         last = b""
@@ -251,9 +249,7 @@ class ReplicaHandler(Answers):
         return MALFORMED
 
     def _holds_any(self, first: bytes, last: bytes) -> bool:
-        """Return whether there may be any record, even a damaged one, from
-        ``first`` to ``last``.
-        """
+        """Return whether a record, even a damaged one, may exist from ``first`` to ``last``."""
         try:
             rows = self._buffer.scan(first, last + b"\0", 1)
         except EngineFailed:
@@ -320,9 +316,8 @@ class ReplicaHandler(Answers):
             # Verification takes at most a second, whereas a refusal could fail the put permanently.
             return LATER
         if epoch > self._ring.partition_epoch(partition):
-            self.saw_newer_topology = (
-                True  # The newer topology may assign the partition to this node.
-            )
+            # The newer topology may assign the partition to this node.
+            self.saw_newer_topology = True
             self.payload = b""
             return LATER
         me = self._shared.me
