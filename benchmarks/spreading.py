@@ -150,7 +150,7 @@ class SpreadingWorld(GossipWorld):
         core: Any = SimpleNamespace(
             env=node,
             ring=SimpleNamespace(topology=self.topology),
-            abilities=self.abilities,
+            peer_features=self.abilities,
         )
         tracker = Following(core)
         self.following[node.me] = tracker

@@ -73,12 +73,12 @@ class GossipNode(Environment):
         self.members = Members(others, self.now)
         core: Any = SimpleNamespace(
             members=self.members,
-            rumours=BroadcastQueue(self.members, world.config.gossip_bytes_max),
-            abilities=world.abilities,
+            broadcasts=BroadcastQueue(self.members, world.config.gossip_bytes_max),
+            peer_features=world.abilities,
             env=self,
             others=others,
             me=me,
-            following=world.following_for(self),
+            topology_sync=world.following_for(self),
             tables=SameTables(),
             timers=self.timers,
             handshakes=self,

@@ -88,14 +88,14 @@ class OneMember:
         self.members = Members(ids[1:], self.env.now)
         core: Any = SimpleNamespace(
             members=self.members,
-            rumours=BroadcastQueue(self.members, self.config.gossip_bytes_max),
-            abilities=PeerFeatures(self.env),
+            broadcasts=BroadcastQueue(self.members, self.config.gossip_bytes_max),
+            peer_features=PeerFeatures(self.env),
             env=self.env,
             others=ids[1:],
             me=1,
             timers=self.timers,
             config=self.config,
-            following=self.documents,
+            topology_sync=self.documents,
             tables=self.documents,
             handshakes=self.documents,
             clocks=SimpleNamespace(learn=lambda *_: None),
