@@ -76,7 +76,7 @@ class GossipNode(Environment):
             broadcasts=BroadcastQueue(self.members, world.config.gossip_bytes_max),
             peer_features=world.abilities,
             env=self,
-            others=others,
+            peer_ids=others,
             me=me,
             topology_sync=world.following_for(self),
             tables=SameTables(),

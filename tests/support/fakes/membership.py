@@ -91,7 +91,7 @@ class OneMember:
             broadcasts=BroadcastQueue(self.members, self.config.gossip_bytes_max),
             peer_features=PeerFeatures(self.env),
             env=self.env,
-            others=ids[1:],
+            peer_ids=ids[1:],
             me=1,
             timers=self.timers,
             config=self.config,
