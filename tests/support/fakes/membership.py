@@ -98,7 +98,7 @@ class OneMember:
             topology_sync=self.documents,
             tables=self.documents,
             handshakes=self.documents,
-            clocks=SimpleNamespace(learn=lambda *_: None),
+            clocks=SimpleNamespace(on_response=lambda *_: None),
             ring=Ring(some_topology(members)),
         )
         self.membership = core.membership = Membership(core)
