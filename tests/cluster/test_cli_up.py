@@ -185,14 +185,17 @@ def test_a_busy_port_is_named(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        (["--http-port", "+1"], "the --http-port of node a and the native port of node b are both"),
+        (
+            ["--http-port", "+1"],
+            "the --http-port of node a and the native port of node b cannot both",
+        ),
         (
             ["--admin-port", "+2"],
-            "the --admin-port of node a and the native port of node c are both",
+            "the --admin-port of node a and the native port of node c cannot both",
         ),
         (
             ["--http-port", "+3", "--admin-port", "+5"],
-            "the --admin-port of node a and the --http-port of node c are both",
+            "the --admin-port of node a and the --http-port of node c cannot both",
         ),
     ],
 )
