@@ -135,8 +135,8 @@ def reader_of(answers: list[bytes]) -> RowReader:
         return answers[: len(questions)]
         yield
 
-    seats = SimpleNamespace(home=SimpleNamespace(owners=lambda _: (0, 1, 2)))
-    node = SimpleNamespace(part=lambda _: SimpleNamespace(seats=seats))
+    groups = SimpleNamespace(primary_region=SimpleNamespace(owners=lambda _: (0, 1, 2)))
+    node = SimpleNamespace(feature=lambda _: SimpleNamespace(groups=groups))
     connection = SimpleNamespace(turns=SimpleNamespace(node=node, env=None))
     call = SimpleNamespace(connection=connection, ask=answered, try_all=answered)
     return RowReader(cast(Call, call), b"")
