@@ -81,6 +81,7 @@ unpack_put: Final = _put.unpack_from
 PUT_HEAD_BYTES: Final = _put.size
 AGAIN_IN_PUT: Final = 14  # where ``AGAIN`` and ``RELAYED`` stand
 TABLE_IN_PUT: Final = 20  # where its table's id begins
+FIRST_SENT_OFFSET: Final = 44  # The offset of the time at which the put was first sent.
 
 # kind, flags, partition key length, request, r, sloppy, sort key length, table.
 _get: Final = Struct("<BBHIBBH8s")
@@ -215,7 +216,7 @@ class PutRequest:
         self.context_length: int = u32(payload, 16)
         self.client_id = payload[28:36]
         self.counter = u64(payload, 36)
-        self.first_sent = u64(payload, 44)
+        self.first_sent = u64(payload, FIRST_SENT_OFFSET)
         self.lowest_open = u64(payload, 52)
         self.ttl = u64(payload, 60)
         self.key_end: int = PUT_HEAD_BYTES + self.key_length
@@ -409,8 +410,9 @@ def as_retry(payload: bytes) -> bytes:
 def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:
     """Return the payload of a put with ``offset_us`` added to the time it was first sent."""
     # Clamp the result, because clients can send any value.
-    first_sent = min(max(u64(payload, 44) + offset_us, 0), (1 << 64) - 1)
-    return payload[:44] + first_sent.to_bytes(8, "little") + payload[52:]
+    first_sent = min(max(u64(payload, FIRST_SENT_OFFSET) + offset_us, 0), (1 << 64) - 1)
+    end = FIRST_SENT_OFFSET + 8
+    return payload[:FIRST_SENT_OFFSET] + first_sent.to_bytes(8, "little") + payload[end:]
 
 
 def renumbered(payload: bytes, request: int, flags: int) -> bytes:

@@ -5,8 +5,8 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
 from kvorum.protocol.replicas.partition_state import Partition, ReplicaState
-from kvorum.protocol.requests.forward import FIRST_SENT_OFFSET
 from kvorum.wire.client_frames import (
+    FIRST_SENT_OFFSET,
     FORWARDED,
     REPEATABLE,
     get_ok_frame,
