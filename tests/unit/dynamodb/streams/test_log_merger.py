@@ -87,7 +87,7 @@ def test_changes_of_other_tables_do_not_hide_those_of_a_stream(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in ("dynamodb.streams.log_merger", "features.atomic.leader_scan"):
-        monkeypatch.setattr(f"kvorum.{module}.LOG_ROWS", 8)
+        monkeypatch.setattr(f"kvorum.{module}.LOG_SCAN_ENTRIES", 8)
     table = Streamed()
     table.create("others")
     for number in range(20):
