@@ -26,7 +26,7 @@ from kvorum.model.users import EVERYTHING, MONITOR, Level
 from kvorum.protocol.request_handlers import RequiredRight
 
 # Sent with every response. The page may load only resources from this port, and no inline code.
-SEAL: Final = (
+SECURITY_HEADERS: Final = (
     b"Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; "
     b"connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
     b"frame-ancestors 'none'\r\n"
@@ -75,7 +75,7 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
     return frozenset(name.lower().rstrip(".") for name in (machine, *names) if name)
 
 
-def need_of(method: str, path: str, query: dict[str, str]) -> RequiredRight:
+def required_right(method: str, path: str, query: dict[str, str]) -> RequiredRight:
     """Return the right that a request requires. All paths but those for data need "monitor"."""
     if path not in DATA_PATHS:
         return RequiredRight(Level.READ, MONITOR)

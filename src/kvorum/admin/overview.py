@@ -8,12 +8,12 @@ import msgspec
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import Margin, Tables, margin_of
 from kvorum.admin.rebalance_progress import Moves, moves_of, moves_text
-from kvorum.admin.region_status import Region, beyond_cuts, cut_text, regions_of
+from kvorum.admin.region_status import Region, cut_off_peers, cut_text, regions_of
 from kvorum.admin.status import (
     Belief,
     NodeState,
-    able_members,
     absent_members,
+    available_members,
     beliefs_document,
     commands_of,
     faults_of,
@@ -169,10 +169,10 @@ def overview_document(
     tables = list(tables)
     moves = moves_of(topology, statuses)
     absent = absent_members(topology, statuses)
-    cut_off = beyond_cuts(topology, statuses)
+    cut_off = cut_off_peers(topology, statuses)
     regions = regions_of(topology, statuses)
     states, commands = states_of(topology, statuses), commands_of(statuses)
-    up = able_members(topology, states)
+    up = available_members(topology, states)
     return Overview(
         at_us=wall,
         topology_epoch=topology.epoch,

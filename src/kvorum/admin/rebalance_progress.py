@@ -31,7 +31,7 @@ def present_placement(topology: Topology) -> list[Placed]:
     ]
 
 
-def judge_topology(topology: Topology) -> PlacementReport:
+def evaluate_topology(topology: Topology) -> PlacementReport:
     """Evaluate the balance of the placement that results once current moves have finished."""
     reports = []
     for view in views_of(topology):
@@ -41,7 +41,7 @@ def judge_topology(topology: Topology) -> PlacementReport:
     return joined_report(reports)
 
 
-def copies_to_move(topology: Topology, planned: Sequence[Placed]) -> dict[int, int]:
+def transfers_by_member(topology: Topology, planned: Sequence[Placed]) -> dict[int, int]:
     """Return the number of replicas that each member receives under a planned placement."""
     incoming: dict[int, int] = {}
     for entry, placed in zip(topology.partitions, planned, strict=True):
@@ -51,24 +51,24 @@ def copies_to_move(topology: Topology, planned: Sequence[Placed]) -> dict[int, i
     return incoming
 
 
-def planned_copies(topology: Topology) -> dict[int, int]:
+def planned_transfers(topology: Topology) -> dict[int, int]:
     """Plan a rebalancing for the current members, and return the replicas that each receives."""
     incoming: dict[int, int] = {}
     for view in views_of(topology):
         leaving = [member.id for member in view.members if member.state]
         planned = rebalance(view.members, view.n, present_placement(view), leaving)
-        incoming |= copies_to_move(view, planned)
+        incoming |= transfers_by_member(view, planned)
     return incoming
 
 
-def copies_on_their_way(topology: Topology) -> int:
+def replicas_in_transit(topology: Topology) -> int:
     """Return the number of replicas that are being transferred to future owners."""
     return sum(
         member not in entry.owners for entry in topology.partitions for member in entry.next_owners
     )
 
 
-def per_copy(statuses: Statuses, field: Literal["records", "used_bytes"]) -> float:
+def average_per_replica(statuses: Statuses, field: Literal["records", "used_bytes"]) -> float:
     """Return the average number of records or bytes in one replica of a partition."""
     answers = answers_in(statuses).values()
     replicas = sum(answer.partitions_owned for answer in answers)
@@ -78,18 +78,20 @@ def per_copy(statuses: Statuses, field: Literal["records", "used_bytes"]) -> flo
 def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
     """Estimate how long the members need to receive the given numbers of replicas."""
     return (
-        max(copies.values(), default=0) * per_copy(statuses, "records") / TYPICAL_RECORDS_PER_SECOND
+        max(copies.values(), default=0)
+        * average_per_replica(statuses, "records")
+        / TYPICAL_RECORDS_PER_SECOND
     )
 
 
-def lacking(answer: StatusAnswer) -> int:
+def partitions_catching_up(answer: StatusAnswer) -> int:
     """Return the number of owned partitions in which a node may lack acknowledged writes."""
     return max(
         answer.partitions_behind - answer.partitions_coming + answer.partitions_filled, 0
     )  # ``partitions_behind`` also counts incomplete partitions that the node does not own yet.
 
 
-def unheard_regions(topology: Topology, statuses: Statuses) -> list[str]:
+def unresponsive_regions(topology: Topology, statuses: Statuses) -> list[str]:
     """Return the regions in which no node responds, provided that some other region responds."""
     answers = answers_in(statuses)
     responding = {member.region: None for member in topology.members if member.name in answers}
@@ -112,7 +114,8 @@ def _is_new(topology: Topology, statuses: Statuses) -> bool:
     """Return whether the cluster is new, and its nodes are still confirming that it is empty."""
     answers = answers_in(statuses).values()
     return len(answers) == len(topology.members) and all(
-        answer.start_count == 1 and lacking(answer) >= answer.partitions_owned for answer in answers
+        answer.start_count == 1 and partitions_catching_up(answer) >= answer.partitions_owned
+        for answer in answers
     )
 
 
@@ -144,7 +147,7 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
     leaving = [member for member in topology.members if member.state == "leaving"]
     unreachable = [member.id for member in topology.members if member.name not in answers]
     gone = _gone(topology, unreachable)
-    unreachable_regions = unheard_regions(topology, statuses)
+    unreachable_regions = unresponsive_regions(topology, statuses)
     is_new = _is_new(topology, statuses)
     is_leave_blocked = any(member.name in answers and member.id not in gone for member in leaving)
     return Moves(
@@ -162,7 +165,9 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
         0
         if is_new
         else sum(
-            lacking(answers[member.name]) if member.name in answers else owned[member.id]
+            partitions_catching_up(answers[member.name])
+            if member.name in answers
+            else owned[member.id]
             for member in topology.members
             if member.region not in unreachable_regions
         ),
@@ -184,7 +189,7 @@ def moves_text(moves: Moves) -> str:
     if moves.coming:
         parts.append(
             f"{moves.filled:,} of {counted(moves.coming, 'partition replica')} transferred, "
-            f"{about_text(moves.seconds)} left"
+            f"{rough_duration_text(moves.seconds)} left"
         )
     if moves.kept:
         parts.append(
@@ -196,7 +201,7 @@ def moves_text(moves: Moves) -> str:
     return "; ".join(parts)
 
 
-def about_text(seconds: float) -> str:
+def rough_duration_text(seconds: float) -> str:
     """Format a rough estimate of a duration."""
     if seconds < 10:
         return "a few seconds"

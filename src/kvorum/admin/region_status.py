@@ -5,7 +5,11 @@ from typing import Final
 import msgspec
 
 from kvorum.admin.json_views import counted, duration_text
-from kvorum.admin.rebalance_progress import about_text, lacking, seconds_to_move
+from kvorum.admin.rebalance_progress import (
+    partitions_catching_up,
+    rough_duration_text,
+    seconds_to_move,
+)
 from kvorum.admin.replication_lag import lag_into, last_lag_into
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.lost_regions import GIVEN_UP
@@ -14,7 +18,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 # A node is given this many microseconds after its start to connect to its peers.
-CONNECTS_WITHIN: Final = 5_000_000
+STARTUP_GRACE_US: Final = 5_000_000
 PRECISE_LAG_MAX_US: Final = 2_000_000  # A lag below this is shown in tenths of a second.
 HOUR_US: Final = 3_600_000_000
 DAY_US: Final = 24 * HOUR_US
@@ -118,8 +122,8 @@ def _state_text(
         return "unreachable"
     if complete == topology.ring_size:
         return ""
-    incomplete = {member: lacking(answer) for member, answer in responding.items()}
-    remaining = about_text(seconds_to_move(incomplete, statuses))
+    incomplete = {member: partitions_catching_up(answer) for member, answer in responding.items()}
+    remaining = rough_duration_text(seconds_to_move(incomplete, statuses))
     return f"catching up, {remaining} left; other regions serve some reads"
 
 
@@ -136,7 +140,7 @@ def _unreachable_from(
 
     The result is empty while a node has only just started and may not have connected yet.
     """
-    if not responding or any(answer.uptime < CONNECTS_WITHIN for answer in responding.values()):
+    if not responding or any(answer.uptime < STARTUP_GRACE_US for answer in responding.values()):
         return []
     reached = {
         peer.member
@@ -171,7 +175,7 @@ def cut_text(regions: list[Region]) -> str:
     return "; ".join(messages)
 
 
-def kept_text(statuses: Statuses) -> str:
+def tombstone_growth_text(statuses: Statuses) -> str:
     """Estimate when tombstones for a lagging region will fill a disk.
 
     Return "" while the lag is less than an hour.
@@ -192,7 +196,7 @@ def kept_text(statuses: Statuses) -> str:
     )
 
 
-def beyond_cuts(topology: Topology, statuses: Statuses) -> dict[str, list[str]]:
+def cut_off_peers(topology: Topology, statuses: Statuses) -> dict[str, list[str]]:
     """Return, for each node, the nodes that are separated from it by a split between regions."""
     unreachable = {region.name: region.unheard for region in regions_of(topology, statuses)}
     return {

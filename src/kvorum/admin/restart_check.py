@@ -13,8 +13,8 @@ import msgspec
 
 from kvorum.admin.fault_tolerance import Tables, impact_of_one_failure
 from kvorum.admin.json_views import counted, duration_text
-from kvorum.admin.rebalance_progress import lacking, moves_of
-from kvorum.admin.region_status import CONNECTS_WITHIN
+from kvorum.admin.rebalance_progress import moves_of, partitions_catching_up
+from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into, nodes_without_lag_measurement
 from kvorum.admin.status import error_text, raft_problem_text
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -66,15 +66,15 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
 def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if not status.writable:
         yield f"refuses writes: {status.unwritable_reason}"
-    if status.uptime < CONNECTS_WITHIN:
+    if status.uptime < STARTUP_GRACE_US:
         # A node learns from its peers that it has missed writes, so its first status may look
         # healthier than it is.
-        yield f"started less than {duration_text(CONNECTS_WITHIN)} ago"
+        yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
     if status.topology_epoch != topology.epoch:
         yield f"uses topology epoch {status.topology_epoch} instead of {topology.epoch}"
     if status.partitions_not_ready:
         yield f"does not serve {counted(status.partitions_not_ready, 'partition')} yet"
-    if incomplete := lacking(status):
+    if incomplete := partitions_catching_up(status):
         yield f"is catching up in {counted(incomplete, 'partition')}"
     if status.logs_behind:
         yield raft_problem_text(status)

@@ -15,7 +15,13 @@ import structlog
 
 from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.handlers import Api
-from kvorum.admin.origin_check import HEALTH, SEAL, known_names, need_of, refuse_other_sites
+from kvorum.admin.origin_check import (
+    HEALTH,
+    SECURITY_HEADERS,
+    known_names,
+    refuse_other_sites,
+    required_right,
+)
 from kvorum.admin.routes import ROUTES, Operation, query_of
 from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
 from kvorum.client.net.addresses import Address
@@ -117,7 +123,7 @@ class AdminPort(HttpServer):
         operation = ROUTES.get(path, {}).get(route_method)
         query = {} if operation is None else query_of(path, operation, encoded)
         if self.access is not None and not is_health:
-            admit(self.access, connection, headers, need_of(route_method, path, query))
+            admit(self.access, connection, headers, required_right(route_method, path, query))
         if operation is None:
             return self._answer_other(connection, route_method, path)
         request = Request(headers, query)
@@ -163,4 +169,4 @@ class AdminPort(HttpServer):
             return self.answer_problem(HttpProblem("failed", text))
 
     def _with_security_headers(self, answer: Answer) -> Answer:
-        return answer._replace(fields=answer.fields + SEAL)
+        return answer._replace(fields=answer.fields + SECURITY_HEADERS)

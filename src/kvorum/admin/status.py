@@ -7,8 +7,13 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from kvorum.admin.json_views import counted, duration_text
-from kvorum.admin.rebalance_progress import Moves, lacking, moves_of, unheard_regions
-from kvorum.admin.region_status import CONNECTS_WITHIN, Region, beyond_cuts, regions_of
+from kvorum.admin.rebalance_progress import (
+    Moves,
+    moves_of,
+    partitions_catching_up,
+    unresponsive_regions,
+)
+from kvorum.admin.region_status import STARTUP_GRACE_US, Region, cut_off_peers, regions_of
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError, NotAllowed
 from kvorum.http.openapi_schemas import No, Yes, documented, either
@@ -43,7 +48,7 @@ def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
         for member in topology.members
         if member.name in answers and answers[member.name].writable
     }
-    unreachable = unheard_regions(topology, statuses)
+    unreachable = unresponsive_regions(topology, statuses)
     entries_by_region = [
         entries_of(topology, region) for region in topology.regions if region not in unreachable
     ]
@@ -85,7 +90,7 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
     faults = []
     if not answer.writable:
         faults.append(f"refuses writes: {answer.unwritable_reason}")
-    if answer.uptime >= CONNECTS_WITHIN:
+    if answer.uptime >= STARTUP_GRACE_US:
         faults += [f"is not connected to node {peer.name}" for peer in peers if not peer.connected]
     faults += [
         f"is connected to node {peer.name}, but responses from that node are overdue"
@@ -137,7 +142,7 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
             f"does not serve {answer.partitions_not_ready:,} of its partitions yet, because it "
             "is still checking them against the other replicas"
         )
-    if incomplete := lacking(answer):
+    if incomplete := partitions_catching_up(answer):
         problems.append(
             f"is catching up in {counted(incomplete, 'partition')}, and does not count toward "
             "their read quorums until it is done"
@@ -172,16 +177,16 @@ def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
 
     A joining node does not count as faulty, although it lacks data and may not respond at first.
     """
-    joining = new_members(topology, statuses)
+    joining = joining_members(topology, statuses)
     absent = absent_members(topology, statuses)
-    cut_off = beyond_cuts(topology, statuses)
+    cut_off = cut_off_peers(topology, statuses)
     return {
         name: _state(answer, [*absent, *cut_off.get(name, ())], name in joining)
         for name, answer in statuses.items()
     }
 
 
-def new_members(topology: Topology, statuses: Statuses) -> list[str]:
+def joining_members(topology: Topology, statuses: Statuses) -> list[str]:
     """Return the members that own no partition yet, except those that have been declared dead."""
     answers = answers_in(statuses)
     owners = dict.fromkeys(owner for entry in topology.partitions for owner in entry.owners)
@@ -204,12 +209,12 @@ def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
     absent = [
         name
         for name, answer in statuses.items()
-        if isinstance(answer, KvorumError) or answer.uptime < CONNECTS_WITHIN
+        if isinstance(answer, KvorumError) or answer.uptime < STARTUP_GRACE_US
     ]
-    return [*absent, *new_members(topology, statuses)]
+    return [*absent, *joining_members(topology, statuses)]
 
 
-def able_members(topology: Topology, states: Mapping[str, NodeState]) -> list[int]:
+def available_members(topology: Topology, states: Mapping[str, NodeState]) -> list[int]:
     """Return the ids of the members that respond and accept writes."""
     unavailable = ("no answer", "takes no writes")
     return [member.id for member in topology.members if states.get(member.name) not in unavailable]
@@ -224,7 +229,7 @@ def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) 
         return "has trouble"
     if is_new or answer.partitions_coming - answer.partitions_filled > answer.partitions_owned:
         return "joins"
-    return "catches up" if answer.partitions_not_ready or lacking(answer) else "up"
+    return "catches up" if answer.partitions_not_ready or partitions_catching_up(answer) else "up"
 
 
 class Belief(msgspec.Struct, forbid_unknown_fields=True):
@@ -305,7 +310,7 @@ class Status(msgspec.Struct, forbid_unknown_fields=True):
 
 def status_document(topology: Topology, statuses: Statuses) -> Status:
     """Return the JSON view of the cluster's status, including unreachable nodes."""
-    cut_off = beyond_cuts(topology, statuses)
+    cut_off = cut_off_peers(topology, statuses)
     return Status(
         cluster=topology.cluster_id.hex(),
         topology_epoch=topology.epoch,

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
-from kvorum.admin.origin_check import SEAL
+from kvorum.admin.origin_check import SECURITY_HEADERS
 from kvorum.admin.repair_status import TO_DO, WORK
 from kvorum.admin.routes import PAGES, ROUTES
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
@@ -203,7 +203,10 @@ def serve_admin_page(cluster: FakeCluster) -> Iterator[str]:
             else:
                 body = json.dumps(cluster.routes[path]()).encode()
                 fields = b"Content-Type: application/json\r\n"
-            head = b"HTTP/1.0 200 OK\r\n%bContent-Length: %d\r\n" % (fields + SEAL, len(body))
+            head = b"HTTP/1.0 200 OK\r\n%bContent-Length: %d\r\n" % (
+                fields + SECURITY_HEADERS,
+                len(body),
+            )
             # The browser may be closed in the middle of a request when the test ends.
             with suppress(ConnectionError):
                 self.wfile.write(head + b"\r\n" + body)

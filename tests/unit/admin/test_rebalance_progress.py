@@ -3,7 +3,13 @@
 import msgspec
 import pytest
 
-from kvorum.admin.rebalance_progress import Moves, about_text, moves_of, moves_text, planned_copies
+from kvorum.admin.rebalance_progress import (
+    Moves,
+    moves_of,
+    moves_text,
+    planned_transfers,
+    rough_duration_text,
+)
 from kvorum.errors import NoNodeReachable
 from kvorum.features.rebalancing.transitions import succeed
 from kvorum.model.cluster.topology import Member
@@ -18,7 +24,7 @@ change = msgspec.structs.replace
     [(3, "a few seconds"), (62, "about 60 seconds"), (240, "about 4 minutes"), (9000, "about 2 h")],
 )
 def test_a_time_that_nobody_knows_well_is_told_roughly(seconds: int, text: str) -> None:
-    assert about_text(seconds).startswith(text)
+    assert rough_duration_text(seconds).startswith(text)
 
 
 def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies() -> None:
@@ -47,7 +53,7 @@ def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies()
         "e is joining; 1 of 4 partition replicas transferred, a few seconds left; "
         f"{1 + owned} partition replicas unreachable or catching up"
     )
-    assert planned_copies(joined) == {5: 4}
+    assert planned_transfers(joined) == {5: 4}
     assert moves_text(moves_of(first, {**statuses, "b": statuses["c"], "a": statuses["c"]})) == (
         "1 of 4 partition replicas transferred, a few seconds left"
     )

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from kvorum.admin.fault_tolerance import margin_of
-from kvorum.admin.rebalance_progress import moves_of, planned_copies
-from kvorum.admin.region_status import CONNECTS_WITHIN, cut_text, kept_text, regions_of
+from kvorum.admin.rebalance_progress import moves_of, planned_transfers
+from kvorum.admin.region_status import STARTUP_GRACE_US, cut_text, regions_of, tombstone_growth_text
 from kvorum.admin.status import coverage_of, states_of
 from kvorum.client.inspection_results import Statuses
 from kvorum.errors import NoNodeReachable
@@ -34,7 +34,7 @@ def statuses_of(topology: Topology, answer: StatusAnswer, cut: bool = False) -> 
             answer,
             member=me.id,
             name=me.name,
-            uptime=CONNECTS_WITHIN,
+            uptime=STARTUP_GRACE_US,
             whole=ALL,
             partitions_behind=0,
             partitions_owned=8,
@@ -116,8 +116,8 @@ def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer
 
     assert regions_of(TWO, of_us(90_000))[1].text == "0.1 s"
     assert regions_of(TWO, of_us(90_000_000))[1].text == "1 min 30 s"
-    assert kept_text(of_us(90_000_000, 10**9)) == ""
-    assert kept_text(of_us(24 * 3_600_000_000, 10**9)) == (
+    assert tombstone_growth_text(of_us(90_000_000, 10**9)) == ""
+    assert tombstone_growth_text(of_us(24 * 3_600_000_000, 10**9)) == (
         "node a keeps 1.0 GB of tombstones until region us has caught up; at this rate, its disk "
         "will be full in 1,000 days"
     )
@@ -132,4 +132,4 @@ def test_a_new_region_tells_how_long_it_takes(answer: StatusAnswer) -> None:
     us = regions_of(TWO, seen)[1]
     assert us.partitions_whole == 3
     assert us.text.endswith("minutes left; other regions serve some reads")
-    assert planned_copies(TWO) == {}
+    assert planned_transfers(TWO) == {}

@@ -3,7 +3,7 @@
 import msgspec
 
 from kvorum.admin.rebalance_progress import moves_of
-from kvorum.admin.status import CONNECTS_WITHIN, faults_of, problems_of, states_of
+from kvorum.admin.status import STARTUP_GRACE_US, faults_of, problems_of, states_of
 from kvorum.errors import NoNodeReachable
 from kvorum.features.rebalancing.transitions import succeed
 from kvorum.model.cluster.topology import Member
@@ -28,7 +28,7 @@ def test_days_are_not_told_in_seconds() -> None:
 
 def test_a_node_is_not_at_fault_for_members_that_do_not_answer() -> None:
     one = OneNode()  # connected to nobody
-    status = msgspec.structs.replace(one.node.status(0), uptime=CONNECTS_WITHIN)
+    status = msgspec.structs.replace(one.node.status(0), uptime=STARTUP_GRACE_US)
     assert faults_of(status, ["b"]) == ["is not connected to node c"]
     assert faults_of(status, ["b", "c"]) == []
     assert "is not connected to node b" in problems_of(status)
@@ -41,13 +41,13 @@ def test_nodes_that_have_just_started_are_in_no_trouble_until_they_are_connected
         OneNode().connect().node.status(0),
         partitions_behind=0,
         partitions_not_ready=0,
-        uptime=CONNECTS_WITHIN,
+        uptime=STARTUP_GRACE_US,
     )
     missing = change(well, peers=[change(well.peers[0], connected=False), *well.peers[1:]])
     name = well.peers[0].name
     statuses = {"a": missing, "b": well, "c": well, name: alone}
     assert set(states_of(some_topology(3), statuses).values()) == {"up"}
-    late = change(alone, uptime=CONNECTS_WITHIN)
+    late = change(alone, uptime=STARTUP_GRACE_US)
     assert states_of(some_topology(3), {**statuses, name: late})["a"] == "has trouble"
 
 

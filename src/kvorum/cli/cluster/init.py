@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import msgspec
 
 from kvorum.admin.json_views import text_document
-from kvorum.admin.rebalance_progress import judge_topology
+from kvorum.admin.rebalance_progress import evaluate_topology
 from kvorum.cli.framework.member_argument import member_from_text
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_new
@@ -106,7 +106,7 @@ def init(
         "overwrite the file anyway, add --force"
     )
     write_new(file, encode_topology(topology), exists, force=force)
-    show(file, topology, judge_topology(topology))
+    show(file, topology, evaluate_topology(topology))
 
 
 def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:

@@ -12,15 +12,15 @@ import msgspec
 from kvorum.admin.fault_tolerance import margin_without
 from kvorum.admin.json_views import instant_text
 from kvorum.admin.rebalance_progress import (
-    about_text,
-    copies_to_move,
-    judge_topology,
+    average_per_replica,
+    evaluate_topology,
     moves_of,
     moves_text,
-    per_copy,
-    planned_copies,
+    planned_transfers,
     present_placement,
+    rough_duration_text,
     seconds_to_move,
+    transfers_by_member,
 )
 from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
 from kvorum.cli.cluster.remove_region import Incomplete, declare_lost_and_report
@@ -174,11 +174,9 @@ def moves_ahead(client: Client) -> str:
     """Describe how many partition replicas the current membership will move, and
     how long it takes.
     """
-    copies = planned_copies(client.learn_topology())
+    copies = planned_transfers(client.learn_topology())
     seconds = seconds_to_move(copies, client.statuses())
-    return (
-        f"{sum(copies.values()):,} partition replicas will move, which takes {about_text(seconds)}"
-    )
+    return f"{sum(copies.values()):,} partition replicas will move, which takes {rough_duration_text(seconds)}"
 
 
 def _moving_text(topology: Topology, statuses: Statuses) -> str:
@@ -304,13 +302,13 @@ def plan(
     copies = 0
     for view in views_of(_with_members(topology, members)):
         planned = rebalance(view.members, view.n, present_placement(view))
-        moves |= copies_to_move(view, planned)
+        moves |= transfers_by_member(view, planned)
         copies += sum(len(placed.owners) for placed in planned)
         replication_factor = max(len(placed.owners) for placed in planned)
         reports.append(judge_placement(view.members, planned, replication_factor))
     seconds = seconds_to_move(moves, statuses)
-    size = per_copy(statuses, "used_bytes")
-    now, then = judge_topology(topology), joined_report(reports)
+    size = average_per_replica(statuses, "used_bytes")
+    now, then = evaluate_topology(topology), joined_report(reports)
     moved = sum(moves.values())
     out.json(
         {
@@ -324,7 +322,7 @@ def plan(
     )
     _show_shares(members, now, then, moves, size)
     out.line(
-        f"{moved} of {copies} partition replicas would move, which takes {about_text(seconds)}; "
+        f"{moved} of {copies} partition replicas would move, which takes {rough_duration_text(seconds)}; "
         f"balance {now.efficiency:.2f} now, {then.efficiency:.2f} afterward, "
         f"{then.after_loss:.2f} after the loss of any one node"
     )

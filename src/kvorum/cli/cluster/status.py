@@ -10,12 +10,12 @@ from kvorum.admin.availability import atomic_outages
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.json_views import duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
-from kvorum.admin.region_status import beyond_cuts, cut_text, kept_text, regions_of
+from kvorum.admin.region_status import cut_off_peers, cut_text, regions_of, tombstone_growth_text
 from kvorum.admin.repair_status import hints_owed
 from kvorum.admin.restart_check import RestartCheck, check_restart
 from kvorum.admin.status import (
     NodeState,
-    able_members,
+    available_members,
     commands_of,
     coverage_of,
     problems_of,
@@ -120,7 +120,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         tables = client.tables()
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
-    margin = margin_of(topology, tables, able_members(topology, states))
+    margin = margin_of(topology, tables, available_members(topology, states))
     outages = atomic_outages(topology, statuses, tables)
     extra_fields = {"tables": documents, "margin": to_builtins(margin), "outages": outages}
     out.json(to_builtins(status_document(topology, statuses)) | extra_fields)
@@ -129,7 +129,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         # This goes to standard error, so that piped output starts with the table.
         out.note(Styled(margin.text, YELLOW))
     _show_regions(topology, statuses)
-    cut_off = beyond_cuts(topology, statuses)
+    cut_off = cut_off_peers(topology, statuses)
     problems = {
         name: problems_of(answer, cut_off.get(name, ())) for name, answer in statuses.items()
     }
@@ -146,7 +146,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         f"{node.name} leads {node.partitions_led}" for node in answers if node.partitions_led
     ]:
         out.line(f"Raft leaders (elected when a partition is first used): {', '.join(leaders)}")
-    if tombstones := kept_text(statuses):
+    if tombstones := tombstone_growth_text(statuses):
         out.line(Styled(tombstones, YELLOW))
     if moves := moves_text(moves_of(topology, statuses)):
         out.line(moves)

@@ -20,7 +20,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import Annotated, Final
 
-from kvorum.admin.rebalance_progress import copies_on_their_way
+from kvorum.admin.rebalance_progress import replicas_in_transit
 from kvorum.cli.framework.output import BOLD, GREEN, RED, Styled, out, shown
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
 from kvorum.cli.node.child_processes import PORT_MAX, LocalCluster, port_problem
@@ -295,7 +295,7 @@ class Story:
             answer = client.statuses().get(NEWCOMER)
             if isinstance(answer, StatusAnswer):
                 figures.joined_records = answer.records
-            moving = copies_on_their_way(topology)
+            moving = replicas_in_transit(topology)
             out.progress(f"{figures.joined_records:,} records have come, {moving} copies move")
             if patience.is_over((topology.epoch, figures.joined_records)):
                 raise CommandFailed(

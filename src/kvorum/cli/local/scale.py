@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple
 
-from kvorum.admin.rebalance_progress import planned_copies
+from kvorum.admin.rebalance_progress import planned_transfers
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.cluster.members import moves_ahead, watch_moves
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS
@@ -119,7 +119,7 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
             out.note(
                 f"{'; '.join(parts)}; {moves_ahead(client)}. Ctrl-C stops watching, not the change"
             )
-            planned = planned_copies(topology)
+            planned = planned_transfers(topology)
             topology = watch_moves(client, lambda now: _is_over(now, planned))
         statuses = client.statuses()
     names = [member.name for member in topology.members]

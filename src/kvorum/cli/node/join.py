@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from kvorum.admin.rebalance_progress import about_text, planned_copies, seconds_to_move
+from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import read_address, read_topology, write_atomically
@@ -219,7 +219,7 @@ def _join_as_new_member(
     # The first member of a region owns all of its partitions at once, but still has to receive
     # them.
     owned = sum(answer.member in entry.owners for entry in topology.partitions)
-    copies = owned or planned_copies(topology).get(answer.member, 0)
+    copies = owned or planned_transfers(topology).get(answer.member, 0)
     seconds = seconds_to_move({answer.member: copies}, statuses)
     uneven = uneven_zones(topology.members)
     where = "" if len(topology.regions) == 1 else f", in region {region}"
@@ -234,7 +234,7 @@ def _join_as_new_member(
     text = (
         f"joined cluster {topology.cluster_id.hex()} as {name}{where}; this node will receive "
         f"{copies:,} of {topology.ring_size * topology.n:,} partition replicas, which takes "
-        f"{about_text(seconds)}"
+        f"{rough_duration_text(seconds)}"
     )
     return answer.document, "\n".join([text, *lines, *([uneven] if uneven else [])])
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.admin.region_status import CONNECTS_WITHIN
+from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.cli.cluster.members import remove, topology
 from kvorum.cli.cluster.remove_region import declare_lost_and_report
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
@@ -25,7 +25,7 @@ class FakeClient:
         self.given_up: list[str] = []
         self._answering = answering
         self._answer = msgspec.structs.replace(
-            OneNode().node.status(0), uptime=CONNECTS_WITHIN, whole=whole
+            OneNode().node.status(0), uptime=STARTUP_GRACE_US, whole=whole
         )
 
     def learn_topology(self) -> Any:

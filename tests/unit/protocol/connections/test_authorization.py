@@ -251,8 +251,10 @@ def test_every_route_of_the_administration_port_needs_what_is_said_here() -> Non
             wanted = WATCHING
             if path in admin.DATA_PATHS:
                 wanted = T if method == "GET" else RequiredRight(Level.WRITE, EVERYTHING)
-            assert admin.need_of(method, path, {"key": "k", "table": "t"}) == wanted
-    assert admin.need_of("GET", "/api/key", {"key": "k"}) == RequiredRight(Level.READ, "default")
+            assert admin.required_right(method, path, {"key": "k", "table": "t"}) == wanted
+    assert admin.required_right("GET", "/api/key", {"key": "k"}) == RequiredRight(
+        Level.READ, "default"
+    )
 
 
 def test_after_a_change_of_secrets_only_the_new_ones_hold() -> None:
