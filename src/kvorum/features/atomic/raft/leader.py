@@ -371,6 +371,9 @@ class RaftLeader:
             log.save()
         assert self.term == log.term, "an election is won only in the current term"
         log.become_leader()
+        # During the election, a rival's log with lower indexes may have replaced this one. The
+        # commit index from the start of the election would then cover entries that no follower has.
+        self.commit_index = min(self.commit_index, log.applied_index)
         self._term_start_index = log.last_index + 1
         for follower in self.followers:
             follower.next_index = self._term_start_index

@@ -606,3 +606,26 @@ def test_request_waiting_for_leader_is_forwarded_when_partition_moves() -> None:
     harness.learn(with_entry(topology, partition, owners=(2, 3, 4), fallbacks=()))
     harness.advance(SWEEP_INTERVAL_US)
     assert len([port for port in ports.values() if port.payloads]) == 1
+
+
+def test_leader_whose_log_was_replaced_during_election_waits_for_follower_acks(monkeypatch):
+    ring = follower()[0].ring
+    led_here = next(number for number in range(ring.partitions) if ring.owners(number)[0] == 1)
+    monkeypatch.setitem(globals(), "PARTITION", led_here)
+    harness, log = follower()
+    harness.node.tables.learn([SEATS])
+    key = next(
+        key
+        for key in (b"%d" % number for number in range(1000))
+        if ring.partition_of_engine_key(harness.key(key, SEATS.id)) == led_here
+    )
+    win_election(harness, log)
+    harness.put(key, b"first", table=SEATS.id, sloppy=DEFAULT)
+    # A rival with an earlier clock deposes this node, which campaigns again for its pending put.
+    receive_new_log(harness, 3, WALL - HOUR_US)
+    harness.sync()
+    log.leadership.record_vote(2, True)
+    assert log.role is Role.LEADER
+    harness.put(key, b"second", table=SEATS.id, sloppy=DEFAULT)
+    harness.sync()
+    assert PUT_OK not in [response[0] for response in harness.client.take()]
