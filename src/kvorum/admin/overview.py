@@ -8,7 +8,7 @@ import msgspec
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import Margin, Tables, margin_of
 from kvorum.admin.rebalance_progress import Moves, moves_of, moves_text
-from kvorum.admin.region_status import Region, cut_off_peers, cut_text, regions_of
+from kvorum.admin.region_status import Region, connectivity_text, cut_off_peers, regions_of
 from kvorum.admin.status import (
     Belief,
     NodeState,
@@ -179,7 +179,7 @@ def overview_document(
         margin=margin_of(topology, tables, up),
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
-        regions_text=cut_text(regions),
+        regions_text=connectivity_text(regions),
         outages=atomic_outages(topology, statuses, tables),
         unavailable_tables=unavailable_tables(topology, statuses, tables, up),
         backup=last_backups(statuses),

@@ -156,7 +156,7 @@ def _unreachable_from(
     ]
 
 
-def cut_text(regions: list[Region]) -> str:
+def connectivity_text(regions: list[Region]) -> str:
     """Describe unreachable regions and network partitions. Return "" if there are none."""
     silent = [region.name for region in regions if not region.answering]
     pairs = dict.fromkeys(

@@ -5,7 +5,12 @@ import pytest
 
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.rebalance_progress import moves_of, planned_transfers
-from kvorum.admin.region_status import STARTUP_GRACE_US, cut_text, regions_of, tombstone_growth_text
+from kvorum.admin.region_status import (
+    STARTUP_GRACE_US,
+    connectivity_text,
+    regions_of,
+    tombstone_growth_text,
+)
 from kvorum.admin.status import coverage_of, states_of
 from kvorum.client.inspection_results import Statuses
 from kvorum.errors import NoNodeReachable
@@ -67,9 +72,9 @@ def test_regions_that_do_not_hear_each_other_are_told_and_their_nodes_are_well(
         ("eu", 3, 8),
         ("us", 3, 8),
     ]
-    assert cut_text(regions) == ""
+    assert connectivity_text(regions) == ""
     cut = statuses_of(TWO, answer, cut=True)
-    text = cut_text(regions_of(TWO, cut))
+    text = connectivity_text(regions_of(TWO, cut))
     assert (
         text == "regions eu and us cannot reach each other, so replication between them is paused"
     )
@@ -88,7 +93,7 @@ def test_a_region_that_was_given_up_and_lives_is_not_said_to_go_on(answer: Statu
         reason.partition(". ")[0],
         "continues without the lost region",
     ]
-    assert cut_text(regions) == ""
+    assert connectivity_text(regions) == ""
 
 
 def test_a_region_of_which_nobody_answers_is_no_reason_to_do_anything(
@@ -98,7 +103,7 @@ def test_a_region_of_which_nobody_answers_is_no_reason_to_do_anything(
     seen |= dict.fromkeys("bdf", NoNodeReachable("no answer"))
     [eu, us] = regions_of(TWO, seen)
     assert (eu.text, us.text) == ("unknown", "unreachable")
-    assert cut_text([eu, us]) == "region us is unreachable"
+    assert connectivity_text([eu, us]) == "region us is unreachable"
     assert coverage_of(TWO, seen) == [0, 0, 0, 8]
     assert moves_of(TWO, seen).missing == 0
     assert margin_of(TWO, [PLAIN], [1, 3, 5]).text == ""

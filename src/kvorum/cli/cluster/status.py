@@ -10,7 +10,12 @@ from kvorum.admin.availability import atomic_outages
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.json_views import duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
-from kvorum.admin.region_status import cut_off_peers, cut_text, regions_of, tombstone_growth_text
+from kvorum.admin.region_status import (
+    connectivity_text,
+    cut_off_peers,
+    regions_of,
+    tombstone_growth_text,
+)
 from kvorum.admin.repair_status import hints_owed
 from kvorum.admin.restart_check import RestartCheck, check_restart
 from kvorum.admin.status import (
@@ -248,7 +253,7 @@ def _show_regions(topology: Topology, statuses: Statuses) -> None:
     regions = regions_of(topology, statuses)
     if not regions:
         return
-    if cut := cut_text(regions):
+    if cut := connectivity_text(regions):
         out.note(Styled(cut, YELLOW))
     out.table(
         ["region", ">nodes", "whole partitions", "behind"],

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvorum.admin.region_status import cut_text, regions_of
+from kvorum.admin.region_status import connectivity_text, regions_of
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.scale import check_running
@@ -55,7 +55,7 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
     patience = Patience(NOTICE_SECONDS)
     with Client(addresses, secure=local_file(data, False)) as client:
         while True:
-            text = cut_text(regions_of(client.learn_topology(), client.statuses()))
+            text = connectivity_text(regions_of(client.learn_topology(), client.statuses()))
             if bool(text) == bool(wanted) or patience.is_over():
                 break
             out.progress("waiting until the nodes notice")
