@@ -176,7 +176,7 @@ WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.maps("carts")["alice"].change({5: 1}), "is a str, not int"),
     (lambda client: client.maps("carts")["alice"].change({"\ud800": 1}), "written as UTF-8"),
     (lambda client: client.maps("carts")["alice"].change({"x" * 70_000: 1}), "65535 at most"),
-    (lambda client: client.sets("tags")["alice"].add(*range(1001)), "100[0-9] elements, its table"),
+    (lambda client: client.sets("tags")["alice"].add(*range(1001)), "100[0-9] elements, but its table"),
     (lambda client: client.table("views").set("home", b"5"), "under each key. To change it"),
     (lambda client: client.counters("views")["home"].add("5"), "'5': a text"),
     (lambda client: client.counters("views")["home"].add(0.5), "0.5: must be a whole number"),
