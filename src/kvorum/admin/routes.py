@@ -69,7 +69,19 @@ PAGES: Final = {  # The file and media type for each path.
 }
 # Scripts that are split into several source files. The parts are served in front of the main file,
 # as one script, so that reorganizing the sources does not change the HTTP routes.
-SCRIPT_PARTS: Final[dict[str, tuple[str, ...]]] = {}
+SCRIPT_PARTS: Final = {
+    "cluster.js": (
+        "cluster_state.js",
+        "cluster_format.js",
+        "cluster_summary.js",
+        "cluster_actions.js",
+        "cluster_nodes.js",
+        "cluster_tables.js",
+        "cluster_charts.js",
+        "cluster_repairs.js",
+    ),
+    "data.js": ("data_bytes.js", "data_items.js", "data_records.js", "data_editors.js"),
+}
 # Statuses that any request can get: malformed, unauthenticated, forbidden or misdirected.
 _COMMON_ERRORS: Final = (400, 401, 403, 421)
 _CLUSTER_ERRORS: Final = (500, 503, 504)

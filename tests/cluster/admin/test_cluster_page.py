@@ -1,266 +1,303 @@
-"""The page of the cluster in a real browser: real nodes, and a cluster larger than any here.
+"""The cluster page in a real browser, served by real nodes.
 
-Pictures of what it looked like are kept in ``test-results``.
+The tests save screenshots in ``test-results``.
 """
 
+import json
 import subprocess
 import sys
 import time
+from pathlib import Path
+from urllib.request import urlopen
 
 from selenium.webdriver.common.keys import Keys
 
+import kvorum
 from kvorum.wire.messages import StatusAnswer
-from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
+from tests.support import command_line
 from tests.support.processes.browser import Browser, open_browser
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import RunningCluster, running_cluster, up
+from tests.support.processes.ports import free_row
 from tests.support.requirements import requires
 
 pytestmark = requires("chromium")
 
 SHOWN_WITHIN_SECONDS = 5
-DARK = "document.documentElement.dataset.theme = 'dark'"
+USE_DARK_THEME = "document.documentElement.dataset.theme = 'dark'"
 
 
 def open_page(browser: Browser, cluster: RunningCluster, name: str = "a") -> str:
+    """Open the cluster page of a node, and return the address of its admin port."""
     admin = cluster.processes[name].admin
     browser.get(f"http://{admin}/")
-    browser.wait_until(lambda: browser.find_all("#members tr"), "no members are shown")
+    browser.wait_until(lambda: browser.find_all("#nodes [data-node]"), "no nodes are shown")
     return str(admin)
 
 
-def states(browser: Browser) -> dict[str, str]:
-    """What the page says of each member."""
-    rows = browser.find_all("#members tr[data-member]")
+def node_states(browser: Browser) -> dict[str, str]:
+    """Return the state that the page shows for each node."""
     return {
-        row.get_attribute("data-member") or "": row.find_element("css selector", ".pill").text
-        for row in rows
+        row.get_attribute("data-node") or "": row.find_element("css selector", ".pill").text
+        for row in browser.find_all("#nodes [data-node]")
     }
 
 
-def figures(browser: Browser, name: str) -> dict[str, str]:
-    """The figures of one member, by the heads of their columns."""
-    cells = browser.find_all(f"#members tr[data-member={name}] td[data-name]")
-    return {cell.get_attribute("data-name") or "": cell.text for cell in cells}
+def node_values(browser: Browser, name: str) -> dict[str, str]:
+    """Return the values in the row of a node, by column."""
+    cells = browser.find_all(f"#nodes [data-node={name}] td[data-label]")
+    return {cell.get_attribute("data-label") or "": cell.text for cell in cells}
 
 
-def _number(text: str) -> int:
-    return int(text.replace(",", "") or 0)
+def wait_for_summary(browser: Browser, health: str, headline: str) -> None:
+    browser.wait_until(
+        lambda: browser.texts("#health, #headline") == [health, headline],
+        f"the summary is not {health}: {headline}",
+    )
 
 
-def lines_broken(browser: Browser) -> list[str]:
-    """Cells of tables, and the menu, that take more than one line."""
-    found: list[str] = browser.run(
+def fault_tolerance_text(admin: str) -> str:
+    with urlopen(f"http://{admin}/api/overview") as response:
+        text: str = json.load(response)["margin"]["text"]
+    assert text
+    return text
+
+
+def wrapped_cells(browser: Browser) -> list[str]:
+    """Return the table cells and menu items that take more than one line."""
+    texts: list[str] = browser.run(
         "return [...document.querySelectorAll('th, td:not(.text), nav, nav a')].filter(e =>"
         " e.checkVisibility() && e.getBoundingClientRect().height > 45).map(e => e.textContent)"
     )
-    return found
+    return texts
 
 
-def test_members_have_their_figures_and_only_a_killed_node_looks_ill() -> None:
+def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
     with running_cluster(engine="lmdb", admin=True) as cluster, open_browser(1280, 900) as browser:
         with cluster.connect() as client:
-            rows = client.table("default")
-            rows.set_many({f"key {index}": b"book" for index in range(300)}, w=3)
+            client.table("default").set_many({f"key {index}": b"book" for index in range(300)}, w=3)
         admin = open_page(browser, cluster)
-        browser.wait_until(lambda: states(browser) == dict.fromkeys("abc", "up"), "all are up")
-        well = "All 3 nodes answer. Every partition has all its 3 owners."
-        browser.wait_until(lambda: browser.text("#verdict") == well, "the verdict is another")
-        # A few records that are on their way into the engine may be counted twice.
-        browser.wait_until(lambda: _number(figures(browser, "b")["Records"]) >= 300, "no records")
-        told = figures(browser, "b")
-        assert told["Partitions"] == "64"
-        assert told["Memory"].endswith(" MiB")
-        assert told["Disk free"].endswith(("MiB", "GiB", "TiB"))
-        assert not browser.find("#to-do-card").is_displayed()
+        wait_for_summary(browser, "Healthy", "All 3 nodes are up.")
+        browser.wait_for_text("#summary-details", "Every partition has 3 replicas available.")
+        # The count is a lower bound, because records may be counted twice during a flush.
+        browser.wait_until(
+            lambda: int(node_values(browser, "b")["Records"].replace(",", "") or 0) >= 300,
+            "the records are not counted",
+        )
+        values = node_values(browser, "b")
+        assert values["Address"] == str(cluster.processes["b"].address)
+        assert values["Partitions"] == "64"
+        assert values["Memory"].endswith(" MiB")
+        assert values["Disk free"].endswith(("MiB", "GiB", "TiB"))
+        assert not browser.find("#actions-card").is_displayed()
         assert not browser.find("#partitions-card").is_displayed()
-        assert lines_broken(browser) == []
-        browser.keep_picture("three-nodes")
+        assert wrapped_cells(browser) == []
+        browser.save_screenshot("three-nodes")
 
         cluster.processes["c"].kill()
-        took = browser.wait_until(
-            lambda: states(browser)["c"].startswith("no answer"), "c was killed and seems to live"
+        assert browser.wait_for_text("[data-node=c] .pill", "unreachable") < SHOWN_WITHIN_SECONDS
+        wait_for_summary(browser, "Warning", "Node c is unreachable.")
+        details = f"Some partitions have 2 of 3 replicas available. {fault_tolerance_text(admin)}"
+        browser.wait_for_text("#summary-details", details)
+        assert browser.texts("#partitions tr > :not(:last-child)") == ["c", "64", "2"]
+        remove = f"kvorum remove c --lost --nodes {cluster.processes['a'].address}"
+        assert browser.texts("#actions code")[1] == remove
+        assert "Data stored only on c will be lost" in browser.text("#actions")
+        browser.wait_for_text("#events", "peer_lost")
+        browser.find("[data-node=c] button").click()
+        browser.wait_for_text("#nodes", "Gossip state on node a: dead.")
+        browser.wait_until(
+            lambda: node_states(browser).items() >= {"a": "up", "b": "up"}.items(),
+            "the surviving nodes are not shown as up",
         )
-        assert took < SHOWN_WITHIN_SECONDS
-        verdict = (
-            "1 node does not answer: c. Every partition has at least 2 of 3 owners up. "
-            "All tables remain available. If one more node fails, nothing can be read or written."
-        )
-        browser.wait_until(lambda: browser.text("#verdict") == verdict, "the verdict is another")
-        others = {"a": "up", "b": "up"}
-        browser.wait_until(lambda: states(browser).items() >= others.items(), "others look ill")
-        lacking = browser.find_all("#partitions tr")
-        assert [row.text.split()[:3] for row in lacking] == [["c", "64", "2"]]
-        lose = f"kvorum remove c --lost --nodes {cluster.processes['a'].address}"
-        assert browser.find_all("#to-do code")[1].text == lose
-        browser.wait_until(lambda: "peer lost" in browser.text("#events"), "no event tells of it")
-        browser.find("#members tr:nth-child(5) button").click()
-        browser.wait_until(lambda: "a believes it dead" in browser.text("#members"), "c lives on")
-        assert states(browser).items() >= others.items()
-        assert lines_broken(browser) == []
-        assert browser.too_faint() == []
-        browser.run(DARK)
-        browser.keep_picture("one-is-dead-dark")
-        assert browser.too_faint() == []
-        assert browser.hosts() == {admin}
-        assert browser.complaints() == []
+        assert wrapped_cells(browser) == []
+        assert browser.low_contrast_texts() == []
+        browser.run(USE_DARK_THEME)
+        browser.save_screenshot("node-down-dark")
+        assert browser.low_contrast_texts() == []
+        assert browser.requested_hosts() == {admin}
+        assert browser.console_messages() == []
 
 
-def test_a_dead_node_comes_back_by_the_command_shown_and_too_few_nodes_are_not_well() -> None:
+def test_suggested_command_restarts_a_node_and_too_few_nodes_are_a_warning() -> None:
     with running_cluster(engine="lmdb", admin=True) as cluster, open_browser(1280, 900) as browser:
         admin = open_page(browser, cluster)
         cluster.processes["c"].kill()
-        browser.wait_until(lambda: browser.find_all("#to-do code"), "there is nothing to do")
-        start = browser.text("#to-do code")
-        port = cluster.processes["c"].admin
-        with subprocess.Popen(
-            start.replace("kvorum", f"{sys.executable} -m kvorum", 1).split()
-        ) as c:
-            browser.wait_until(lambda: states(browser)["c"] == "up", "the command is of no use")
-            browser.get(f"http://{port}/")
-            browser.wait_until(lambda: browser.find_all("#members tr"), "it has another port")
-            c.terminate()
+        browser.wait_for_text("#actions code", "kvorum serve --name c")
+        restart = browser.text("#actions code").replace("kvorum", f"{sys.executable} -m kvorum", 1)
+        with subprocess.Popen(restart.split()) as restarted:
+            try:
+                browser.wait_until(lambda: node_states(browser)["c"] == "up", "c did not restart")
+                open_page(browser, cluster, "c")  # The command must keep the node's admin port.
+            finally:
+                restarted.terminate()
 
         with cluster.connect("a") as client:
             client.change_member("c", "lose")
-        browser.get(f"http://shop.1:key@{admin}/")  # A login in the address does no harm.
-        few = "Each record has only 2 replicas instead of 3. If one more node fails, nothing can be read"
-        browser.wait_until(lambda: browser.text("#verdict").startswith(few), "all is well")
-        assert "Add a node" in browser.text("#to-do")
-        assert browser.text("#to-do code") == "kvorum up --scale 3"
-        browser.keep_picture("too-few-nodes")
+        browser.get(f"http://shop.1:key@{admin}/")  # Credentials in the URL must not break fetch.
+        browser.wait_for_text("#headline", "too few nodes for the replication factor of 3.")
+        assert browser.text("#health") == "Warning"
+        browser.wait_for_text("#actions h3", "Add a node")
+        browser.wait_for_text("#actions code", "kvorum up --scale 3")
+        browser.save_screenshot("too-few-nodes")
 
 
-def test_charts_are_full_when_somebody_comes(cluster: RunningCluster) -> None:
-    """Requests made before the page was open are in them."""
+def test_charts_include_requests_from_before_the_page_was_opened(cluster: RunningCluster) -> None:
     with cluster.connect() as client:
-        rows = client.table("default")
-        end = time.monotonic() + 25  # two whole intervals of ten seconds, and some more
+        table = client.table("default")
+        end = time.monotonic() + 25  # This covers at least two sample intervals of ten seconds.
         while time.monotonic() < end:
-            rows.set_many({f"key {index}": b"book" for index in range(50)})
-            rows.get("key 1")
+            table.set_many({f"key {index}": b"book" for index in range(50)})
+            table.get("key 1")
             time.sleep(0.2)
     with open_browser(1280, 900) as browser:
         open_page(browser, cluster)
-        drawn = "return document.querySelector('#rate-chart .put')?.getAttribute('d') || ''"
-        browser.wait_until(lambda: browser.run(drawn).count("L") >= 1, "the chart is empty")
-        assert browser.text("#latencies div:last-child dd").endswith("s")
-        assert browser.complaints() == []
+        line = "return document.querySelector('#rate-chart .writes')?.getAttribute('d') || ''"
+        browser.wait_until(lambda: "L" in browser.run(line), "the chart is empty")
+        highest_tick = browser.texts("#rate-chart .value-tick")[-1]
+        assert highest_tick != "1", "the axis is that of a chart without requests"
+        assert browser.texts("#latency-chart .value-tick")[-1].endswith("s")
+        assert browser.console_messages() == []
+
+
+def test_page_shows_a_backup_that_was_just_made(cluster: RunningCluster, tmp_path: Path) -> None:
+    nodes = str(cluster.processes["a"].address)
+    backup = command_line.kvorum("backup", str(tmp_path / "backup"), "--nodes", nodes)
+    assert backup.code == 0, backup.err
+    with open_browser(1280, 900) as browser:
+        open_page(browser, cluster)
+        browser.wait_until(lambda: browser.text("#backup").endswith(" ago."), "no backup is shown")
+
+
+def test_network_partition_shows_unavailable_tables_and_replication_lag(tmp_path: Path) -> None:
+    port = free_row(4)
+    options = ("--regions=eu,us", "--nodes=1", "--engine=memory", "--partitions=8")
+    ports = ("--http-port=0", f"--admin-port={port + 2}")
+    with up(tmp_path, port, *options, *ports) as (_, ready), open_browser(1280, 900) as browser:
+        eu, us = ready["nodes"]["a"], ready["nodes"]["b"]
+        with kvorum.connect(eu["address"]) as client:
+            client.create_table("seats", resolution="atomic")
+        browser.get(us["admin"])
+        browser.wait_for_text("#headline", "Replication lag is ")
+        assert browser.texts("#nodes .group") == ["Region eu", "Region us"]
+
+        assert command_line.kvorum("up", "--data", str(tmp_path), "--cut", "us").code == 0
+        browser.wait_for_text("#headline", "Table seats is unavailable in region us.")
+        browser.wait_for_text("#headline", "Regions eu and us cannot reach each other.")
+        browser.wait_for_text("#headline", " s in region us.")
+        assert browser.text("#health") == "Outage"
+        browser.wait_for_text("#tables", "unavailable in us")
+        assert browser.text("#actions h3") == "Regions eu and us cannot reach each other"
+        browser.save_screenshot("network-partition")
+        assert browser.low_contrast_texts() == []
+
+        assert command_line.kvorum("up", "--data", str(tmp_path), "--heal").code == 0
+        browser.wait_until(
+            lambda: "region" not in browser.text("#headline").lower(), "the outage is still shown"
+        )
 
 
 def hints_shown(browser: Browser) -> dict[tuple[str, str], int]:
-    """How many hints the page shows, by keeper and owner."""
-    rows = [row.text.split() for row in browser.find_all("#owed tr")]
+    """Return the hint counts on the page, by the node that stores them and their owner."""
+    rows = [row.text.split() for row in browser.find_all("#hints tr")]
     return {(row[0], row[1]): int(row[2]) for row in rows}
 
 
-def hints_kept(cluster: RunningCluster) -> dict[tuple[str, str], int]:
-    """The same, as the nodes say themselves."""
+def hints_stored(cluster: RunningCluster) -> dict[tuple[str, str], int]:
+    """Return the hint counts that the nodes report, in the same form as ``hints_shown``."""
     with cluster.connect() as client:
         return {
             (name, peer.name): peer.hints
-            for name, answer in client.statuses().items()
-            if isinstance(answer, StatusAnswer)
-            for peer in answer.peers
+            for name, status in client.statuses().items()
+            if isinstance(status, StatusAnswer)
+            for peer in status.peers
             if peer.hints
         }
 
 
-def test_hints_that_wait_are_shown_with_their_age_and_gone_once_handed_over() -> None:
+def test_hints_are_shown_until_they_are_delivered() -> None:
     with running_cluster(nodes=4, admin=True) as cluster, open_browser(1280, 900) as browser:
         open_page(browser, cluster)
-        browser.wait_until(lambda: browser.text("#repairs-summary") == "nothing waits", "what?")
-        assert not browser.find("#owed-table").is_displayed()
-        assert "writes kept" not in browser.text("#work")
+        browser.wait_for_text("#repairs-summary", "No backlog")
+        assert not browser.find("#hints-table").is_displayed()
+        assert "Hints stored" not in browser.text("#repair-counters")
         cluster.processes["d"].kill()
-        browser.wait_until(lambda: states(browser)["d"].startswith("no answer"), "d is alive")
-        missing = ["d", "48", "2"]
         browser.wait_until(
-            lambda: browser.text("#partitions").split()[:3] == missing, "no copy is missing"
+            lambda: browser.texts("#partitions tr > :not(:last-child)") == ["d", "48", "2"],
+            "the partitions of d are not listed",
         )
         with cluster.connect("a") as client:
             for number in range(60):
                 client.table("default").put(f"key {number}", b"book")
 
-        def are_shown() -> bool:
+        def shows_all_hints() -> bool:
             shown = hints_shown(browser)
-            return {owner for _, owner in shown} == {"d"} and shown == hints_kept(cluster)
+            return {owner for _, owner in shown} == {"d"} and shown == hints_stored(cluster)
 
-        # A put is answered before its last hint is kept, and the page asks now and then only.
-        browser.wait_until(are_shown, "the hints for d are not those that are kept")
-        assert browser.text("#repairs-summary").endswith(" wait for absent nodes")
-        browser.wait_until(lambda: "writes kept for" in browser.text("#work"), "not counted")
-        browser.keep_picture("hints-wait")
-        assert browser.too_faint() == []
+        # A put is acknowledged before its last hint is stored, and the page polls once a second.
+        browser.wait_until(shows_all_hints, "the page does not show the stored hints")
+        assert browser.text("#repairs-summary").endswith(" hints are waiting for delivery")
+        browser.wait_for_text("#repair-counters", "Hints stored for unavailable nodes")
+        browser.save_screenshot("hints")
+        assert browser.low_contrast_texts() == []
+
         cluster.start_again("d")
-        browser.wait_until(lambda: not browser.find("#owed-table").is_displayed(), "they stay")
-        browser.wait_until(lambda: not browser.find("#partitions-card").is_displayed(), "missing")
-        browser.wait_until(lambda: "given to their owners" in browser.text("#work"), "not told")
-        assert browser.complaints() == []
+        for card in ("#hints-table", "#partitions-card"):
+            browser.wait_until(
+                lambda card=card: not browser.find(card).is_displayed(), f"{card} is still shown"
+            )
+        browser.wait_for_text("#repair-counters", "Hints delivered")
+        assert browser.console_messages() == []
 
 
-def test_the_page_says_when_its_node_is_gone_and_when_it_is_back(
-    cluster: RunningCluster,
-) -> None:
+def test_page_reports_when_its_own_node_is_down_and_recovers(cluster: RunningCluster) -> None:
     with open_browser(1100, 900) as browser:
+
+        def wait_for_recovery() -> None:
+            banner = browser.find("#poll-error")
+            browser.wait_until(lambda: not banner.is_displayed(), "the error is still shown")
+
         open_page(browser, cluster)
-        assert not browser.find("#gone").is_displayed()
+        wait_for_recovery()
         cluster.processes["a"].kill()
-        gone = "Node a is gone: it cannot be reached."
-        took = browser.wait_until(lambda: gone in browser.text("#gone"), "a is gone")
-        assert took < SHOWN_WITHIN_SECONDS
-        browser.keep_picture("its-node-is-gone")
-        assert browser.too_faint() == []
+        assert browser.wait_for_text("#poll-error", "Node a is unreachable.") < SHOWN_WITHIN_SECONDS
+        assert browser.text("#health") == "Unknown"
+        browser.save_screenshot("own-node-down")
+        assert browser.low_contrast_texts() == []
         cluster.start_again("a")
-        browser.wait_until(lambda: not browser.find("#gone").is_displayed(), "a is back")
+        wait_for_recovery()
+
         cluster.processes["a"].pause()
-        mute = "it does not answer in time"
-        browser.wait_until(lambda: mute in browser.text("#gone"), "a is mute")
+        browser.wait_for_text("#poll-error", "Node a is not responding.")
         cluster.processes["a"].resume()
-        browser.wait_until(lambda: not browser.find("#gone").is_displayed(), "a speaks again")
+        wait_for_recovery()
 
 
-def test_a_keyboard_and_a_phone_are_enough(cluster: RunningCluster) -> None:
+def test_pages_work_with_a_keyboard_a_phone_and_a_screen_reader(cluster: RunningCluster) -> None:
     with open_browser(500, 900) as browser:
         open_page(browser, cluster)
-        address = str(cluster.processes["a"].address)
-        browser.find("#members button").send_keys(Keys.ENTER)
-        browser.wait_until(lambda: address in browser.text("#members"), "no details")
+        browser.find("#nodes button").send_keys(Keys.ENTER)
+        browser.wait_for_text("#nodes", "Owns 64 partitions.")
         for path in ("", "browse"):
             browser.driver.execute_cdp_cmd(
                 "Emulation.setDeviceMetricsOverride",
                 {"width": 390, "height": 800, "deviceScaleFactor": 2, "mobile": True},
             )
             browser.get(f"http://{cluster.processes['a'].admin}/{path}")
-            browser.wait_until(lambda: browser.find_all("#members tr, #table option"), "nothing")
-            wide = browser.run("return document.documentElement.scrollWidth")
-            assert wide <= 390, "one must scroll sideways"
-            browser.keep_picture(f"phone{path}")
-            nameless = browser.run(
+            browser.wait_until(lambda: browser.find_all("#tables a, #table option"), "no tables")
+            width = browser.run("return document.documentElement.scrollWidth")
+            assert width <= 390, "the page scrolls horizontally"
+            browser.save_screenshot(f"phone{path}")
+            unlabelled = browser.run(
                 "return [...document.querySelectorAll('button, input, select, textarea, a')]"
                 ".filter(e => e.checkVisibility() && !(e.labels && e.labels.length)"
                 " && !e.textContent.trim() && !e.getAttribute('aria-label'))"
                 ".map(e => e.id || e.outerHTML)"
             )
-            assert nameless == [], "a screen reader has no name for these"
-            ids = browser.run(
+            assert unlabelled == [], "a screen reader has no name for these controls"
+            missing_labels = browser.run(
                 "return [...document.querySelectorAll('[aria-labelledby]')]"
                 ".map(e => e.getAttribute('aria-labelledby'))"
                 ".filter(id => !document.getElementById(id))"
             )
-            assert ids == []
-            assert browser.run("return document.querySelectorAll('h1').length") == 1
-
-
-def test_a_hundred_nodes_and_1024_partitions_never_keep_the_page_busy() -> None:
-    cluster = FakeCluster(100, unstable=True)
-    with serve_admin_page(cluster) as url, open_browser(1280, 900, trace=True) as browser:
-        browser.get(url)
-        members = "return document.querySelectorAll('#members tr[data-member]').length"
-        browser.wait_until(lambda: browser.run(members) == 100, "no members")
-        browser.wait_until(lambda: browser.run("return state.turns") >= 4, "no further turns")
-        browser.run("document.querySelector('#members tr:nth-child(7) button').click()")
-        browser.wait_until(lambda: browser.run("return state.turns") >= 7, "no further turns")
-        longest = browser.longest_task_ms()
-        assert longest < max(100, 4 * browser.yardstick_ms())
-        browser.keep_picture("a-hundred-nodes")
-        assert browser.complaints() == []
+            assert missing_labels == []
+            assert len(browser.find_all("h1")) == 1

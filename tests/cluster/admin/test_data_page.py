@@ -1,4 +1,4 @@
-"""The page with the data, in a real browser."""
+"""The data page in a real browser, served by real nodes."""
 
 import json
 from urllib.request import Request, urlopen
@@ -15,26 +15,26 @@ from tests.support.requirements import requires
 pytestmark = requires("chromium")
 
 
-def find(browser: Browser, cluster: RunningCluster, key: str) -> None:
+def open_key(browser: Browser, cluster: RunningCluster, key: str) -> None:
     browser.get(f"http://{cluster.processes['a'].admin}/browse")
     browser.wait_until(lambda: browser.find_all("#keys button"), "no keys are listed")
-    browser.find("#wanted").send_keys(key, Keys.ENTER)
+    browser.find("#prefix").send_keys(key, Keys.ENTER)
     browser.wait_until(lambda: browser.text("#records-title") == key, f"{key} is not shown")
-    browser.wait_until(lambda: browser.find_all("#records li"), "it has no records")
+    browser.wait_until(lambda: browser.find_all("#records li"), "no records are shown")
 
 
 def press(browser: Browser, text: str) -> None:
-    """Press a button of the records."""
+    """Click the first button among the records whose label starts with ``text``."""
     buttons = browser.find_all("#records button")
-    next(each for each in buttons if each.text.startswith(text)).click()
+    next(button for button in buttons if button.text.startswith(text)).click()
 
 
 def open_editor(browser: Browser, text: str) -> None:
     press(browser, text)
-    browser.wait_until(lambda: browser.find_all(".editor textarea"), "nothing can be edited")
+    browser.wait_until(lambda: browser.find_all(".editor textarea"), "no editor is shown")
 
 
-def test_keys_come_in_pages_and_records_are_deleted_after_a_question(
+def test_keys_and_records_are_paginated_and_delete_asks_for_confirmation(
     cluster: RunningCluster,
 ) -> None:
     with cluster.connect() as client, open_browser(1280, 900) as browser:
@@ -42,46 +42,52 @@ def test_keys_come_in_pages_and_records_are_deleted_after_a_question(
         for month in range(1, 61):
             table.put("browse/sensor", {"month": month}, sort_key=f"{month:02}")
         table.set_many({f"other {number}": number for number in range(5_000)})
-        find(browser, cluster, "browse/sensor")
-        browser.wait_until(lambda: browser.text("#keys-text") == "1 to 1 of 1", "not filtered")
+        open_key(browser, cluster, "browse/sensor")
+        browser.wait_until(lambda: browser.text("#keys-status") == "1 to 1 of 1", "not filtered")
         browser.wait_until(lambda: len(browser.find_all("#records > li")) == 50, "no first page")
         assert browser.text("#records pre") == '{\n  "month": 1\n}'
         browser.find("#more").click()
         browser.wait_until(lambda: len(browser.find_all("#records > li")) == 60, "no second page")
-        for answer in ("no", "yes"):
+        for choice in ("no", "yes"):
             press(browser, "Delete")
-            browser.find(f"#sure button[value={answer}]").click()
-        browser.wait_until(lambda: len(browser.find_all("#records > li")) == 59, "it stays")
-        assert [each.sort_key for each in table.range("browse/sensor", limit=2)] == ["02", "03"]
-        browser.keep_picture("browse")
+            browser.find(f"#confirm-delete button[value={choice}]").click()
+        browser.wait_until(lambda: len(browser.find_all("#records > li")) == 59, "not deleted")
+        assert [record.sort_key for record in table.range("browse/sensor", limit=2)] == ["02", "03"]
+        browser.save_screenshot("browse")
 
-        browser.find("#wanted").clear()
-        browser.find("#wanted").send_keys("other", Keys.ENTER)
-        browser.wait_until(lambda: browser.text("#keys-text") == "1 to 25", "no page of keys")
+        browser.find("#prefix").clear()
+        browser.find("#prefix").send_keys("other", Keys.ENTER)
+        browser.wait_until(
+            lambda: browser.text("#keys-status") == "1 to 25, unsorted", "no page of keys"
+        )
         first = browser.text("#keys")
         browser.find("#next").click()
-        browser.wait_until(lambda: browser.text("#keys-text") == "26 to 50", "no next page")
+        browser.wait_until(
+            lambda: browser.text("#keys-status") == "26 to 50, unsorted", "no next page"
+        )
         assert browser.text("#keys") != first
         browser.find("#previous").click()
-        browser.wait_until(lambda: browser.text("#keys") == first, "one cannot go back")
-        assert browser.too_faint() == []
-        assert browser.complaints() == []
+        browser.wait_until(lambda: browser.text("#keys") == first, "no previous page")
+        assert browser.low_contrast_texts() == []
+        assert browser.console_messages() == []
 
 
-def test_a_key_is_added_and_edited_where_it_stands(cluster: RunningCluster) -> None:
+def test_record_is_added_and_edited_without_losing_its_expiry(cluster: RunningCluster) -> None:
     with cluster.connect() as client, open_browser(1280, 900) as browser:
-        rows = client.table("default")
-        rows.put("new key", b"pen", sort_key="other", w=3)
-        find(browser, cluster, "new key")
+        table = client.table("default")
+        table.put("new key", b"pen", sort_key="other", w=3)
+        open_key(browser, cluster, "new key")
         browser.find("#add").click()
-        browser.find("#new input").send_keys("new key", Keys.TAB, "first", Keys.ENTER)
-        browser.wait_until(lambda: browser.find_all(".editor textarea"), "nothing can be written")
+        browser.find("#new-key input").send_keys("new key", Keys.TAB, "first", Keys.ENTER)
+        browser.wait_until(lambda: browser.find_all(".editor textarea"), "no editor is shown")
         browser.find(".editor textarea").send_keys("book")
         browser.find(".editor input").send_keys("3600")
         browser.find(".editor .main").click()
-        browser.wait_until(lambda: browser.text("#said").startswith("Written: "), "not written")
+        browser.wait_until(
+            lambda: browser.text("#records-status").startswith("Saved."), "not written"
+        )
         browser.wait_until(lambda: "expires in" in browser.text("#records"), "no expiry is shown")
-        found = rows.get("new key", sort_key="first")
+        found = table.get("new key", sort_key="first")
         assert list(found.values) == [b"book"]
         assert found.siblings[0].expiry
 
@@ -89,100 +95,108 @@ def test_a_key_is_added_and_edited_where_it_stands(cluster: RunningCluster) -> N
         browser.find(".editor textarea").send_keys(" and pen")
         browser.find(".editor .main").click()
         browser.wait_until(lambda: browser.text("#records pre") == "book and pen", "not edited")
-        found = rows.get("new key", sort_key="first")
+        found = table.get("new key", sort_key="first")
         assert list(found.values) == [b"book and pen"]
-        assert found.siblings[0].expiry, "it lives for ever now"
-        assert rows.get("new key", sort_key="other").values[0] == b"pen"
-        assert browser.complaints() == []
+        assert found.siblings[0].expiry, "the edit removed the expiry"
+        assert table.get("new key", sort_key="other").values[0] == b"pen"
+        assert browser.console_messages() == []
 
 
-def test_siblings_of_two_clients_are_merged_and_nothing_is_written_unasked(
+def test_siblings_are_merged_only_when_the_user_saves(
     cluster: RunningCluster,
 ) -> None:
-    with open_browser(1100, 900) as browser, cluster.connect("a") as one:
-        rows = one.table("default")
-        rows.put("cart of two", b"book", w=3)
-        with cluster.connect("b") as two:
-            two.table("default").put("cart of two", b"pen", w=3)
-        find(browser, cluster, "cart of two")
+    with open_browser(1100, 900) as browser, cluster.connect("a") as first:
+        table = first.table("default")
+        table.put("cart of two", b"book", w=3)
+        with cluster.connect("b") as second:
+            second.table("default").put("cart of two", b"pen", w=3)
+        open_key(browser, cluster, "cart of two")
         browser.wait_until(lambda: len(browser.find_all(".siblings pre")) == 2, "no siblings")
-        assert {each.text for each in browser.find_all(".siblings pre")} == {"book", "pen"}
-        press(browser, "Each node")
-        browser.wait_until(lambda: browser.find_all("#records table"), "no copies are shown")
-        assert "all owners are up to date" in browser.text("#records")
+        assert {value.text for value in browser.find_all(".siblings pre")} == {"book", "pen"}
+        press(browser, "Show replicas")
+        browser.wait_until(lambda: browser.find_all("#records table"), "no replicas are shown")
+        assert browser.texts("#records .pill") == ["up to date"] * 3
         assert browser.text("#records table").count("in memory only") == 3
 
         open_editor(browser, "Merge")
-        press(browser, "Join all")
+        press(browser, "Combine the lines")
         merged = browser.find(".editor textarea")
         assert sorted((merged.get_attribute("value") or "").splitlines()) == ["book", "pen"]
-        browser.keep_picture("siblings")
-        assert browser.too_faint() == []
+        browser.save_screenshot("siblings")
+        assert browser.low_contrast_texts() == []
         merged.send_keys(Keys.ESCAPE)
-        browser.wait_until(lambda: not browser.find_all(".editor"), "it stays")
-        assert len(rows.get("cart of two").values) == 2, "it was written although nobody agreed"
+        browser.wait_until(lambda: not browser.find_all(".editor"), "the editor is still open")
+        assert len(table.get("cart of two").values) == 2, "cancelling the edit wrote a value"
 
         open_editor(browser, "Merge")
-        press(browser, "Join all")
+        press(browser, "Combine the lines")
         press(browser, "Replace 2 siblings")
-        browser.wait_until(lambda: browser.text("#said").startswith("Written: "), "not written")
-        browser.wait_until(lambda: len(browser.find_all(".siblings pre")) == 1, "two are shown")
-        (value,) = rows.get("cart of two").values
+        browser.wait_until(
+            lambda: browser.text("#records-status").startswith("Saved."), "not written"
+        )
+        browser.wait_until(
+            lambda: len(browser.find_all(".siblings pre")) == 1, "the siblings are still shown"
+        )
+        (value,) = table.get("cart of two").values
         assert sorted(value.splitlines()) == [b"book", b"pen"]
-        assert browser.hosts() == {str(cluster.processes["a"].admin)}
-        assert browser.complaints() == []
+        assert browser.requested_hosts() == {str(cluster.processes["a"].admin)}
+        assert browser.console_messages() == []
 
 
-def answer_puts_with(browser: Browser, error: KvorumError) -> None:
-    """Let the page meet this failure whenever it writes; what it reads comes from its node."""
+def fail_writes_with(browser: Browser, error: KvorumError) -> None:
+    """Make every write of the page fail with this error. Reads still go to the node."""
     answer = answer_problem(problem_of(error))
     body, status = json.dumps(bytes(answer.body).decode()), answer.status
     browser.run(
-        "const honest = window.honest ??= window.fetch; window.fetch = (path, options) =>"
-        " options.method !== 'POST' ? honest(path, options)"
+        "const realFetch = window.realFetch ??= window.fetch; window.fetch = (path, options) =>"
+        " options.method !== 'POST' ? realFetch(path, options)"
         f" : Promise.resolve(new Response({body}, {{status: {status}}}))"
     )
 
 
-def test_a_write_that_too_few_confirm_is_not_called_unwritten(cluster: RunningCluster) -> None:
+def test_write_with_unknown_outcome_is_not_reported_as_failed(cluster: RunningCluster) -> None:
     with open_browser(1100, 900) as browser:
         with cluster.connect() as client:
             client.table("default").put("cart in doubt", b"book")
-        find(browser, cluster, "cart in doubt")
+        open_key(browser, cluster, "cart in doubt")
         open_editor(browser, "Edit")
-        for error, told in (
-            (OutcomeUnknown("1 of w=2 nodes", b"id"), "Whether the value is written is unknown: "),
-            (QuorumNotMet("1 of 2 owners is there"), "Not written: 1 of 2 owners is there"),
+        for error, message in (
+            (OutcomeUnknown("1 of w=2 nodes", b"id"), "The change may or may not have been"),
+            (QuorumNotMet("1 of 2 owners is available"), "The change was not applied: 1 of 2"),
         ):
-            answer_puts_with(browser, error)
+            fail_writes_with(browser, error)
             press(browser, "Save")
-            browser.wait_until(
-                lambda told=told: browser.text("#problem").startswith(told), f"not told: {told}"
-            )
+            browser.wait_for_text("#error", message)
 
 
-def test_a_map_is_edited_and_a_key_has_an_address(cluster: RunningCluster) -> None:
+def test_key_opens_from_its_url_and_map_edit_keeps_concurrent_changes(
+    cluster: RunningCluster,
+) -> None:
     with cluster.connect() as client, open_browser(390, 800) as browser:
         client.create_table("baskets", resolution="map")
         basket = client.maps("baskets")["alice & bob"]
         basket.update({"book": 1, "pen": 2})
         browser.get(f"http://{cluster.processes['a'].admin}/browse?table=baskets&key=alice+%26+bob")
-        browser.wait_until(lambda: browser.find_all("#records pre"), "its address does not open it")
+        browser.wait_until(
+            lambda: browser.find_all("#records pre"), "the URL does not open the key"
+        )
         assert browser.run("return location.search") == "?table=baskets&key=alice+%26+bob"
         open_editor(browser, "Edit")
-        basket.update({"lamp": 3})  # somebody else, meanwhile
+        basket.update({"lamp": 3})  # Another client writes while the editor is open.
         area = browser.find(".editor textarea")
         area.clear()
         area.send_keys('{"book": true, "ink": 4}')
         press(browser, "Save")
-        browser.wait_until(lambda: browser.text("#said").startswith("Written: "), "not written")
+        browser.wait_until(
+            lambda: browser.text("#records-status").startswith("Saved."), "not written"
+        )
         assert basket.read() == {"book": True, "ink": 4, "lamp": 3}
-        browser.keep_picture("map")
-        assert browser.too_faint() == []
-        assert browser.complaints() == []
+        browser.save_screenshot("map")
+        assert browser.low_contrast_texts() == []
+        assert browser.console_messages() == []
 
 
-def test_sets_and_counters_are_edited_by_what_differs(cluster: RunningCluster) -> None:
+def test_set_and_counter_edits_apply_only_the_difference(cluster: RunningCluster) -> None:
     with cluster.connect() as client:
         client.create_table("tags", resolution="set")
         client.create_table("views", resolution="counter")
@@ -199,7 +213,33 @@ def test_sets_and_counters_are_edited_by_what_differs(cluster: RunningCluster) -
                 json.dumps(body).encode(),
                 {"Content-Type": "application/json"},
             )
-            with urlopen(request) as answer:
-                assert answer.status == 200
+            with urlopen(request) as response:
+                assert response.status == 200
         assert json.dumps(sorted(tags.read(), key=str)) == '[true, "vip"]'
         assert views.read() == 7
+
+
+def test_few_keys_are_sorted_and_values_are_shown_as_text(cluster: RunningCluster) -> None:
+    markup = "<b>bold</b>"
+    with cluster.connect() as client, open_browser(1280, 900) as browser:
+        client.create_table("notes")
+        table = client.table("notes")
+        table.set_many({f"note {number}": b"text" for number in (10, 9, 2, 1)}, w=3)
+        table.put(markup, f'{{"id":12345678901234567890,"text":"{markup}"}}'.encode(), w=3)
+        browser.get(f"http://{cluster.processes['a'].admin}/browse?table=notes")
+        browser.wait_for_text("#keys-status", "1 to 5 of 5")
+        assert browser.texts("#keys button") == [markup, "note 1", "note 2", "note 9", "note 10"]
+        browser.find("#keys button").click()
+        browser.wait_for_text("#records pre", f'"id": 12345678901234567890,\n  "text": "{markup}"')
+        assert browser.find_all("b") == []
+
+
+def test_failed_search_does_not_appear_to_be_still_running(cluster: RunningCluster) -> None:
+    with cluster.connect() as client, open_browser(1280, 900) as browser:
+        client.create_table("dropped")
+        browser.get(f"http://{cluster.processes['a'].admin}/browse?table=dropped")
+        browser.wait_for_text("#keys-status", "This table is empty.")
+        client.drop_table("dropped")
+        browser.find("#search button").click()
+        browser.wait_for_text("#keys-status", "The keys could not be listed.")
+        assert "dropped" in browser.text("#error")

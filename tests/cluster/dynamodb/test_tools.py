@@ -383,17 +383,30 @@ def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, termina
 
 
 @requires("chromium")
-def test_admin_page_offers_no_edit_or_delete_for_items(nodes, api):
+def test_admin_page_shows_tables_by_name_and_items_as_read_only_attributes(nodes, api):
     name = create(api)
+    # The second item is too large to be returned as raw JSON.
+    large = {"note": {"S": "<b>" + "x" * 5000}, "tags": {"L": [{"N": "1"}, {"S": "vip"}]}}
     api.put_item(TableName=name, Item=item("ann", 1))
+    api.put_item(TableName=name, Item=item("ann", 2) | large)
     with open_browser(1280, 900) as browser:
         browser.get(f"http://{nodes.processes['b'].admin}/browse?table=dynamodb.{name}&key=ann")
-        browser.wait_until(lambda: browser.find_all("#records pre"), "no item is shown")
-        assert json.loads(browser.text("#records pre")) == item("ann", 1)
+        browser.wait_for_text("#records-status", "2 items")
+        assert browser.texts("#item-grid th") == ["user", "at", "state", "note", "tags"]
+        values = ["ann", "1", "new", "ann", "2", "new", "<b>" + "x" * 497, '[1, "vip"]']
+        assert browser.texts("#item-grid .value") == values
+        assert "truncated" in browser.text("#item-grid")
+        browser.save_screenshot("dynamodb-items")
         assert browser.find_all("#records button") == []
         assert not browser.find("#add").is_displayed()
         assert f"dynamodb.{name}." not in browser.text("#table")
-        assert browser.complaints() == []
+
+        browser.get(f"http://{nodes.processes['b'].admin}/")
+        browser.wait_for_text("#tables", "DynamoDB table; 1 index")
+        names = browser.texts("#tables a")
+        assert [shown for shown in names if f"{name}." in f"{shown}."] == [f"dynamodb.{name}"]
+        assert "dynamodb" not in names
+        assert browser.console_messages() == []
 
 
 def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal, tmp_path):

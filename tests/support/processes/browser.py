@@ -1,12 +1,12 @@
-"""A real browser without a window, for tests of the admin page.
+"""A headless Chromium for the tests of the admin page.
 
     with open_browser(1280, 900) as browser:
         browser.get(url)
         ...
-        assert browser.complaints() == []
+        assert browser.console_messages() == []
 
-What it fetched, what it said on its console and how long its main thread was busy are kept from
-its beginning to its end. It can reach loopback and nothing else: no other name has an address.
+The browser records its requests, its console messages and, optionally, the duration of its tasks.
+It can connect only to 127.0.0.1, because it resolves no other host.
 """
 
 import json
@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
-from selenium.common.exceptions import StaleElementReferenceException
+from selenium.common.exceptions import NoSuchElementException, StaleElementReferenceException
 from selenium.webdriver import Chrome, ChromeOptions
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
@@ -28,43 +28,70 @@ from tests.support.waiting import wait_until
 
 RESULTS = Path(__file__).resolve().parents[3] / "test-results"
 DRIVER = "/usr/bin/chromedriver"
-MARK = "page of kvorum"
+TRACE_MARK = "kvorum admin page"
 FLAGS = (
-    "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
-    "--disable-background-networking", "--disable-component-update", "--disable-sync",
-    "--disable-dev-shm-usage", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-)  # fmt: skip
+    "--headless",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-dev-shm-usage",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+)
 
-
-# Colours of a text and of what is behind it, each made solid by what is behind that.
-TOO_FAINT = """
-const parse = color => { const [r, g, b, a = 1] = color.match(/[0-9.]+/g).map(Number); return [r, g, b, a]; };
-const over = (top, below) => top.slice(0, 3).map((part, at) => part * top[3] + below[at] * (1 - top[3]));
-const light = color => {
-  const [r, g, b] = color.map(part => part / 255).map(part => part <= 0.04045 ? part / 12.92 : ((part + 0.055) / 1.055) ** 2.4);
-  return 0.2126 * r + 0.7152 * g + 0.0722 * b;
-};
-const behind = element => element ? over(parse(getComputedStyle(element).backgroundColor), behind(element.parentElement)) : [255, 255, 255];
-const found = new Set();
-for (const element of document.body.querySelectorAll("*")) {
-  const own = [...element.childNodes].some(node => node.nodeType === 3 && node.data.trim());
-  if (!own || !element.checkVisibility() || element.matches("script, style, option, :disabled, .hidden")) continue;
-  const style = getComputedStyle(element), back = behind(element), color = parse(style.color);
-  for (let each = element; each; each = each.parentElement) color[3] *= Number(getComputedStyle(each).opacity);
-  const [one, two] = [light(over(color, back)), light(back)].sort((a, b) => b - a);
-  const size = parseFloat(style.fontSize), large = size >= 24 || (size >= 18.66 && Number(style.fontWeight) >= 700);
-  const contrast = (one + 0.05) / (two + 0.05);
-  if (contrast < (large ? 3 : 4.5)) found.add(`${element.tagName} ${element.className}: ${contrast.toFixed(2)} ${element.textContent.trim().slice(0, 30)}`);
+# Returns the visible texts whose contrast with their background is too low. The formulas are those
+# of WCAG 2.2. Transparent colors are first blended with the colors below them.
+FIND_LOW_CONTRAST = """
+function parseColor(color) {
+  const [r, g, b, alpha = 1] = color.match(/[0-9.]+/g).map(Number);
+  return [r, g, b, alpha];
 }
-return [...found];
-"""  # noqa: E501  # JavaScript has lines of its own length.
+function blend(top, below) {
+  return top.slice(0, 3).map((channel, index) => channel * top[3] + below[index] * (1 - top[3]));
+}
+function luminance(color) {
+  const linear = value => value <= 0.04045 ? value / 12.92 : ((value + 0.055) / 1.055) ** 2.4;
+  const [r, g, b] = color.map(channel => linear(channel / 255));
+  return 0.2126 * r + 0.7152 * g + 0.0722 * b;
+}
+function backgroundOf(element) {
+  if (!element) return [255, 255, 255];
+  const own = parseColor(getComputedStyle(element).backgroundColor);
+  return blend(own, backgroundOf(element.parentElement));
+}
 
+const problems = new Set();
+for (const element of document.body.querySelectorAll("*")) {
+  const hasText = [...element.childNodes].some(node => node.nodeType === 3 && node.data.trim());
+  if (!hasText || !element.checkVisibility()) continue;
+  if (element.matches("script, style, option, :disabled")) continue;
+  const style = getComputedStyle(element);
+  const background = backgroundOf(element);
+  const color = parseColor(style.color);
+  for (let ancestor = element; ancestor; ancestor = ancestor.parentElement) {
+    color[3] *= Number(getComputedStyle(ancestor).opacity);
+  }
+  const luminances = [luminance(blend(color, background)), luminance(background)];
+  const contrast = (Math.max(...luminances) + 0.05) / (Math.min(...luminances) + 0.05);
+  const size = parseFloat(style.fontSize);
+  const isLarge = size >= 24 || (size >= 18.66 && Number(style.fontWeight) >= 700);
+  if (contrast < (isLarge ? 3 : 4.5)) {
+    const text = element.textContent.trim().slice(0, 30);
+    problems.add(`${element.tagName} ${element.className}: ${contrast.toFixed(2)} ${text}`);
+  }
+}
+return [...problems];
+"""
 
-# How long this machine takes to lay out a table of 10,000 cells: the middle one of nine tries.
-YARDSTICK = """
+# Returns the median time, over nine runs, to lay out a table of 10,000 cells.
+MEASURE_REFERENCE_LAYOUT = """
 const times = [];
 for (let attempt = 0; attempt < 9; attempt++) {
-  const begun = performance.now(), table = document.createElement("table");
+  const start = performance.now();
+  const table = document.createElement("table");
   for (let row = 0; row < 1000; row++) {
     const cells = table.insertRow();
     for (let cell = 0; cell < 10; cell++) cells.insertCell().textContent = "0.0";
@@ -72,18 +99,19 @@ for (let attempt = 0; attempt < 9; attempt++) {
   document.body.append(table);
   table.getBoundingClientRect();
   table.remove();
-  times.push(performance.now() - begun);
+  times.push(performance.now() - start);
 }
 return times.sort((one, other) => one - other)[4];
 """
 
 
 class Browser:
-    """What tests do with a browser."""
+    """The operations that tests perform on a browser."""
 
     def __init__(self, driver: Chrome) -> None:
         self.driver = driver
-        self._log: list[dict[str, Any]] = []
+        self._devtools_log: list[dict[str, Any]] = []
+        self._console: list[str] = []
 
     def get(self, url: str) -> None:
         self.driver.get(url)
@@ -97,97 +125,122 @@ class Browser:
     def text(self, selector: str) -> str:
         return self.find(selector).text
 
+    def texts(self, selector: str) -> list[str]:
+        """Return the texts of all matching elements, read at one instant."""
+        texts: list[str] = self.driver.execute_script(
+            "return [...document.querySelectorAll(arguments[0])].map(match => match.textContent)",
+            selector,
+        )
+        return texts
+
     def run(self, script: str) -> Any:
         return self.driver.execute_script(script)
 
-    def wait_until(self, condition: Callable[[], object], what: str) -> float:
-        """How many seconds it took."""
+    def wait_until(self, condition: Callable[[], object], failure: str) -> float:
+        """Wait until the condition holds, and return the seconds that this took.
+
+        On a timeout, the error includes the console and the page's text, which usually show why.
+        """
 
         def holds() -> bool:
             try:
                 return bool(condition())
-            except StaleElementReferenceException:
-                return False  # It was replaced while we looked; look again.
+            except (NoSuchElementException, StaleElementReferenceException):
+                return False  # The page has not created the element yet, or has just replaced it.
 
-        return wait_until(holds, what)
+        try:
+            return wait_until(holds, failure)
+        except AssertionError as error:
+            error.add_note(f"Console: {self.console_messages()}")
+            error.add_note(f"Page: {self.text('body')[:3000]}")
+            raise
 
-    def keep_picture(self, name: str) -> None:
-        """The whole page as it looks now, kept in ``test-results`` for people."""
+    def wait_for_text(self, selector: str, expected: str) -> float:
+        """Wait until an element's text contains ``expected``, and return the seconds it took."""
+        return self.wait_until(
+            lambda: expected in self.text(selector), f"{selector} does not show {expected!r}"
+        )
+
+    def save_screenshot(self, name: str) -> None:
+        """Save an image of the whole page in ``test-results``."""
         RESULTS.mkdir(exist_ok=True)
         width = self.run("return window.innerWidth")
         height = self.run("return document.documentElement.scrollHeight")
         sizes = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", sizes)
-        time.sleep(0.5)  # The page draws its figures anew when its size has changed.
+        time.sleep(0.5)  # The page redraws its charts after a resize.
         assert self.driver.save_screenshot(str(RESULTS / f"{name}.png"))
         self.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
-    def too_faint(self) -> list[str]:
-        """Texts that stand out too little from what is behind them (WCAG 2.2, 1.4.3, AA)."""
-        found: list[str] = self.run(TOO_FAINT)
-        return found
+    def low_contrast_texts(self) -> list[str]:
+        """Return the texts that fail the contrast requirement of WCAG 2.2 (1.4.3, level AA)."""
+        texts: list[str] = self.run(FIND_LOW_CONTRAST)
+        return texts
 
-    # What happened since the beginning.
+    def console_messages(self) -> list[str]:
+        """Return all console messages so far, including Content Security Policy violations.
 
-    def complaints(self) -> list[str]:
-        """What stood on the console: errors, warnings, and what the policy forbade.
-
-        The browser's own pages complain of a machine that is busy.
+        Messages from Chromium's internal pages are left out. They appear when the machine is busy.
         """
-        found = [str(entry["message"]) for entry in self._entries("browser")]
-        return [each for each in found if not each.startswith("chrome://")]
+        self._console += [str(entry["message"]) for entry in self._new_log_entries("browser")]
+        return [message for message in self._console if not message.startswith("chrome://")]
 
-    def _entries(self, kind: str) -> list[dict[str, Any]]:
-        # Selenium says nothing of this method's types.
-        entries: list[dict[str, Any]] = self.driver.get_log(kind)
-        return entries
-
-    def _messages(self) -> list[dict[str, Any]]:
-        for entry in self._entries("performance"):
-            self._log.append(json.loads(entry["message"])["message"])
-        return self._log
-
-    def hosts(self) -> set[str]:
-        """Every host that the browser asked for anything."""
+    def requested_hosts(self) -> set[str]:
+        """Return every host to which the browser has sent a request."""
         urls = [
-            message["params"]["request"]["url"]
-            for message in self._messages()
+            urlsplit(message["params"]["request"]["url"])
+            for message in self._devtools_messages()
             if message["method"] == "Network.requestWillBeSent"
         ]
-        parts = [urlsplit(url) for url in urls]
-        # Its own pages, as the one of a new tab, come out of the browser itself.
-        return {part.netloc for part in parts if part.scheme not in ("chrome", "data")}
+        # Internal pages, such as the new tab page, do not come from the network.
+        return {url.netloc for url in urls if url.scheme not in ("chrome", "data")}
 
     def longest_task_ms(self) -> float:
-        """The processor time of the longest task of this page's main thread.
+        """Return the CPU time of the longest task on the page's main thread so far.
 
-        Processor time, since on a busy machine a task may stand still for as long as it likes.
+        Wall time would mislead, because a busy machine can suspend a task for any length of time.
         """
-        # The browser has pages of its own; the thread that leaves this mark is ours.
-        self.run(f"performance.mark('{MARK}')")
-        time.sleep(0.5)
-        events = [
-            message["params"]
-            for message in self._messages()
-            if message["method"] == "Tracing.dataCollected"
-        ]
-        (thread,) = {(event["pid"], event["tid"]) for event in events if event["name"] == MARK}
-        lengths: list[float] = [
+        # The trace also covers Chromium's internal pages. The mark identifies this page's thread.
+        self.run(f"performance.mark('{TRACE_MARK}')")
+
+        def trace_events() -> list[dict[str, Any]]:
+            messages = self._devtools_messages()
+            return [
+                item["params"] for item in messages if item["method"] == "Tracing.dataCollected"
+            ]
+
+        wait_until(
+            lambda: any(event["name"] == TRACE_MARK for event in trace_events()),
+            "the trace does not contain the mark",
+        )
+        events = trace_events()
+        [thread] = {(event["pid"], event["tid"]) for event in events if event["name"] == TRACE_MARK}
+        durations: list[float] = [
             event.get("tdur", 0) / 1000
             for event in events
             if event["name"].endswith("RunTask") and (event["pid"], event["tid"]) == thread
         ]
-        assert len(lengths) > 100, "the tasks of the page were not traced"
-        return max(lengths)
+        assert len(durations) > 100, "the tasks of the page were not traced"
+        return max(durations)
 
-    def yardstick_ms(self) -> float:
-        """How long a fixed piece of work takes now, which tells how slow the machine is."""
-        return float(self.run(YARDSTICK))
+    def reference_layout_ms(self) -> float:
+        """Return the time for a fixed amount of layout work, to scale limits to this machine."""
+        return float(self.run(MEASURE_REFERENCE_LAYOUT))
+
+    def _new_log_entries(self, kind: str) -> list[dict[str, Any]]:
+        # Selenium has no type annotations for this method.
+        entries: list[dict[str, Any]] = self.driver.get_log(kind)
+        return entries
+
+    def _devtools_messages(self) -> list[dict[str, Any]]:
+        for entry in self._new_log_entries("performance"):
+            self._devtools_log.append(json.loads(entry["message"])["message"])
+        return self._devtools_log
 
 
 @contextmanager
 def open_browser(width: int, height: int, *, trace: bool = False) -> Iterator[Browser]:
-    """A browser with a profile of its own, both gone afterwards."""
+    """Start a browser with a temporary profile. ``trace`` is needed for ``longest_task_ms``."""
     with TemporaryDirectory(prefix="kvorum-browser-", ignore_cleanup_errors=True) as profile:
         options = ChromeOptions()
         options.binary_location = "/usr/bin/chromium"

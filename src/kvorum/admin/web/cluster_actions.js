@@ -1,0 +1,130 @@
+"use strict";
+/* The section "What to do": a suggested action for each problem, with commands to copy.
+
+   An action is { title, explanation, commands }, and each command is [description, command line]. */
+
+const NODE_ACTIONS_MAX = 5;
+
+function suggestedActions() {
+  const { members } = state.topology;
+  const regions = unreachableRegions();
+  const affected = members.filter(member => needsAttention(statusOf(member)) && !regions.has(member.region));
+  // Commands name a node that responds, so that they work without any configuration.
+  const contact = members.find(member => statusOf(member).answers);
+  const nodesFlag = contact ? ` --nodes ${contact.address}` : "";
+
+  const actions = [...regions].map(region => unreachableRegionAction(region, nodesFlag));
+  actions.push(...disconnectedRegionPairs().map(pair => networkPartitionAction(pair, nodesFlag)));
+  actions.push(...affected.slice(0, NODE_ACTIONS_MAX).map(member => nodeAction(member, nodesFlag)));
+  if (affected.length > NODE_ACTIONS_MAX) {
+    actions.push({
+      title: `${plural(affected.length - NODE_ACTIONS_MAX, "more node needs", "more nodes need")} attention`,
+      explanation: "",
+      commands: [["List all nodes and their problems:", `kvorum status${nodesFlag}`]],
+    });
+  }
+  if (state.overview.margin.lacking && contact) actions.push(addNodesAction(contact));
+  return actions;
+}
+
+function nodeAction(member, nodesFlag) {
+  const node = statusOf(member);
+  const { name, address } = member;
+  const title = `Node ${name} is ${NODE_STATES[node.state].label}`;
+  if (node.answers) {
+    const commands = [["Show the details:", `kvorum status${nodesFlag}`]];
+    if (node.records_aside) {
+      commands.push(["List the stale records that were set aside:", `kvorum aside list${nodesFlag}`]);
+    }
+    return { title, explanation: node.faults.join("; "), commands };
+  }
+  const host = address.replace(/:\d+$/, "");
+  const restart = node.command
+    ? [`Restart it on ${host}:`, node.command]
+    : [`Restart it on ${host}, with its data directory and options:`, `kvorum serve --name ${name} --data DIR`];
+  const remove = [
+    `If it cannot be restarted, force-remove it. Data stored only on ${name} will be lost:`,
+    `kvorum remove ${name} --lost${nodesFlag}`,
+  ];
+  return { title, explanation: node.problems.join("; "), commands: [restart, remove] };
+}
+
+/* This offers no command that declares the region lost. That step cannot be undone, and the page
+   cannot tell a lost region from a network partition. */
+function unreachableRegionAction(region, nodesFlag) {
+  return {
+    title: `Region ${region} is unreachable`,
+    explanation:
+      "Check the region's nodes and the network between the regions. After a network partition, the regions " +
+      "catch up automatically. If the region is permanently lost, follow the disaster recovery runbook in the manual.",
+    commands: [["Show the state of all regions:", `kvorum status${nodesFlag}`]],
+  };
+}
+
+function networkPartitionAction(pair, nodesFlag) {
+  return {
+    title: `Regions ${pair} cannot reach each other`,
+    explanation: "Check the network between these regions. They catch up automatically when it is repaired.",
+    commands: [["Show the state of all regions:", `kvorum status${nodesFlag}`]],
+  };
+}
+
+function addNodesAction(contact) {
+  const { members, n } = state.topology;
+  const { lacking } = state.overview.margin;
+  const isLocal = members.every(member => /^(127\.|\[::1\]|localhost)/.test(member.address));
+  const listen = isLocal ? "127.0.0.1:PORT" : "HOST:7401";
+  const secure = location.protocol === "https:" ? " --secure cluster.pem" : "";
+  const region = hasRegions() ? " --region REGION" : "";
+  const join = `kvorum serve --name NAME --join ${contact.address}${region} --listen ${listen} --data DIR${secure}`;
+  const commands = isLocal
+    ? [
+      ["If you started the cluster with kvorum up, run this in the same directory:", `kvorum up --scale ${n}`],
+      ["Otherwise, start a node yourself:", join],
+    ]
+    : [["Start a node on another machine:", join]];
+  return { title: `Add ${lacking === 1 ? "a node" : plural(lacking, "node")}`, explanation: "", commands };
+}
+
+function renderActions() {
+  const actions = suggestedActions();
+  const list = $("actions");
+  $("actions-card").hidden = !actions.length;
+  while (list.children.length > actions.length) list.lastChild.remove();
+  actions.forEach((action, index) => {
+    // An item is rebuilt only when its commands change, so that the user can select and copy them.
+    const signature = JSON.stringify([action.title, action.commands]);
+    let item = list.children[index];
+    if (item?.dataset.signature !== signature) {
+      const replacement = createActionItem(action);
+      replacement.dataset.signature = signature;
+      if (item) item.replaceWith(replacement);
+      else list.append(replacement);
+      item = replacement;
+    }
+    setText(item.querySelector("p"), action.explanation);
+  });
+}
+
+function createActionItem({ title, commands }) {
+  const item = element("li");
+  item.append(element("h3", "", title), element("p", "soft"));
+  for (const [description, command] of commands) {
+    const code = element("code", "", command);
+    const row = item.appendChild(element("div", "command"));
+    row.append(element("span", "", description), code, button("Copy", event => copyCommand(code, event.target)));
+  }
+  return item;
+}
+
+async function copyCommand(code, copyButton) {
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+  } catch {
+    // Browsers offer the clipboard API only over HTTPS and on localhost.
+    getSelection().selectAllChildren(code);
+    document.execCommand("copy");
+  }
+  setText(copyButton, "Copied");
+  setTimeout(() => setText(copyButton, "Copy"), 2000);
+}

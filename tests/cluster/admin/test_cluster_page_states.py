@@ -1,0 +1,152 @@
+"""The cluster page in a real browser, with generated data for states that are slow to reach."""
+
+import re
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
+from tests.support.processes.browser import Browser, open_browser
+from tests.support.requirements import requires
+
+pytestmark = requires("chromium")
+
+HOUR = 3600
+
+
+@pytest.fixture
+def fake() -> FakeCluster:
+    return FakeCluster(12)
+
+
+@pytest.fixture
+def page(fake: FakeCluster) -> Iterator[Browser]:
+    """A browser that shows ``fake`` as a healthy cluster under load."""
+    with serve_admin_page(fake) as url, open_browser(1280, 900) as browser:
+        browser.get(url)
+        browser.wait_for_text("#repairs-summary", "No backlog")
+        yield browser
+
+
+def region(name: str, lag_us: int) -> dict[str, Any]:
+    return {
+        "name": name,
+        "is_home": name == "home",
+        "nodes": 6,
+        "answering": 6,
+        "partitions_whole": 512,
+        "unheard": [],
+        "behind_us": lag_us,
+        "kept_bytes": 0,
+        "text": "",
+        "last_lag_us": lag_us,
+    }
+
+
+def test_healthy_cluster_shows_no_warning_and_groups_nodes_by_zone(page: Browser) -> None:
+    assert page.texts("#health, #headline") == ["Healthy", "All 12 nodes are up."]
+    assert not page.find("#actions-card").is_displayed()
+    assert page.text("#pending-repairs") == ""
+    assert "This is normal while clients are writing." in page.text("#anti-entropy")
+    assert page.texts("#nodes .group") == ["Zone z0", "Zone z1", "Zone z2"]
+    first_zone = page.texts("#nodes tbody:first-of-type button")
+    assert first_zone == ["node-3", "node-6", "node-9", "node-12"]
+    assert page.console_messages() == []
+
+
+def test_headline_names_high_and_unknown_replication_lag(fake: FakeCluster, page: Browser) -> None:
+    for lag_us, health, text in (
+        (700_000, "Healthy", "Replication lag is 0.7 s."),
+        (300_000_000, "Warning", "Replication lag is 5 min in region us."),
+        (-1, "Warning", "Replication lag is unknown in region us."),
+    ):
+        fake.overview_changes = {"regions": [region("home", 500_000), region("us", lag_us)]}
+        page.wait_for_text("#headline", text)
+        assert page.text("#health") == health
+
+
+def test_unreachable_region_gets_no_destructive_command(fake: FakeCluster, page: Browser) -> None:
+    unreachable = region("us", 60_000_000) | {"answering": 0}
+    fake.overview_changes = {"regions": [region("home", 500_000), unreachable]}
+    page.wait_for_text("#actions h3", "Region us is unreachable")
+    assert page.text("#headline").startswith("Region us is unreachable.")
+    assert page.texts("#actions code") == ["kvorum status --nodes 10.0.0.1:7401"]
+
+
+def test_overdue_and_incomplete_backups_are_warnings(fake: FakeCluster, page: Browser) -> None:
+    assert page.text("#backup") == "Last backup: never."
+    now = int(time.time())
+    current = {
+        "ended": now - 72 * HOUR,
+        "due": now + HOUR,
+        "incomplete_ended": 0,
+        "missing_regions": [],
+    }
+    overdue = current | {"due": now - HOUR}
+    incomplete = current | {"incomplete_ended": now - 48 * HOUR, "missing_regions": ["us"]}
+    for backup, health, text in (
+        (current, "Healthy", "Last backup: 3 days ago."),
+        (overdue, "Warning", "Last backup: 3 days ago (the next one is overdue)."),
+        (incomplete, "Warning", "2 days ago, incomplete. It may lack writes from us."),
+    ):
+        fake.overview_changes = {"backup": backup}
+        page.wait_for_text("#backup", text)
+        assert page.text("#health") == health
+
+
+def test_errors_appear_in_the_headline_and_charts_have_axes(
+    fake: FakeCluster, page: Browser
+) -> None:
+    fake.failures_per_poll = 500
+    page.wait_for_text("#headline", "% of requests are failing.")
+    assert page.text("#health") == "Warning"
+    # The fake reports up to 9,998 errors in each interval of ten seconds.
+    assert page.texts("#error-chart .value-tick") == ["0", "500", "1,000"]
+    assert page.find_all("#error-chart path.errors")
+    assert page.texts("#latency-chart .value-tick") == ["0 ms", "5 ms", "10 ms"]
+    for chart in ("rate", "error", "latency"):
+        times = page.texts(f"#{chart}-chart .time-tick")
+        assert len(times) >= 2
+        assert all(re.fullmatch(r"\d\d:\d\d", label) for label in times)
+
+
+def test_request_rate_is_a_dash_until_it_can_be_computed(fake: FakeCluster, page: Browser) -> None:
+    rate = "[data-node=node-1] [data-label='Requests/s']"
+    page.wait_until(lambda: page.text(rate)[0].isdigit(), "no rate is shown")
+    # While the node's clock does not advance, the page has only one point in time, as at its start.
+    fake.overview_changes = {"at_us": time.time_ns() // 1000}
+    page.wait_for_text(rate, "\N{EN DASH}")
+
+
+def test_names_and_messages_are_never_interpreted_as_html(fake: FakeCluster, page: Browser) -> None:
+    markup = "<b>bold</b>"
+    fake.overview_changes = {"unavailable_tables": {"home": [markup]}, "outages": [markup]}
+    page.wait_for_text("#headline", f"Table {markup} is unavailable.")
+    assert page.text("#health") == "Outage"
+    assert markup in page.text("#summary-details")
+    assert page.find_all("b") == []
+
+
+def test_error_in_the_page_is_not_reported_as_an_unreachable_node(
+    fake: FakeCluster, page: Browser
+) -> None:
+    fake.overview_changes = {"outages": None}
+    page.wait_for_text("#poll-error", "This page failed to display the cluster")
+    assert any("TypeError" in message for message in page.console_messages())
+
+
+def test_page_stays_responsive_with_100_nodes_and_1024_partitions() -> None:
+    cluster = FakeCluster(100, unstable=True)
+    with serve_admin_page(cluster) as url, open_browser(1280, 900, trace=True) as browser:
+        browser.get(url)
+        nodes = "return document.querySelectorAll('#nodes [data-node]').length"
+        browser.wait_until(lambda: browser.run(nodes) == 100, "the nodes are not shown")
+        browser.wait_until(lambda: browser.run("return state.polls") >= 4, "polling has stopped")
+        browser.run("document.querySelector('[data-node=node-4] button').click()")
+        browser.wait_until(lambda: browser.run("return state.polls") >= 7, "polling has stopped")
+        longest = browser.longest_task_ms()
+        assert longest < max(100, 4 * browser.reference_layout_ms())
+        browser.save_screenshot("100-nodes")
+        assert browser.console_messages() == []
