@@ -1,1 +1,6 @@
-"""The other world: many nodes on one virtual clock, one random stream, one queue."""
+"""A deterministic simulator that runs the real node and client code on virtual time.
+
+A seed generates a plan (``plans``). The plan runs on simulated machines, disks and networks
+(``runtime``), where clients send requests (``workloads``) while faults are injected (``faults``)
+and checkers verify the guarantees (``checks``). ``run.py`` is the entry point.
+"""

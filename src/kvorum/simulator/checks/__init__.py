@@ -1,1 +1,1 @@
-"""The judges: what must be true while a world runs, and when it has been healed."""
+"""Checkers for the invariants that must hold during a simulation and after its faults end."""

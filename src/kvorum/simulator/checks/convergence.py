@@ -1,4 +1,7 @@
-"""Finds what nodes still have to repair, without reading through them."""
+"""Checks whether replicas have converged.
+
+The check inspects the stores directly, because a client read would trigger read repair.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -15,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def differences(world: "World", history: History) -> list[str]:
-    """Return what differs between owners or still waits for repair."""
+    """Describe every difference between replicas and every repair that is still pending."""
     found: list[str] = []
     for key in sorted(history.keys):
         owners = world.owners_of(key)
@@ -43,13 +46,13 @@ def differences(world: "World", history: History) -> list[str]:
 
 
 def record_at(machine: "Machine", key: bytes) -> bytes:
-    """Return the record that a machine's store has of a key; empty if there is none."""
+    """Return a machine's record for a key, or empty bytes if it has none."""
     stored = machine.stored(key)
     return record_of(stored) if stored else b""
 
 
 def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[str]:
-    """Return what one node still has to repair."""
+    """Describe the pending repairs of one node, and any errors in its derived indexes."""
     node = process.node
     found: list[str] = []
     if node.catch_up.count:
@@ -65,7 +68,8 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
                 counted.change(key, None, stored)
                 inventory.change(key, None, stored)
                 found_all = found_all and node.records.table_stats.finds(key)
-            start = rows[-1][0] + b"\0"  # A list ends early if its values are large.
+            # A scan returns fewer rows if the values are large, so continue after the last key.
+            start = rows[-1][0] + b"\0"
         if counted.leaves != trees.leaves:
             found.append(f"the leaves of {machine.name} are not what its records make")
         if not found_all:
@@ -83,7 +87,7 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
 
 
 def _grouped(records: dict[str, bytes]) -> list[str]:
-    """Return the names of nodes with equal records, group by group."""
+    """Group the nodes that have equal records, and return the node names of each group."""
     groups: dict[bytes, list[str]] = {}
     for name, record in records.items():
         groups.setdefault(record, []).append(name)

@@ -1,7 +1,7 @@
-"""Checks values with an expiry: until when they are shown, and when they are removed.
+"""Checks that values with a time to live expire and are removed at the right time.
 
-Each node uses its own clock. So these checks allow for the largest error that any clock of this
-world has had.
+Each node uses its own clock, so the checks allow for the largest clock error that has occurred in
+the simulation.
 """
 
 from typing import TYPE_CHECKING
@@ -18,11 +18,12 @@ if TYPE_CHECKING:
 
 
 class Expiry:
-    """The checker of expiry in one world."""
+    """Checks the expiry of values in one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        self._ahead = 0  # largest lead of any wall clock so far, in microseconds
+        # The furthest that any wall clock has been ahead of and behind the true time.
+        self._ahead = 0
         self._behind = 0
 
     def on_clock_set(self, skew: int) -> None:
@@ -34,10 +35,10 @@ class Expiry:
         return EPOCH + self._world.schedule.now + self._ahead
 
     def judge_mint(self, process: "Process", mint: Mint) -> None:
-        """Check the expiry of a new value: its table's time to live, or none.
+        """Check that a new value expires after its table's time to live, if the table has one.
 
-        The coordinator uses its own clock; if that is skewed, those of its peers, unless only one
-        peer disagrees.
+        The coordinator normally uses its own clock. If that clock is skewed, it uses the clocks of
+        its peers, unless only one peer disagrees.
         """
         value = Value(mint.encoded)
         ttl = mint.write.table.ttl_seconds * SECOND
@@ -54,7 +55,7 @@ class Expiry:
             )
 
     def judge_shown(self, mint: Mint, name: str, started_at: int, ended: bool) -> None:
-        """Check that a get shows the value, or its end, neither too early nor too late."""
+        """Check that a get reports a value as expired neither too early nor too late."""
         expiry = Value(mint.encoded).expiry
         if not expiry:
             return
@@ -75,13 +76,15 @@ class Expiry:
 
     @property
     def _clocks_are_allowed(self) -> bool:
-        """Whether no clock is skewed: a node with a skewed clock treats no value as expired."""
+        """Whether all clocks are within the allowed skew. A skewed node expires no values."""
         return "clock_far_off" not in self._world.faults
 
     def judge_dropped(
         self, process: "Process", before: dict[bytes, bytes], after: dict[bytes, bytes]
     ) -> None:
-        """Check that a node has dropped data only of what has expired by its own clock."""
+        """Check that a node discards a value's data only after it has expired by
+        the node's clock.
+        """
         for dot, encoded in after.items():
             value = Value(encoded)
             if value.tombstone and value.expiry and not Value(before.get(dot, encoded)).tombstone:
@@ -93,7 +96,7 @@ class Expiry:
                     )
 
     def judge_let_go(self, process: "Process", value: Value, text: str) -> None:
-        """Check a removed value: every clock with an allowed error must have passed its expiry."""
+        """Check that a value is removed only after its expiry time plus the allowed clock skew."""
         if value.tombstone or not value.expiry:
             return
         self._world.count("expired values reaped")

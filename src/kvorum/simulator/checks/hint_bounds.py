@@ -1,4 +1,4 @@
-"""Checks that the hints of a node keep their bounds."""
+"""Checks that the hints on a node stay within their size limits."""
 
 from typing import TYPE_CHECKING
 
@@ -11,14 +11,14 @@ if TYPE_CHECKING:
 def judge_hint_bounds(
     process: "Process", key: bytes, before: Hint | None, hint: Hint | None
 ) -> None:
-    """Check that a node's hints keep their bounds, now that one of them has changed."""
+    """Check a node's hint size limits after one of its hints has changed."""
     config = process.world.plan.config
     hints = process.node.hints
     most = max((backlog.bytes for backlog in hints.backlogs.values()), default=0)
     full = most > config.hint_bytes_per_peer_max
     if full and process.world.moved_at:
-        # What was kept for a former owner is owed to the present ones, whatever waits for them
-        # already. Nothing else may be added.
+        # After a partition has moved, hints for a former owner are readdressed to the current
+        # owners, even if that exceeds the limit for these owners. No other hint may exceed it.
         full = hint is not None and _adds_to_full(process, key, before, hint)
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
@@ -28,11 +28,11 @@ def judge_hint_bounds(
 
 
 def _adds_to_full(process: "Process", key: bytes, before: Hint | None, hint: Hint) -> bool:
-    """Return whether a hint is new or longer for an owner whose hints exceed their bound."""
+    """Return whether a hint is new or has grown for an owner whose hints exceed the limit."""
     former = before.owners if before is not None else ()
     takers = process.node.ring.takers(process.node.ring.partition_of_engine_key(key))
     if any(owner not in takers for owner in former):
-        return False  # It is addressed anew.
+        return False  # The hint is being readdressed to the current owners.
     size = len(hint.encode())
     held = len(before.encode()) if before is not None else 0
     hints = process.node.hints

@@ -1,9 +1,9 @@
-"""What really happened in a world, which no node in it can know: the basis of the checkers.
+"""The ground truth of a simulation, against which the checkers compare the nodes' behavior.
 
-Every write to every store is watched. So the history knows for each dot when and for which put it
-was created, and what the writer had seen (its context). It knows where copies of an acknowledged
-write exist, and how durable they are, and what each fault has destroyed. ``key_history.py`` has the
-history of one key.
+The history observes every write to every store. For each dot it records when and for which put the
+dot was created, and which versions the writer had seen (its causal context). It also tracks which
+nodes store each acknowledged write, whether these copies are durable, and which copies each fault
+has destroyed. ``key_history.py`` has the history of a single key.
 """
 
 from typing import TYPE_CHECKING
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class History(OutcomeWitness):
-    """The history of one world."""
+    """Records all writes of one simulation, and checks each change to a store as it happens."""
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
@@ -39,10 +39,14 @@ class History(OutcomeWitness):
         self.writes: dict[bytes, Write] = {}
         self.keys: dict[bytes, KeyHistory] = {}
         self.dots: dict[bytes, Mint] = {}
-        self._records: dict[bytes, tuple[bytes, ...]] = {}  # seen before -> its dots alive
-        self._entered: dict[bytes, int] = {}  # partition and generation -> when first entered
+        # The dots of the live values in each record that has been seen so far.
+        self._records: dict[bytes, tuple[bytes, ...]] = {}
+        # When any node first entered a reap generation, by partition and generation.
+        self._entered: dict[bytes, int] = {}
         self._laws = MergeLaws(world)
-        # (member, key) -> what of its hints has gone to which owner (None: promises nothing), when.
+        # The hints that were delivered, by fallback node and key. Each item has the receiving owner
+        # (None if no owner is known to have the record durably), the record, and the time of
+        # delivery.
         self.went_home: dict[tuple[int, bytes], list[tuple[Machine | None, bytes, int]]] = {}
 
     def sent(self, write: Write) -> None:
@@ -60,10 +64,10 @@ class History(OutcomeWitness):
         if not process.machine.is_given_up:
             self._world.checks.on_answer_leaves(process, port, frame)
 
-    # Watching stores.
+    # Observing the stores.
 
     def watch(self, process: "Process") -> None:
-        """Watch every record that this process writes from now on."""
+        """Intercept all writes and deletes in the store of this process from now on."""
         super().watch(process)
         store = process.store
         put, delete = store.put, store.delete
@@ -100,7 +104,8 @@ class History(OutcomeWitness):
                 delete(key)
                 if old:
                     self._on_hint(process, SPACE_RECORDS + key[1:], old, None)
-                process.hints_shed = process.env.counters.hints_shed  # Also of a damaged one.
+                # The eviction of a damaged hint must be noted, too.
+                process.hints_shed = process.env.counters.hints_shed
             else:
                 delete(key)
 
@@ -108,8 +113,10 @@ class History(OutcomeWitness):
         store.delete = watched_delete
 
     def _on_forgotten(self, process: "Process", key: bytes, old: bytes) -> None:
-        """Check a record that a store has removed: its table was dropped, its copy was stale, or it
-        was reaped.
+        """Check a record that a store has removed.
+
+        The valid reasons are that its table was dropped, that the replica was stale, or that the
+        record was reaped because it held only tombstones and expired values.
         """
         history = self.keys.get(key)
         if history is None or not old or process.machine.is_given_up:
@@ -122,7 +129,8 @@ class History(OutcomeWitness):
             self._world.story.forgotten(machine.name, key, old)
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
-            began_anew = machine.volatile and machine.touched_at >= 0  # With nothing, then.
+            # A node without a disk restarts with an empty store.
+            began_anew = machine.volatile and machine.touched_at >= 0
             is_excused = began_anew or self._world.has_missed_its_end(machine, partition)
             if machine.destroyed_at < 0 and not is_excused:
                 self._world.fail(
@@ -145,7 +153,7 @@ class History(OutcomeWitness):
             history.reaped_order = max(history.reaped_order, order_of(old))
 
     def _only_at(self, machine: "Machine", history: KeyHistory) -> str:
-        """Return what a machine alone has, and has acknowledged since it has its disk."""
+        """Describe a write that only this machine has, and acknowledged on its current disk."""
         for write in history.acked:
             left = [copy for copy in write.copies if copy.alive]
             if left and all(
@@ -155,10 +163,9 @@ class History(OutcomeWitness):
         return ""
 
     def _judge_proof(self, process: "Process", key: bytes, old: bytes) -> None:
-        """Check a reap: all other owners must have held this version when they entered its
-        generation.
+        """Check that all other owners had a reaped version when they entered the reap generation.
 
-        Except owners that removed it earlier, or whose disk has lost data since.
+        Owners are exempt if they removed the record earlier, or if their disk has lost data since.
         """
         let_go = self.keys[key].let_go
         let_go[process.machine.member, old] = None
@@ -168,7 +175,8 @@ class History(OutcomeWitness):
         stated_after = self._entered.get(stood, self._world.schedule.now)
         for owner in self._world.owners_of(key):
             machine = self._world.everybody.get(owner)
-            # The first member of a region owns its partitions at once, and may have yet to start.
+            # The first member of a region owns its partitions immediately, possibly before it
+            # starts.
             if machine is None or machine.took.get(partition, -1) >= stated_after:
                 continue
             if machine.has_forgotten(stated_after):
@@ -183,8 +191,9 @@ class History(OutcomeWitness):
     def _on_hint(
         self, process: "Process", key: bytes, old: bytes | None, hint: Hint | None
     ) -> None:
-        """Check a hint that was written or removed (None): owners that it no longer names must have
-        it.
+        """Check a hint that was written, or removed if ``hint`` is None.
+
+        Every owner that the hint no longer names must have received the record.
         """
         before = decode_hint(old) if old else None
         if process.machine.is_given_up:
@@ -204,9 +213,11 @@ class History(OutcomeWitness):
         number = ring.partition_of_engine_key(key)
         owners = before.owners
         if hint is None and process.node.partitions.get(number).role == ReplicaRole.NONE:
-            owners = ring.owners(number)  # They have taken it over, with all else of the partition.
+            # The owners have taken over the hint with the rest of the partition.
+            owners = ring.owners(number)
         elif hint is None and process.node.partitions.current[number] < 0:
-            self.on_destroyed(process.machine, key)  # Set aside, with all else of the partition.
+            # The hint was set aside with the rest of the partition.
+            self.on_destroyed(process.machine, key)
             return
         if hint is None and process.env.counters.hints_shed != process.hints_shed:
             self._judge_shed(process, key, before)
@@ -216,21 +227,24 @@ class History(OutcomeWitness):
             and process.machine.member in ring.owners(number)
             and not self._missing_at(process, key, record)
         ):
-            return  # It has come to own the partition, and has this in its own record now.
+            return  # The node now owns the partition, and has merged the hint into its own record.
         takers = ring.takers(number)
         for owner in owners:
             if owner not in takers and hint is not None and {*hint.owners} & {*takers}:
-                continue  # It owns the key no more, so all present owners are owed the hint.
+                # This node no longer owns the key, so the hint was readdressed to the current
+                # owners.
+                continue
             if hint is None or owner not in hint.owners:
                 self._on_gone_home(process, key, record, self._world.everybody[owner])
         if hint is None:
             self._end_copies(process.machine, key)
 
     def _judge_shed(self, process: "Process", key: bytes, hint: Hint) -> None:
-        """Check an evicted hint: as many owners must have it as its put was promised.
+        """Check that an evicted hint's record is on as many owners as its write quorum required.
 
-        The partition may have moved on while they were asked. Those that have answered are takers
-        or keepers then, and hand over what they have.
+        The partition may have moved while the fallback node queried the owners. The nodes that
+        responded are then write replicas or draining replicas, which hand over their data, so they
+        count too.
         """
         record = record_of(hint.copy)
         write = self.keys[key].mints[0].write
@@ -242,10 +256,12 @@ class History(OutcomeWitness):
             machine = self._world.everybody[owner]
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
-                held, on_disk = held + 1, on_disk + 1  # It may have had it when it was asked.
+                # The owner may have had the record when it was queried.
+                held, on_disk = held + 1, on_disk + 1
                 continue
             if self._missing_at(running, key, record):
-                # A volatile owner may have lost it after it was asked.
+                # An owner without a disk may have lost the record in a restart after it was
+                # queried.
                 held += machine.volatile and running.began_at > asked_at
                 continue
             held += 1
@@ -263,7 +279,7 @@ class History(OutcomeWitness):
         self._end_copies(process.machine, key)
 
     def _end_copies(self, machine: "Machine", key: bytes) -> None:
-        """End the copies of a key that a machine has had in a hint."""
+        """Mark the copies that a machine held in its hint for a key as gone."""
         for copy in machine.copies:
             if copy.mint.write.key == key:
                 copy.alive = False
@@ -272,7 +288,7 @@ class History(OutcomeWitness):
     def _on_gone_home(
         self, process: "Process", key: bytes, record: bytes, owner: "Machine"
     ) -> None:
-        """Check a hint that was removed for this owner, and count the owner's copy from now on."""
+        """Check that an owner has the record of a delivered hint, and track the owner's copy."""
         if self._world.story is not None:
             self._world.story.let_go(process.machine.name, key, owner.name)
         known = self.keys.get(key)
@@ -293,22 +309,22 @@ class History(OutcomeWitness):
         gone = self.went_home.setdefault((process.machine.member, key), [])
         if not intact:
             gone.append((None, record, 0))
-            return  # It may have lost it again; it has promised nothing.
+            return  # The owner may have lost the record again, so its copy cannot be relied on.
         gone.append((owner, record, self._world.schedule.now))
         self._take_all_home(process.machine, key, record, owner)
 
     def _take_all_home(
         self, keeper: "Machine", key: bytes, record: bytes, owner: "Machine"
     ) -> None:
-        """Count what a hint had of a key as the owner's from now on."""
+        """Record that the owner now has every write that the hint contained."""
         for copy in keeper.copies:
             if copy.mint.write.key == key and self.covers(record, copy.mint):
                 self.take_home(copy.mint, owner)
 
     def _missing_at(self, owner: "Process", key: bytes, record: bytes) -> int:
-        """Return the dots of a hinted record that its owner has not seen.
+        """Return the mask of the dots in a hinted record that its owner has not seen.
 
-        What a round has removed, a deleted key or a retired actor, need not be there.
+        Dots that a reap round has removed, with a deleted key or a retired actor, are not required.
         """
         known = self.keys[key]
         held = owner.stored(key)
@@ -323,15 +339,16 @@ class History(OutcomeWitness):
         return [encoded[:16] for encoded in split_values(record)]
 
     def take_home(self, mint: Mint, owner: "Machine") -> None:
-        """Note that an owner has on disk what a fallback had acknowledged."""
+        """Record that an owner has durably stored a write that a fallback node acknowledged."""
         copy = Copy(owner, mint, -1, True, self._world.schedule.now)
         owner.copies.append(copy)
         mint.write.copies.append(copy)
 
     def is_with_owners(self, process: "Process", mint: Mint) -> bool:
-        """Return whether the partition has left a node, and its owners have the write now.
+        """Return whether the partition has moved away from a node and the owners have the write.
 
-        An answer that was held up, or repeated, names those that took the write at the time.
+        A delayed or repeated response names the replicas that accepted the write at the time, which
+        may no longer hold the partition.
         """
         ring = process.node.ring
         partition = ring.partition_of_engine_key(mint.write.key)
@@ -362,13 +379,12 @@ class History(OutcomeWitness):
         held = process.held
         before = self._records.get(old, ())
         for dot in dots:
-            if dot not in before:  # It came earlier, perhaps in an earlier run.
+            # Any other dot was stored earlier, possibly by an earlier process.
+            if dot not in before:
                 held.setdefault(dot, position)
 
     def _judge_less(self, process: "Process", key: bytes, old: bytes, record: bytes) -> None:
-        """Check a record that has seen less than the one before: a round must have retired the
-        actors.
-        """
+        """Check a record whose version vector has shrunk, which only retiring actors may cause."""
         history = self.keys[key]
         if not history.lww and alive(old) == alive(record):
             self._world.count("records with retired actors")
@@ -400,10 +416,10 @@ class History(OutcomeWitness):
         return tuple(dots)
 
     def _judge_return(self, process: "Process", key: bytes, mint: Mint) -> None:
-        """Check that nothing reaped is written again.
+        """Check that a reaped value is not stored again.
 
-        A node whose disk was rolled back past the reap may do so; its copy is set aside once it
-        hears of the reap.
+        A node whose disk was rolled back to before the reap is exempt. It sets its stale replica
+        aside as soon as it learns of the reap.
         """
         history = self.keys.get(key)
         ends = Value(mint.encoded)
@@ -455,7 +471,8 @@ class History(OutcomeWitness):
     ) -> None:
         write = mint.write
         if write.read_first:
-            # The node has read for the put, so only its record tells what was seen.
+            # The coordinator read the key before writing, so only the new record shows which
+            # versions the put had seen.
             past = history.mask_of(seen_of(record)) & ~mint.bit
             for dot in alive(record):
                 known = self.dots.get(dot)
@@ -479,10 +496,10 @@ class History(OutcomeWitness):
             history.loose += 1
         history.past_of_client[write.client] = own | mint.bit
 
-    # Acknowledged copies.
+    # Tracking the acknowledged copies.
 
     def covers(self, record: bytes, mint: Mint) -> bool:
-        """Return whether a record has seen this dot, whether or not its value is alive."""
+        """Return whether a record has seen this dot, even if the value has been superseded."""
         if record_flags(record, 0) & LWW:
             return order_of(record) >= mint.order
         return seen_of(record).covers(mint.dot)
@@ -490,16 +507,17 @@ class History(OutcomeWitness):
     def holds(self, process: "Process", mint: Mint) -> bool:
         stored = process.stored(mint.write.key)
         if self.keys[mint.write.key].reaped & mint.bit:
-            return True  # A round has proven that all owners have it.
+            return True  # A reap round has proven that all owners had the write.
         if stored and self.covers(record_of(stored), mint):
             return True
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
         return bool(hint) and self.covers(record_of(hinted_copy(hint or b"")), mint)
 
     def position_of(self, process: "Process", mint: Mint) -> int:
-        """Return the log position that makes this copy durable; -1 if it was there at the start.
+        """Return the write-ahead log position at which this node's copy of a write is durable.
 
-        A value that was never alive here is covered by one that superseded it.
+        The result is -1 if the node had the write when it started. If the value itself was never
+        stored here, the position is that of the value that superseded it.
         """
         if mint.dot in process.held:
             return process.held[mint.dot]
@@ -519,15 +537,16 @@ class History(OutcomeWitness):
         )
 
     def on_start(self, machine: "Machine") -> None:
-        """Note that everything in the store is durable: the log was replayed and synced."""
+        """Mark all copies on a machine as durable, because startup replays and syncs the log."""
         for copy in machine.copies:
             copy.durable = True
             copy.position = -1
 
     def on_death(self, machine: "Machine", power: bool) -> None:
-        """Note the end of a process; with ``power`` its unsynced writes are lost.
+        """Record which copies survive the end of a process.
 
-        A volatile one has lost everything.
+        If ``power`` is true, the machine lost power, and its unsynced writes count as lost. A
+        machine without a disk loses everything.
         """
         process = machine.process
         for copy in machine.copies:
@@ -536,7 +555,7 @@ class History(OutcomeWitness):
             elif copy.durable:
                 continue
             elif process is None or copy.position < 0:
-                # Written by an earlier run and never synced since.
+                # An earlier process wrote this copy, and it has not been synced since.
                 copy.alive = copy.alive and not power
             else:
                 store = process.store
@@ -549,7 +568,9 @@ class History(OutcomeWitness):
             self._forget_reaps(machine)
 
     def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
-        """Note that a machine has lost everything, one key, or what it wrote after a moment."""
+        """Record that a machine has lost all data, one key, or everything written
+        after ``since``.
+        """
         for copy in machine.copies:
             if (not key or copy.mint.write.key == key) and copy.taken_at > since:
                 copy.alive = False
@@ -569,7 +590,7 @@ class History(OutcomeWitness):
                 for ring in rings
                 for member in ring.others(partition) + ring.keepers(partition)
             ]
-            # Who has never started has no machine.
+            # A member that has never started has no machine.
             owners, others = (
                 [world.everybody[member] for member in members if member in world.everybody]
                 for members in (taking, keeping)

@@ -1,55 +1,71 @@
-"""Checks a world against its promises, while it runs and again when it has been healed.
+"""Checks the cluster's guarantees during a simulation and after all faults are healed.
 
-An answer says which replicas hold a write, and how durably. From that and from the faults that
-happened follows whether a copy must still exist. Only losing such a write is a failure. Others, say
-if the one synced disk was wiped and the rest crashed, are counted as outside the promise.
+The response to a put names the replicas that stored the write and their durability levels. Together
+with the injected faults, this determines whether a copy of the write must still exist. Only the
+loss of such a write is a failure. Other losses are counted as outside the guarantees, for example
+if the only synced disk was wiped and the other replicas lost power.
 
-Each failure begins with the name of its checker:
+Each failure message begins with the name of its checker:
 
-- ``hollow ack``: a put was answered ok without as many holders, or disks, as the answer says;
-- ``stale``: a get missed a write that one of the replicas it names held for certain;
-- ``undead``: a get showed a value that another one it knows of had superseded, a store took again
-  what had been reaped, or a record of a dropped table is still there;
-- ``vanished``: a context covers a write that is not shown and that nothing known superseded;
-- ``siblings``: more values stand side by side than writers left there;
-- ``lost``: a promised write is gone at the end;
-- ``unhealed``: some time after everything is healed, without a read, replicas still differ, or
-  what a node knows of its records is not what can be counted in them;
-- ``missed``: a get that admits no doubt misses a write that more owners have acknowledged than it
-  left out, and that one of them still holds;
-- ``unequal``: replicas differ after every key has been read and repaired;
-- ``strict``: a fallback was counted for a put that allows none;
-- ``hint dropped``: a hint was removed before its owner had it on disk;
-- ``hint shed``: a hint was evicted, and too few owners have it;
-- ``hint bounds``: a node holds more hints than its bounds allow;
-- ``link bounds``, ``overlay bounds``, ``request bounds``: a node keeps more of other things in
-  memory than it may (``node_invariants.py``);
-- ``stuck``: a request is open that nobody owes anything (``node_invariants.py``);
-- ``expired early``, ``outlived``, ``dropped early``, ``reaped early``: a value that ends by itself
-  is shown as ended before its time, is shown after it, loses its data where it has not ended, or
-  goes before all clocks must have passed it (``expiry.py``);
-- ``tombstones left``: what was deleted or has expired is still held, long after nothing is in its
-  way any more;
-- ``hints left``: hints are still held though their owners have been back for long;
-- ``forked``: two topologies were decided under one epoch;
-- ``late``: a request ended after its deadline;
-- ``not prompt``, ``refused``: in a plan of cuts, a request that enough nodes in reach could serve
-  took long, or was refused (``liveness.py``);
-- ``endless``: a request never ended;
-- ``exception``: the code has raised one that nobody expects, as where an invariant is broken;
-- ``unbelieved``: a member that runs is not believed alive by all, half a minute after the heal;
-- ``unavailable``: a cluster in which nothing is wrong, not yet or not any more, does not answer, or
-  one of which a quorum is healed does not take a put (``writability.py``);
+- ``hollow ack``: a put was acknowledged with fewer replicas or disks than the response claims.
+- ``stale``: a get missed a write that one of the replicas it read certainly had.
+- ``undead``: a get returned a value together with one that supersedes it, a store accepted a
+  reaped value again, or a record of a dropped table still exists.
+- ``vanished``: a context covers a write that is neither returned nor superseded.
+- ``siblings``: a key has more siblings than its concurrent writes can explain.
+- ``lost``: an acknowledged write that should have survived is missing at the end.
+- ``unhealed``: replicas have not converged without reads after all faults were healed, or a
+  node's Merkle trees or statistics do not match its records.
+- ``missed``: a get that claims to be complete missed a write, although its read quorum overlaps
+  the write quorum and an acknowledging owner still has the write.
+- ``unequal``: replicas differ even after every key has been read and repaired.
+- ``strict``: a fallback node was counted for a put that requires a strict quorum.
+- ``hint dropped``: a hint was removed before its owner had the record on disk.
+- ``hint shed``: a hint was evicted although too few owners have its record.
+- ``hint bounds``: the hints on a node exceed their size limits.
+- ``link bounds``, ``overlay bounds``, ``request bounds``: a node exceeds one of its memory
+  limits (``node_invariants.py``).
+- ``stuck``: an open request has no pending event that could complete it (``node_invariants.py``).
+- ``expired early``, ``outlived``: a get reported a value as expired too early, or returned it
+  after its expiry (``expiry.py``).
+- ``dropped early``, ``reaped early``: a node discarded the data of an expiring value, or removed
+  the value, too early (``expiry.py``).
+- ``tombstones left``: deleted or expired records remain long after they could have been reaped.
+- ``hints left``: hints remain long after their owners have returned.
+- ``forked``: two different topologies were chosen for the same epoch.
+- ``late``: a request completed after its deadline.
+- ``not prompt``, ``refused``: during network partitions, a request was slow or was refused
+  although enough nodes were reachable (``liveness.py``).
+- ``endless``: a request never completed.
+- ``exception``: the code raised an unexpected exception, for example from a failed assertion.
+- ``unbelieved``: half a minute after all faults were healed, a node still considers a running
+  member suspect or dead (``member_status.py``).
+- ``unavailable``: a request failed in a healthy cluster, or a put failed although a quorum was
+  available (``writability.py``).
 
-and from the history, as the records are written: ``dot twice``, ``unseen destroyed``,
-``backwards``, ``refused appears``, ``strange value``, ``strange dot``, ``reaped alive``,
-``reaped unproven``, ``overtaken``, ``set aside``, ``expiry`` (a value gets another end than its
-table says), ``merge`` (a law of merging is broken: ``merge_laws.py``).
+``history.py`` checks each record as it is stored:
 
-Other modules judge what only some plans have: ``given up`` (``lost_regions.py``) and ``renewed``
-(``wiped_region.py``) with several regions; ``not atomic``, ``split log`` (``simulator/workloads/atomic_table.py``) and
-``feed`` (``simulator/workloads/change_feed.py``) in atomic tables; ``let in`` (``users.py``) and ``impostor`` with users;
-``unseen`` (``read_your_writes.py``) in gets that must have seen a write.
+- ``dot twice``: two different values have the same dot.
+- ``unseen destroyed``: a put removed a value that its writer had not seen.
+- ``backwards``: a record was replaced with one that has seen fewer writes.
+- ``refused appears``: a refused put was stored.
+- ``strange value``, ``strange dot``: a value that no client wrote, or a dot that its node never
+  created.
+- ``reaped alive``, ``reaped unproven``: a record was reaped although it had a live value, or
+  before all owners had it.
+- ``overtaken``: a last-write-wins put got an earlier timestamp than a reaped value.
+- ``set aside``: a node treated its replica as stale without a reason.
+- ``expiry``: a value's expiry time does not match its table's time to live.
+- ``merge``: merging violates an algebraic law (``merge_laws.py``).
+
+Other modules check features that only some plans use:
+
+- Regions: ``given up`` (``lost_regions.py``), ``renewed`` (``wiped_region.py``), ``lag`` and
+  ``lag stays`` (``lag.py``).
+- Atomic tables: ``not atomic`` and ``split log`` (``workloads/atomic_table.py``), and ``feed``
+  (``workloads/change_feed.py``).
+- Users: ``let in``, ``locked out``, ``impostor`` and ``users differ`` (``users.py``).
+- Reads: ``unseen`` (``read_your_writes.py``) and ``range differs`` (``ranges.py``).
 
 For every kind of table, ``refused visible`` (``refused_writes.py``) reports a stored write that its
 client saw refused, and ``miscounted`` (``request_counts.py``) reports request counters that differ
@@ -91,20 +107,24 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 FRAME_HEAD: Final = 4
-FIRST_SYNC_US: Final = 6_000_000  # within which the regions of a new cluster must become readable
+# The regions of a new cluster must become readable within this time.
+FIRST_SYNC_US: Final = 6_000_000
 LATE_MARGIN: Final = 1_000
-WALK: Final = 10 * SECOND  # until a partition is walked through again, and a round is over
+# Time allowed for the reaper to scan a partition again and complete a reap round.
+WALK: Final = 10 * SECOND
 
 
 class Checks:
-    """The checkers of one world."""
+    """Checks the responses to clients and the final state against the recorded history."""
 
     def __init__(self, world: "World", history: History) -> None:
         self._world = world
         self._history = history
-        self.dropped_at: dict[str, int] = {}  # tables, since when every node knows
-        self.drop_begun: dict[str, None] = {}  # tables whose records may vanish now
-        self.lost_tables: dict[str, None] = {}  # no node knows them any more, outside the promise
+        self.dropped_at: dict[str, int] = {}  # When all nodes had confirmed the drop of each table.
+        # Tables whose drop has been requested, so that their records may disappear.
+        self.drop_begun: dict[str, None] = {}
+        # Tables that no node knows any more, because of faults outside the guarantees.
+        self.lost_tables: dict[str, None] = {}
         # By member and partition: when the member first adopted a reap generation for its replica.
         self._initialized_at: dict[tuple[int, int], int] = {}
 
@@ -115,7 +135,7 @@ class Checks:
             if generation >= 0:
                 self._initialized_at.setdefault((member, partition), now)
 
-    # Answers to puts, as they leave the coordinator.
+    # Put responses, checked when the coordinator sends them.
 
     def on_answer_leaves(self, process: "Process", port: "Accepted", frame: bytes) -> None:
         kind = frame[FRAME_HEAD]
@@ -124,11 +144,11 @@ class Checks:
         request = unpack_request_number(frame, FRAME_HEAD + 4)[0]
         put_id = port.puts.pop(request, None)
         if kind != PUT_OK or put_id not in self._history.writes:
-            return  # Those of atomic tables are judged elsewhere.
+            return  # Puts to atomic tables are not in the history; their own workload checks them.
         payload = frame[FRAME_HEAD:]
         _, _, ack_count, _, coordinator, _, _ = unpack_put_ok(payload, 0)
         if coordinator != process.machine.member:
-            return  # Forwarded; it was checked where it was made.
+            return  # A forwarded response was already checked on its coordinator.
         write = self._history.writes[put_id]
         context = payload[PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count :]
         mint = self._answered_for(coordinator, write, context)
@@ -143,16 +163,16 @@ class Checks:
             return
         for member, level, _ in acks:
             machine = self._world.everybody[member]
-            # Who was a fallback when it took the write may own the key when a late answer is given.
+            # A fallback node may have delivered its hint to the owners before the response is sent.
             if self._take_copies_of_owners(write, mint, machine):
                 continue
             self._take_copy(write, mint, machine, level)
 
     def _answered_for(self, member: int, write: Write, context: bytes) -> Mint | None:
-        """Return the version that a coordinator's answer is about: its own, or one that it has
-        found.
+        """Return the version that a put response refers to, identified by the clock in its context.
 
-        The context in the answer has that version's clock.
+        The coordinator either created this version, or found it stored by an earlier attempt of the
+        same put.
         """
         clock = context_clock(context)
         told = [mint for mint in write.mints if mint.order[0] == clock]
@@ -161,7 +181,7 @@ class Checks:
         return found[-1] if found else None
 
     def _take_copies_of_owners(self, write: Write, mint: Mint, machine: "Machine") -> bool:
-        """Note the owners that have received the write from a fallback after its ack."""
+        """Record the owners to which a fallback node has delivered the write since its ack."""
         process = machine.process
         if process is not None and self._history.holds(process, mint):
             return False
@@ -169,7 +189,8 @@ class Checks:
         for owner, record, at in self._history.went_home.get((machine.member, write.key), ()):
             if self._history.covers(record, mint):
                 taken = True
-                if owner is not None and owner.destroyed_at < at:  # It may be lost again.
+                # The owner may have lost its disk after the delivery.
+                if owner is not None and owner.destroyed_at < at:
                     self._history.take_home(mint, owner)
         return taken
 
@@ -180,14 +201,16 @@ class Checks:
             self._world.fail(f"strict: {write.text} allows no fallbacks, and counts {acks}")
         everybody = self._world.everybody
         regions = self._world.ring.topology.regions
-        near = acks  # Whoever is in a region that leaves writes to the owners of another one.
+        # Only local acks count, unless the coordinator's region is leaving and writes to the owners
+        # in another region.
+        near = acks
         if coordinator.region in regions:
             near = [ack for ack in acks if everybody[ack[0]].region == coordinator.region]
         holders = dict.fromkeys(member for member, _, _ in near)
         on_disk = sum(level == LEVEL_DISK for _, level, _ in near)
         w, disks = write.w, write.disks_of(write.w)
         if len(holders) < w or on_disk < disks:
-            # A region that has just come has fewer owners than its tables want.
+            # A newly added region may have fewer owners than the table's write quorum.
             w = min(w, coordinator.fewest_owners(write.key, write.sent_at))
             disks = write.disks_of(w)
         if len(holders) < w or on_disk < disks:
@@ -197,7 +220,7 @@ class Checks:
             )
 
     def _take_copy(self, write: Write, mint: Mint, machine: "Machine", level: int) -> None:
-        """Note an acknowledged copy, after checking that it exists."""
+        """Check that an acknowledged copy exists at the claimed durability level, and record it."""
         world = self._world
         process = machine.process
         now = world.schedule.now
@@ -207,7 +230,7 @@ class Checks:
         position = -1
         if process is not None and self._history.holds(process, mint):
             store = process.store
-            # It was never alive here: a later value came instead.
+            # The dot is unknown to the process if it received only a value that supersedes it.
             position = process.held.get(mint.dot, store.position)
             missing = (
                 level == LEVEL_DISK
@@ -232,7 +255,9 @@ class Checks:
         write.copies.append(copy)
 
     def _take_touched_copy(self, write: Write, mint: Mint, machine: "Machine", level: int) -> None:
-        """Note what is left of a copy whose holder has been down since the put began."""
+        """Record an acknowledged copy on a machine that has failed since the write,
+        if it survived.
+        """
         process = machine.process
         if machine.volatile or machine.destroyed_at >= mint.minted_at:
             return
@@ -253,7 +278,7 @@ class Checks:
         machine.copies.append(copy)
         write.copies.append(copy)
 
-    # Answers to clients.
+    # Responses, checked when the client receives them.
 
     def judge_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
@@ -301,7 +326,7 @@ class Checks:
             self._world.fail(
                 f"siblings: {name} shows {len(siblings)} values; its writers left {history.loose}"
             )
-        if not found.fallback_read:  # A fallback may not know that it lacks anything.
+        if not found.fallback_read:  # A fallback node cannot know whether it is missing writes.
             self._world.renewal.judge_get(
                 history, name, found.coordinator, started_at, known | reaped
             )
@@ -317,7 +342,11 @@ class Checks:
                 )
 
     def _seen_by(self, history: KeyHistory, started_at: int, found: Found) -> Iterator[Copy]:
-        """Return the copies that a get must have seen: new owners may have some as hints alone."""
+        """Yield the copies that a get must have seen.
+
+        A get that reports that it may be incomplete need not see the copies of a new owner, because
+        that node may still hold them only as hints.
+        """
         admitted = found.may_miss_acknowledged or found.fallback_read
         for copy in history.held_before(started_at, found.replicas):
             if not (admitted and copy.machine.took_over(history.key, copy.taken_at)):
@@ -332,7 +361,7 @@ class Checks:
         ring: Ring,
         r: int,
     ) -> None:
-        """Check the keys that a range over ``r`` owners has not shown: they must be deleted."""
+        """Check that every key that a range read from ``r`` owners omitted has been deleted."""
         if table.ttl_seconds or table.name in self.drop_begun:
             return
         for key, history in self._history.keys.items():
@@ -354,7 +383,7 @@ class Checks:
         covered: int,
         by_present_owners: bool = False,
     ) -> None:
-        """Check a read of ``asked`` owners that lacks an acknowledged write of one of them."""
+        """Check that a read from ``asked`` owners saw each write whose write quorum it overlaps."""
         if self._world.may_lie_about_disks:
             return
         owners = ring.owners_of_engine_key(history.key)
@@ -362,7 +391,8 @@ class Checks:
         entry = ring.entries[partition]
         filled_from, turned_at = self._world.moved_at.get(partition, (0, 0))
         has_turned = by_present_owners and entry.last_owners and started_at >= turned_at
-        # An owner that was passed over may have been one of those that a read has to overlap.
+        # An owner that a partition move skipped may be part of a write quorum that the read must
+        # overlap.
         counted = owners
         if by_present_owners and started_at >= turned_at:
             counted += (entry.passed,)
@@ -370,14 +400,16 @@ class Checks:
             if write.acked_at > started_at:
                 continue
             for mint in write.mints:
-                # The same put, written twice, may have been acknowledged later.
+                # If a retry stored the same put twice, one version may have been acknowledged after
+                # the read began.
                 copies = [
                     copy
                     for copy in write.copies
                     if copy.mint is mint and copy.unbroken and copy.taken_at <= started_at
                 ]
                 holders = {c.machine.member for c in copies if c.machine.member in counted}
-                # Each owner has fetched all that any of the last ones had when the move began.
+                # Every new owner has fetched all writes that any previous owner had when the move
+                # began.
                 fetched = {
                     copy.machine.member
                     for copy in copies
@@ -423,7 +455,7 @@ class Checks:
         hidden = expected & ~shown & ~history.reaped
         for mint in history.mints:
             if hidden & mint.bit and any(shown & twin.bit for twin in mint.write.mints):
-                hidden &= ~mint.bit  # A put that was written twice is shown once.
+                hidden &= ~mint.bit  # A put that a retry stored twice is returned only once.
         if hidden:
             self._world.fail(
                 f"vanished: the context of {name} covers {history.names_of(hidden)}, which is not "
@@ -449,10 +481,13 @@ class Checks:
                 )
 
     def judge_error(self, what: str, error: KvorumError, key: bytes, started_at: int) -> None:
-        """Check an error: before the first fault only limits and missing disks may cause one."""
+        """Check a request's error.
+
+        Before the first fault, only limits and missing disks cause errors.
+        """
         world = self._world
-        # The drop of a table fails its open requests in several ways.
-        # A limit that is reached makes the outcome of open puts unknown, too.
+        # Dropping a table fails its open requests with various errors. Reaching a limit can also
+        # leave the outcome of open puts unknown.
         meant = isinstance(error, Overloaded | Throttled | TooManySiblings) or bool(self.drop_begun)
         meant = meant or (isinstance(error, OutcomeUnknown) and world.is_crowded)
         meant = meant or self._is_refused_before_first_sync(error)
@@ -496,15 +531,15 @@ class Checks:
         )
 
     def judge_moment(self, what: str, started_at: int) -> None:
-        """Check that a request has ended by its deadline."""
+        """Check that a request completed by its deadline."""
         late = self._world.schedule.now - started_at - self._world.plan.client_timeout
         if late > LATE_MARGIN:
             self._world.fail(f"late: {what} ended {late} us after its deadline")
 
-    # Repair without clients.
+    # Background repair, checked while no client is active.
 
     def hints(self) -> list[str]:
-        """Return which nodes still hold hints."""
+        """Describe the nodes that still hold hints."""
         found: list[str] = []
         for process in self._world.running:
             if process.node.hints.count:
@@ -514,11 +549,13 @@ class Checks:
         return found
 
     def unequal(self) -> list[str]:
-        """Return what differs between owners or still waits for repair."""
+        """Describe every difference between replicas and every repair that is still pending."""
         return differences(self._world, self._history)
 
     def tombstones(self) -> list[str]:
-        """Return what owners hold of keys with nothing but deleted or expired values."""
+        """Describe the keys that owners still store although all their values are deleted or
+        expired.
+        """
         found: list[str] = []
         for key, history in self._history.keys.items():
             name, table = history.mints[0].write.name, history.mints[0].write.table.name
@@ -532,16 +569,18 @@ class Checks:
         return found
 
     def _goes(self, record: bytes) -> bool:
-        """Return whether all values have ended, and no clock delays their removal."""
+        """Return whether all values of a record were deleted or expired long enough ago to be
+        reaped.
+        """
         skew = self._world.plan.config.max_clock_skew_ms * 1_000
         waits_until = gone_at(record, skew) + skew + WALK
         wall = EPOCH + self._world.schedule.now
         return waits_until <= wall
 
-    # The end.
+    # Final checks.
 
     def judge_end(self) -> int:
-        """Check the healed world; return how many writes were lost outside the promise."""
+        """Check the final state, and return the number of writes lost outside the guarantees."""
         self._history.request_counts.check()
         outside = 0
         for key in sorted(self._history.keys):
@@ -558,7 +597,7 @@ class Checks:
         return outside
 
     def _judge_survival(self, write: Write, record: bytes) -> bool:
-        """Look for an acknowledged write in the final record; return whether it may be lost."""
+        """Check that an acknowledged write survived. Return True if it was lost, but excusably."""
         reaped = self._history.keys[write.key].reaped
         covered = [
             mint
@@ -574,7 +613,9 @@ class Checks:
         return not covered
 
     def _went_with_memory(self, copy: Copy) -> bool:
-        """Return whether it went to owners without disks, as others left, and they restarted."""
+        """Return whether a copy was handed over to owners without disks, which all
+        restarted since.
+        """
         world = self._world
         partition = world.ring.partition_of_engine_key(copy.mint.write.key)
         handed_at, owners = world.without_disk.get(partition, (-1, ()))
@@ -583,7 +624,8 @@ class Checks:
         )
 
     def is_rotten(self, name: str) -> bool:
-        """Return whether no owner has a good copy of a key, and at least one has a damaged one.
+        """Return whether no owner has an intact record of a key, and at least one has a corrupt
+        one.
 
         Such a key cannot be read from all owners until it is written again.
         """
@@ -597,7 +639,9 @@ class Checks:
         return [self._world.everybody[owner] for owner in self._world.owners_of(history.key)]
 
     def judge_drop(self, name: str) -> None:
-        """Check that nothing is left of a dropped table, if any node still knows of it."""
+        """Check that no records of a dropped table remain, unless nodes may have forgotten the
+        table.
+        """
         if self._world.may_forget_tables:
             return
         for history in self._history.keys.values():
@@ -609,7 +653,7 @@ class Checks:
                     self._world.fail(f"undead: {machine.name} still holds {first.name}")
 
     def _judge_equality(self, history: KeyHistory) -> bytes:
-        """Compare all owners' records of one key; return the record."""
+        """Check that all owners have the same record for a key, and return that record."""
         world = self._world
         groups: dict[tuple[bytes, ...], list[str]] = {}
         record = b""
@@ -633,9 +677,9 @@ class Checks:
         return record
 
     def _worth(self, history: KeyHistory, record: bytes) -> tuple[bytes, ...]:
-        """Return what a record has beyond what an owner has reaped, which is usually all of it.
+        """Return the content of a record for comparison, without the dots that an owner has reaped.
 
-        Rounds go from owner to owner, and one may be under way at the end.
+        Owners reap one after another, and a reap round may still be in progress when the run ends.
         """
         if not history.reaped or not record:
             return (record,) if record else ()

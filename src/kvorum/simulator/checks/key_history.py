@@ -1,8 +1,9 @@
-"""What was written under each key, by whom, and which copies were acknowledged.
+"""The history of one key: its writes, their versions, and their acknowledged copies.
 
-The dots of a key are numbered in the order of their creation, and a set of them is a bit mask over
-these numbers. ``past`` of a dot is the mask of what its writer's context contained. It follows what
-any record must show: of the dots that it covers, those in the past of no other.
+The dots of a key are numbered in the order of their creation, and a set of dots is a bit mask over
+these numbers. The ``past`` of a dot is the mask of the dots in its writer's context. This
+determines the live values of any record: they are the dots that the record covers, except those in
+the past of another covered dot.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,19 +28,21 @@ FOREVER: Final = 1 << 62
 
 @dataclass(slots=True, eq=False)
 class Copy:
-    """One acknowledged copy of a write: whether it still exists, and whether it is durable."""
+    """One node's acknowledged copy of a write, and whether it still exists and is durable."""
 
     machine: "Machine"
     mint: "Mint"
-    position: int  # in the log of that run; -1: written by an earlier run
+    # Position in the write-ahead log of the current process, or -1 if an earlier process wrote it.
+    position: int
     durable: bool
     taken_at: int
     alive: bool = True
-    unbroken: bool = False  # its machine has run from the write to the answer
+    # Whether the machine ran without interruption from the write to the response.
+    unbroken: bool = False
 
 
 class Mint:
-    """One new dot."""
+    """A version of a key: the dot that a coordinator created for a put, and its value."""
 
     __slots__ = ("dot", "encoded", "index", "member", "minted_at", "order", "past", "write")
 
@@ -61,17 +64,17 @@ class Mint:
 
     @property
     def without_data(self) -> bytes:
-        """The value as a node may keep it once it has expired."""
+        """The encoded value without its data, as a node may store it after it has expired."""
         return as_tombstone(self.encoded) if Value(self.encoded).expiry else self.encoded
 
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """One put or delete of a client."""
+    """A put or delete that a client has sent."""
 
     put_id: bytes
     client: str
-    name: str  # of the key, as people read it
+    name: str  # The human-readable name of the key, including its table.
     table: TablePlan
     value: bytes
     tombstone: bool
@@ -79,7 +82,7 @@ class Write:
     read_first: bool
     w: int
     durability: int
-    sloppy: bool  # fallbacks may count for it
+    sloppy: bool  # Whether fallback nodes may count toward the write quorum.
     sent_at: int
     outcome: str = OPEN
     acked_at: int = -1
@@ -89,12 +92,12 @@ class Write:
     text: str = ""
 
     def disks_of(self, w: int) -> int:
-        """Return how many of ``w`` acks must be of disks."""
+        """Return how many of ``w`` acks must confirm that the write is on disk."""
         return disk_acks_needed(self.durability, w)
 
 
 class KeyHistory:
-    """All that was written under one key."""
+    """All versions that were written under one key, and which of them have been reaped."""
 
     __slots__ = (
         "_every_reap", "_forgotten", "_reaps", "acked", "key", "let_go", "loose", "lww", "mints",
@@ -106,15 +109,23 @@ class KeyHistory:
         self.lww = lww
         self.mints: list[Mint] = []
         self.acked: list[Write] = []
-        self.superseded = 0  # every dot that some write's context claimed
-        self.loose = 0  # dots whose writer's context lacked an earlier write of the same client
-        self.past_of_client: dict[str, int] = {}  # client -> mask of its own dots
-        self.let_go: dict[tuple[int, bytes], None] = {}  # (member, record that it let go of)
-        self.reaped = 0  # dots that an owner has reaped, so that no copy may come back
-        self.reaped_order = (0, b"")  # of an lww key: the highest reaped clock and dot
-        self._every_reap: list[tuple[int, int]] = []  # when, and what was reaped then
-        self._reaps: list[tuple[int, int]] = []  # of these, what some owner's disk knows of
-        self._forgotten: list[tuple[int, int]] = []  # when, and which reaps were taken back then
+        self.superseded = 0  # Mask of the dots that were in the context of any write.
+        # Upper bound on the number of siblings. It counts each client's first write, and each write
+        # whose context lacked an earlier write of the same client.
+        self.loose = 0
+        # Mask of the dots that each client has written, by client name.
+        self.past_of_client: dict[str, int] = {}
+        # The pairs of a member and a record that the member has reaped.
+        self.let_go: dict[tuple[int, bytes], None] = {}
+        # Mask of the dots that an owner has reaped, and that must therefore never reappear.
+        self.reaped = 0
+        # For a last-write-wins key, the highest clock and dot that have been reaped.
+        self.reaped_order = (0, b"")
+        self._every_reap: list[tuple[int, int]] = []  # The time and the mask of every reap.
+        # The reaps that are still recorded on the disk of some replica.
+        self._reaps: list[tuple[int, int]] = []
+        # The time and the mask of reaps that were undone by data loss.
+        self._forgotten: list[tuple[int, int]] = []
 
     def reap(self, mask: int, now: int) -> None:
         self._every_reap.append((now, mask))
@@ -122,9 +133,10 @@ class KeyHistory:
         self.reaped |= mask
 
     def reaped_before(self, moment: int, behind: "Sequence[Machine]" = ()) -> int:
-        """Return the dots reaped before a request began.
+        """Return the mask of the dots that were reaped before a request began.
 
-        Reaps that are lost with the disks of all who are ``behind``, and answered it, are left out.
+        ``behind`` are the lagging replicas that served the request. A reap is omitted if all of
+        them have lost it with their disks.
         """
         reaped = 0
         for time, mask in self._reaps:
@@ -138,7 +150,9 @@ class KeyHistory:
         return max((time for time, mask in self._reaps if mask & bit), default=-1)
 
     def reaped_since(self, moment: int) -> int:
-        """Return the reaped dots that a request may lack, also if a reap was taken back since."""
+        """Return the reaped dots that a response may lack, including reaps undone
+        after ``moment``.
+        """
         reaped = self.reaped
         for time, mask in self._forgotten:
             if time >= moment:
@@ -147,10 +161,10 @@ class KeyHistory:
 
     @property
     def brought_back(self) -> int:
-        """Return the reaped dots that may exist again: see ``forget_reaps``.
+        """The mask of the reaped dots that may exist again (see ``forget_reaps``).
 
-        They may stand beside what superseded them: no record says that any more once the actor is
-        retired.
+        Such a value may appear as a sibling of the value that superseded it, because no record
+        shows their causal order after the actor has been retired.
         """
         mask = 0
         for _, taken_back in self._forgotten:
@@ -158,11 +172,12 @@ class KeyHistory:
         return mask
 
     def forget_reaps(self, owners: "list[Machine]", others: "list[Machine]", now: int) -> None:
-        """Take back the reaps that no owner's disk knows any more.
+        """Undo the reaps that are no longer recorded on any owner's disk.
 
-        Backups of all owners from before a reap bring back what it removed. A later backup,
-        restored after that, removes it again. Others that have a copy while the partition moves
-        still know what was reaped, but cannot keep the owners from bringing it back.
+        If all owners are restored from backups taken before a reap, the reaped values return.
+        Restoring a later backup removes them again. ``others`` are the other nodes that hold the
+        partition during a move. They still know of the reap, but cannot prevent the owners from
+        bringing the values back.
         """
         known = 0
         for time, mask in self._every_reap:
@@ -179,7 +194,9 @@ class KeyHistory:
             self._forgotten.append((now, may_return))
 
     def mask_of_record(self, record: bytes) -> int:
-        """Return the dots that a record has seen; of an lww record, all that lose to its value."""
+        """Return the dots that a record has seen, or for last-write-wins, all dots
+        up to its value.
+        """
         if not self.lww:
             return self.mask_of(seen_of(record))
         order = order_of(record)
@@ -193,7 +210,9 @@ class KeyHistory:
         return mask
 
     def expected(self, covered: int) -> int:
-        """Return which of the covered dots must be alive."""
+        """Return the covered dots that must be live, because no other covered dot
+        supersedes them.
+        """
         past = 0
         for mint in self.mints:
             if covered >> mint.index & 1:
@@ -209,7 +228,7 @@ class KeyHistory:
         )
 
     def held_before(self, started_at: int, replicas: tuple[int, ...]) -> Iterator[Copy]:
-        """Return the copies acknowledged before a get began, which it must have seen."""
+        """Yield the copies that ``replicas`` acknowledged before a get began, which it must see."""
         for write in self.acked:
             if write.acked_at <= started_at:
                 for copy in write.copies:

@@ -1,10 +1,11 @@
 """Checks the replication lag that nodes report.
 
-**It is a bound.** Every write that a region acknowledged longer ago than the reported lag is in the
-other region. This is checked all the time, against the smallest lag that any node of either region
-reports. Writes that may have been on a disk that was later destroyed are exempt.
+**The lag is an upper bound.** Every write that a region acknowledged longer ago than the reported
+lag must be in the other region. This is checked continuously, against the smallest lag that any
+node of either region reports. Writes that may have been on a disk that was later destroyed are
+exempt.
 
-**It returns to normal** once all nodes are up and reach each other, with or without load.
+**The lag returns to normal** once all nodes are up and connected, with or without load.
 """
 
 from collections.abc import Callable, Iterator
@@ -43,11 +44,12 @@ class _Acknowledged:
 
 
 class LagChecker:
-    """The checker of the replication lag in one world."""
+    """Checks the reported replication lag in one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By target region: its processes, and the writes that were checked while these ran.
+        # By target region: its current processes, and the ids of the writes that were checked while
+        # these processes were running.
         self._found: dict[str, tuple[list[Process], set[bytes]]] = {}
 
     def start(self) -> None:
@@ -60,16 +62,18 @@ class LagChecker:
         for process in self._world.running:
             ring, lag = process.node.ring, process.node.anti_entropy.lag
             if ring.epoch != self._world.ring.epoch:
-                continue  # It may mean an earlier region of the same name.
+                # With an outdated topology, the node may refer to an earlier region of the same
+                # name.
+                continue
             for other in ring.topology.regions:
                 if other != ring.region:
                     yield process, ring.region, other, lag.between(ring.region, other)
                     yield process, other, ring.region, lag.between(other, ring.region)
 
-    # The bound.
+    # The lag is an upper bound.
 
     def check_bound(self) -> None:
-        """Look for all writes that are older than the reported lag in the other regions."""
+        """Check that every write older than the reported lag has reached the other regions."""
         claims: dict[tuple[str, str], tuple[int, str]] = {}
         for process, source, target, lag in self._lags():
             if lag is not None:
@@ -99,7 +103,7 @@ class LagChecker:
         for write in self._writes(found):
             origin = write.origin
             if origin.region == target or origin.is_given_up or write.sent_at <= destroyed_at:
-                found.add(write.put_id)  # No lag promises anything about this write.
+                found.add(write.put_id)  # The reported lag makes no guarantee about this write.
                 continue
             if origin.region != source or write.acked_at >= watermark:
                 continue
@@ -149,10 +153,10 @@ class LagChecker:
             return True
         return self._world.atomic.reaped.get(write.key, -1) >= write.index
 
-    # Recovery.
+    # The lag returns to normal.
 
     def _abnormal(self) -> str:
-        """Return a lag that is unknown or too large, in words; empty if there is none."""
+        """Describe a reported lag that is unknown or too large, or return an empty string."""
         for process, source, target, lag in self._lags():
             if lag is None or lag > NORMAL_LAG:
                 value = "an unknown lag" if lag is None else f"a lag of {lag / SECOND:.1f} s"
@@ -161,7 +165,7 @@ class LagChecker:
         return ""
 
     def check_recovery(self, load: Callable[[], None] | None = None) -> None:
-        """Run a healed world until the lag stays normal. ``load`` is called at each interval."""
+        """Run a healed cluster until the lag stays normal. ``load`` is called at each interval."""
         schedule = self._world.schedule
         deadline, normal_since = schedule.now + RECOVERY_TIME, schedule.now
         while (abnormal := self._abnormal()) or (load and schedule.now < normal_since + NORMAL_FOR):

@@ -1,52 +1,59 @@
-"""Finds out whether the history of one key is linearizable.
+"""Checks whether the history of one key is linearizable.
 
-It is if all operations can be put into one order that explains every answer, and in which none
-comes before another that had ended when it began (Herlihy and Wing, 1990).
+A history is linearizable if its operations can be put into a single order that explains every
+response, and in which no operation precedes another that had completed before it began (Herlihy and
+Wing, 1990).
 
-To search all orders can take for ever. But the owners have applied the writes in one order, which
-the simulator has seen. So only the place of each operation among them is to be found: the first one
-that fits, as later ones would leave less room to the operations that follow.
+Searching all orders takes exponential time. However, the simulator has observed the order in which
+the owners applied the writes, so it only has to place each operation among these writes. It picks
+the earliest position that fits, because a later one would leave fewer choices for the operations
+that follow.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-NEVER: Final = 1 << 62  # when an operation ends whose outcome nobody has learned
+NEVER: Final = 1 << 62  # The end time of an operation whose outcome is unknown.
 
-# What a key holds: the id of the put that wrote it, and the value. None: nothing, or a tombstone.
+# The state of a key: the id of the put that wrote it and the value, or None if the key is absent or
+# deleted.
 Held = tuple[bytes, bytes] | None
 
 READ: Final = "read"
-PUT: Final = "put"  # also a delete: it writes no value
-ADD: Final = "add"  # to the number that is there; nothing counts as 0
+PUT: Final = "put"  # A delete is a put without a value.
+ADD: Final = "add"  # Adds to the stored number. A missing key counts as 0.
 
 
 @dataclass(slots=True, eq=False)
 class Operation:
-    """One operation of one client on the key."""
+    """One client operation in the history of a key."""
 
     kind: str
     began: int = 0
     put_id: bytes = b""
     ended: int = NEVER
-    value: bytes | None = None  # what a put writes; None: it deletes
-    number: int = 0  # what is added
-    condition: tuple[Held] | None = None  # what must be there; None: anything
-    refused: bool = False  # the condition did not hold, and ``seen`` was there
-    seen: Held = None  # what was read or, after an ``ADD``, is there now
+    value: bytes | None = None  # The value that a put writes, or None for a delete.
+    number: int = 0  # The amount that an ``ADD`` adds.
+    # The state that a conditional write requires, or None if the write is unconditional.
+    condition: tuple[Held] | None = None
+    # Whether the write was refused. If its condition failed, ``seen`` is the state that it found.
+    refused: bool = False
+    seen: Held = None  # The state that was read, or the state that an ``ADD`` produced.
 
     def _holds(self, held: Held) -> bool:
         return self.condition is None or self.condition[0] == held
 
     def fits(self, held: Held) -> bool:
-        """Return whether its answer can be given where this is there, and nothing is written."""
+        """Return whether the response is valid in state ``held``, assuming that nothing was
+        written.
+        """
         if self.kind == READ:
             return held == self.seen
         return self.refused and held == self.seen and not self._holds(held)
 
     def makes(self, before: Held, after: Held) -> bool:
-        """Return whether it can have written ``after`` in place of ``before``."""
+        """Return whether this operation can have changed the state from ``before`` to ``after``."""
         if self.refused or not self._holds(before):
             return False
         if self.kind == PUT:
@@ -56,10 +63,10 @@ class Operation:
 
 
 def objection(writes: Sequence[tuple[bytes, Held]], operations: Sequence[Operation]) -> str:
-    """Return why no order explains all answers; empty if one does.
+    """Return why a history is not linearizable, or an empty string if it is linearizable.
 
-    ``writes`` are those that took effect, in their order: the id of each put, and what the key held
-    then. Before the first one it holds nothing.
+    ``writes`` are the writes that took effect, in order. Each consists of the put id and the
+    resulting state of the key. The key is absent before the first write.
     """
     states: list[Held] = [None, *(held for _, held in writes)]
     places: dict[bytes, int] = {}
@@ -67,7 +74,8 @@ def objection(writes: Sequence[tuple[bytes, Held]], operations: Sequence[Operati
         if put_id.strip(b"\0") and put_id in places:
             return "a put was written twice"
         places[put_id] = place
-    ended: list[tuple[int, int]] = []  # when, and the place
+    # The end time of each placed operation, and its position among the writes.
+    ended: list[tuple[int, int]] = []
     for one in sorted(operations, key=lambda one: one.began):
         least = max((place for when, place in ended if when < one.began), default=0)
         place = places.get(one.put_id, 0) if one.kind != READ else 0
@@ -75,7 +83,8 @@ def objection(writes: Sequence[tuple[bytes, Held]], operations: Sequence[Operati
             if place <= least or not one.makes(states[place - 1], states[place]):
                 return f"the {one.kind} of {one.value!r} cannot have been the write {place}"
         elif one.ended == NEVER:
-            continue  # It has had no effect.
+            # An operation with an unknown outcome that is not among the writes had no effect.
+            continue
         else:
             fitting = (at for at in range(least, len(states)) if one.fits(states[at]))
             place = next(fitting, -1)

@@ -1,25 +1,28 @@
-"""Checks that operations entitled to succeed do so soon, whatever has just failed or recovered.
+"""Checks that an operation completes promptly whenever enough nodes are reachable.
 
-A client is *entitled* while it reaches, without a break, a running node that reaches as many other
-nodes as the operation needs. The operation must end within ``LIMIT`` of the beginning of that time,
-of its own beginning, or of the last failure anywhere, whichever is latest. So no operation waits
-until a failure is certain. One that needs three nodes may take twice as long: it may meet several
-that reach only one other, and be forwarded to them again, and each waits for its connections.
+A client is *entitled* to service while it continuously reaches a running node that in turn reaches
+as many nodes as the operation needs. The operation must complete within ``LIMIT_US`` of the latest
+of three times: when the client became entitled, when the operation began, and when the last failure
+occurred anywhere. This means that no operation may wait for the failure detector. An operation that
+needs three nodes may take twice as long, because it may be forwarded repeatedly to nodes that reach
+only one other node, each of which waits for its connections.
 
-Nor may an operation be refused for want of nodes if it was entitled from its beginning: the node
-that has it waits until its connections are back.
+An operation that was entitled from its start must not be refused for lack of nodes either. Its
+coordinator has to wait until its connections are reestablished.
 
-A put that was sent to a node out of reach may be in doubt there, and wait for it. It is checked
-only if it was entitled from its beginning, nothing has failed since shortly before, and the client
-had not just heard from that node: what was sent before a failure may arrive seconds later.
+A put that was sent to an unreachable node is in doubt, and may have to wait for that node, because
+data sent before a failure can arrive seconds later. A put is therefore checked only if it was
+entitled from its start, nothing has failed since shortly before, and the client had not just heard
+from the unreachable node.
 
-Where one direction of a path was cut, what it has held up arrives only after as long again, and the
-other side cannot tell that from a busy node. So such a path counts as back only then.
+If only one direction of a path was cut, TCP backoff can delay the blocked data for as long again as
+the cut lasted, and the other side cannot distinguish this from a busy node. Such a path counts as
+restored only after that time.
 
-A node that starts and does not reach all others may wait ``CONFIRM_TIMEOUT_US`` for its copies to be
-confirmed. It entitles no client until then, and a put that it has stays with it.
+A starting node that cannot reach all others may wait up to ``CONFIRM_TIMEOUT_US`` for its replicas
+to be confirmed. Until then it entitles no client, and a put that it has received may wait there.
 
-Only plans that are ``prompt`` are checked: their disks, paths and processes are fast.
+Only plans with ``prompt`` set are checked, because their disks, network and processes are fast.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -35,30 +38,35 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
     from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
 
-LIMIT: Final = 500_000  # three nodes in a row that do not answer
-LOOK: Final = 5_000  # between two checks of who reaches whom
-NOTICED: Final = SECOND  # in which all nodes notice a failure
+LIMIT: Final = 500_000  # Long enough to try three unresponsive nodes in a row.
+LOOK: Final = 5_000  # Interval at which the checker samples which hosts can reach each other.
+NOTICED: Final = SECOND  # Time within which all nodes notice a failure.
 NEVER: Final = 1 << 62
 
 
 class Promptness:
-    """The checker of how soon the operations of one world end."""
+    """Checks the latency of operations during network partitions and node failures."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # (host, member) -> since when the one has reached the other; ``NEVER`` if it does not.
+        # By host and member: since when the host has been able to reach the member, or ``NEVER``.
         self._since: dict[tuple[int, int], int] = {}
-        # (host of a client, nodes needed) -> since when it is entitled, by the last look.
+        # By client host and number of nodes needed: since when the client has been entitled. This
+        # cache is cleared at every sample.
         self._entitled: dict[tuple[int, int], int] = {}
-        self._failed_at = 0  # when a node was last unreachable
-        self._half_cut: dict[tuple[int, int], int] = {}  # since when only one direction was cut
-        self._down_at: dict[int, int] = {}  # member -> when it last had no process
-        self._waited_at: dict[int, int] = {}  # member -> when it last had a right to serve nothing
+        self._failed_at = 0  # When a node last became unreachable.
+        # By host and member: since when only one direction between them has been cut.
+        self._half_cut: dict[tuple[int, int], int] = {}
+        # When each member was last seen without a running process.
+        self._down_at: dict[int, int] = {}
+        # When each member was last allowed to delay requests while its replicas were being
+        # confirmed.
+        self._waited_at: dict[int, int] = {}
         self._convicted: dict[Operation, None] = {}
         self._look()
 
     def _look(self) -> None:
-        """Note who reaches whom, after checking the operations open until now."""
+        """Check the pending operations, and then sample which hosts can reach each other."""
         world = self._world
         if world.healed:
             return
@@ -95,7 +103,7 @@ class Promptness:
         world.schedule.after(LOOK, self._look)
 
     def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
-        """Return since when the client reaches a node that reaches enough others."""
+        """Return since when the client has reached a node that reaches enough other nodes."""
         best = self._entitled.get((client.host, needed))
         if best is None:
             best = self._entitled[client.host, needed] = self._find_entitled_since(client, needed)
@@ -115,14 +123,14 @@ class Promptness:
         return best
 
     def on_end(self, operation: "Operation") -> None:
-        """Check an operation that has ended."""
+        """Check an operation that has completed."""
         if self._world.healed:
             return
         self._judge(operation)
         self._convicted.pop(operation, None)
 
     def _is_with_one_just_heard(self, client: "SimulatedClient", put: Put) -> bool:
-        """Return whether the put is at a node out of reach that had been heard shortly before."""
+        """Return whether the put went to an unreachable node that had responded shortly before."""
         contact = put.contact
         return (
             contact is not None

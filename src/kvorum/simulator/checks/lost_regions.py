@@ -1,9 +1,10 @@
-"""Checks regions that were given up as lost, and may live.
+"""Checks regions that were declared lost but may still be running.
 
-Those who go on are judged as if the region had never been there again: what it alone had
-acknowledged is lost to them. Its own nodes are only watched. Each must keep all that it has on its
-disk and serve nobody, once it can hear of those who go on; unless its region has given them up in
-turn. Then it serves, and nothing that was written in one of the two clusters may come to the other.
+The surviving cluster is checked as if the lost region no longer existed, so writes that only the
+lost region acknowledged may be missing. The nodes of the lost region are checked separately. As
+soon as they can hear from the survivors, they must be fenced: they keep all data on their disks and
+serve no clients. The exception is a region that has itself declared the survivors lost. It
+continues as a separate cluster, and no write may cross between the two clusters.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -17,28 +18,33 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
-HEARING: Final = 30 * SECOND  # after the heal, in which all hear of it
+# Time after the faults are healed within which all nodes must learn of the declaration.
+HEARING: Final = 30 * SECOND
 
 
 class GivenUp:
-    """The checker of such regions in one world."""
+    """Checks the regions that were declared lost in one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self.machines: dict[int, Machine] = {}
-        self._copies: dict[int, list[Copy]] = {}  # what it had acknowledged until then
-        self._heard: dict[int, None] = {}  # who of the others knows of it
-        self._known_at = -1  # when all of them did
-        self.may_have_tables = False  # that none of the others had heard of
+        # The copies that each node had acknowledged when its region was declared lost.
+        self._copies: dict[int, list[Copy]] = {}
+        self._heard: dict[int, None] = {}  # The surviving members that know of the declaration.
+        self._known_at = -1  # When all surviving members knew of the declaration, or -1.
+        # Whether a lost region may have had tables that no surviving node knew.
+        self.may_have_tables = False
 
     def on_topology(self, before: Topology, topology: Topology) -> None:
-        """Note whose region the newest topology has given up."""
+        """Record the regions that the newest topology declares lost."""
         for region in topology.removals[len(before.removals) :]:
             for each in before.members:
                 there = self._world.machines.get(each.id)
                 if each.region == region and there is not None:
                     self._take(there)
-            for machine in self._world.everybody.values():  # Who had left has left it all there.
+            # Members that had left the region earlier handed their data to nodes that are now lost,
+            # too.
+            for machine in self._world.everybody.values():
                 if machine.region == region and machine.member not in self.machines:
                     _forget_copies(machine)
             self._heard.clear()
@@ -46,14 +52,14 @@ class GivenUp:
             self.may_have_tables |= self._has_tables_alone()
 
     def _has_tables_alone(self) -> bool:
-        """Return whether those who go on have yet to hear of a table that has records."""
+        """Return whether clients have written to a table that no surviving node knows."""
         world = self._world
         known = {table.name for each in world.running for table in each.node.registry.tables()}
         written = {each.table.name for each in world.history.writes.values()}
         return not written <= {*known, *world.checks.drop_begun}
 
     def heard(self, machine: "Machine", topology: Topology) -> None:
-        """Note who knows the topology now."""
+        """Record that a node has learned of a topology, which may declare regions lost."""
         if not self.machines or topology.removals != self._world.ring.topology.removals:
             return
         self._heard[machine.member] = None
@@ -61,7 +67,9 @@ class GivenUp:
             self._known_at = self._world.schedule.now
 
     def _take(self, machine: "Machine") -> None:
-        """Note that a machine's region is given up: what it has counts for nobody else."""
+        """Mark a machine's region as lost, so that the survivors are not expected
+        to have its data.
+        """
         machine.is_given_up = True
         del self._world.machines[machine.member]
         self.machines[machine.member] = machine
@@ -69,7 +77,7 @@ class GivenUp:
         _forget_copies(machine)
 
     def judge_mixing(self, process: "Process", mint: Mint) -> None:
-        """Check that a write has not come over from the other one of two clusters."""
+        """Check that no write crosses from a lost region into the surviving cluster."""
         machine = process.machine
         is_strange = mint.member in self.machines and not machine.is_given_up
         if is_strange and 0 <= self._known_at < mint.minted_at:
@@ -79,7 +87,9 @@ class GivenUp:
             )
 
     def judge_end(self) -> None:
-        """Check each node of these regions that runs, when it has had time to hear of the end."""
+        """Check the running nodes of lost regions, once they have had time to learn of their
+        status.
+        """
         if not self.machines:
             return
         world = self._world
@@ -101,9 +111,9 @@ class GivenUp:
                     )
 
     def _is_there(self, process: "Process", mint: Mint) -> bool:
-        """Return whether a node has a write, or has given its partition to others who have it.
+        """Return whether a node has a write, or has handed its partition to nodes that have it.
 
-        It may have done so if its region was told to leave before it was given up.
+        A handover is possible if the region was told to leave before it was declared lost.
         """
         ring = process.node.ring
         partition = ring.partition_of_engine_key(mint.write.key)
@@ -113,7 +123,7 @@ class GivenUp:
         return any(self._world.history.holds(each, mint) for each in has_it)
 
     def _goes_on(self, process: "Process") -> bool:
-        """Return whether its region has given up those who have given it up."""
+        """Return whether the node's region has itself declared the surviving regions lost."""
         removals = process.node.ring.topology.removals
         return any(region in removals for region in self._world.ring.topology.regions)
 
@@ -129,7 +139,7 @@ class GivenUp:
 
 
 def _forget_copies(machine: "Machine") -> None:
-    """Let what a machine holds count for nobody."""
+    """Stop counting the copies on a machine toward the survival of their writes."""
     for copy in machine.copies:
         if copy in copy.mint.write.copies:
             copy.mint.write.copies.remove(copy)

@@ -1,8 +1,8 @@
-"""Checks what members of a healed world believe of each other: all that run must be alive.
+"""Checks that all running members consider each other alive after the faults are healed.
 
-Beliefs may be wrong while anything else is. After the heal they have half a minute to become right:
-suspicions are refuted, and members declared dead are found again. Over a slow path there may be a
-new suspicion at any time, so that gets the time to be refuted, too.
+The failure detector may be wrong while faults last. Afterward, the members have half a minute to
+refute suspicions and to rediscover members that were declared dead. A slow network path can cause a
+new suspicion at any time, so the check also allows time to refute such a suspicion.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -13,13 +13,13 @@ from kvorum.simulator.plans.plan import SECOND
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-BELIEF_PATIENCE: Final = 30 * SECOND  # after the heal
+BELIEF_PATIENCE: Final = 30 * SECOND  # Measured from the time when all faults are healed.
 REFUTED_WITHIN: Final = 5 * SECOND
 LOOK_AGAIN: Final = SECOND // 2
 
 
 def doubts(world: "World") -> list[str]:
-    """Return who is not believed alive though it runs, and by whom."""
+    """Describe each running member that another member does not consider alive."""
     found = []
     for process in world.running:
         name, members = process.machine.name, process.node.members
@@ -31,7 +31,7 @@ def doubts(world: "World") -> list[str]:
 
 
 def judge_beliefs(world: "World", healed_at: int) -> None:
-    """Fail the world unless all running members soon believe each other alive."""
+    """Report a failure unless all running members soon consider each other alive."""
     schedule = world.schedule
     until = max(healed_at + BELIEF_PATIENCE, schedule.now + REFUTED_WITHIN)
     while doubts(world) and schedule.now < until:

@@ -1,8 +1,8 @@
-"""Checks the laws of merging on records of real runs.
+"""Checks the algebraic laws of merging on the records that occur in a simulation.
 
-Replicas become equal in whatever order and however often records arrive, because merging is
-idempotent, commutative and associative, and loses nothing. Some of the records that are new to a
-world are merged with two earlier ones of their key.
+Replicas converge regardless of the order in which records arrive, and of duplicates, because
+merging is idempotent, commutative, associative and lossless. The checker samples new records and
+merges each with two earlier records of the same key.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -13,19 +13,20 @@ from kvorum.model.records.record import supersedes
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-ONE_OF: Final = 4  # new records, one is taken
+ONE_OF: Final = 4  # One in this many new records is checked.
 
 
 class MergeLaws:
-    """The checker of merging in one world."""
+    """Checks the merge laws on a sample of the stored records."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._seen = 0
-        self._taken: dict[bytes, tuple[bytes, bytes]] = {}  # by key, the last two
+        # The last two sampled records of each key.
+        self._taken: dict[bytes, tuple[bytes, bytes]] = {}
 
     def on_record(self, key: bytes, record: bytes) -> None:
-        """Take a record that no node has held before."""
+        """Consider a record that no node has stored before for the sample."""
         self._seen += 1
         if self._seen % ONE_OF:
             return
@@ -39,7 +40,7 @@ class MergeLaws:
 
 
 def broken_law(a: bytes, b: bytes, c: bytes) -> str:
-    """Return the law that merging breaks on these records of one key; empty if none."""
+    """Return the law that merging violates on three records of one key, or an empty string."""
     merge = siblings.merge
     both = merge(a, b)
     if merge(a, a) != a or merge(both, b) != both:

@@ -1,16 +1,17 @@
-"""Checks a node at the end of each of its turns.
+"""Checks a node's invariants at the end of each event loop iteration.
 
-Its memory is bounded:
+The node's memory use must be bounded:
 
-- ``link bounds``: entries that wait for another node's answers;
-- ``overlay bounds``: writes that are not in the engine yet. Room is checked once for a turn's
-  clients and once for each batch of another node, so one turn may exceed the bound. A turn that
-  begins beyond the bound takes no writes but the node's own notes;
-- ``request bounds``: open requests of clients.
+- ``link bounds`` limits the requests that await a response from another node.
+- ``overlay bounds`` limits the memtable, which holds writes that are not in the engine yet. The
+  node checks for free space once per iteration for clients and once per batch from a peer, so a
+  single iteration may exceed the limit. An iteration that begins above the limit may write only
+  the node's own metadata.
+- ``request bounds`` limits the open client requests.
 
-And an open request waits for something that will come, not only for its deadline (``stuck``): for
-the answer or mark of a peer, a sync of this node's disk, or a lost connection. Otherwise it would
-be answered by chance, when another event makes the node go on.
+In addition, every open request must be waiting for an event other than its deadline (``stuck``): a
+peer's response or durability notification, a sync of the local disk, or a reconnection. Otherwise
+the request would complete only by chance, when an unrelated event wakes the node.
 """
 
 from itertools import chain
@@ -24,13 +25,14 @@ from kvorum.wire.batch_client import Link, ReplyHandler
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
 
-PATIENCE: Final = 50_000  # microseconds; younger requests are not checked
-NOTES: Final = 2_000  # bytes of leases, generations and hints that go, in one turn
-TOPOLOGY: Final = 400  # bytes that a topology has for each partition, at the most
+PATIENCE: Final = 50_000  # Requests that are younger than this are not checked.
+# Allowance for the metadata that one iteration writes: leases, reap generations and hint removals.
+NOTES: Final = 2_000
+TOPOLOGY: Final = 400  # Upper bound on the size of an encoded topology, per partition.
 
 
 def judge_bounds(process: "Process", overlay_before: int) -> None:
-    """Check a node's memory; its overlay had ``overlay_before`` bytes when the turn began."""
+    """Check a node's memory use. ``overlay_before`` is the memtable size before the iteration."""
     name = process.machine.name
     for link in process.env.dirty:
         if link.unanswered_bytes > link.queue_bytes_max:
@@ -41,7 +43,7 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
     buffer = process.store.buffer
     if buffer.bytes >= buffer.limit_bytes:
         process.world.crowded = True
-    # A topology is written in any case, and with it a vote on the next one.
+    # A topology and a vote on the next topology are written even if the memtable is full.
     notes = NOTES + 2 * TOPOLOGY * process.node.ring.partitions
     if overlay_before >= buffer.limit_bytes and buffer.bytes > overlay_before + notes:
         process.world.fail(
@@ -58,15 +60,16 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
 
 
 def judge_stuck(process: "Process") -> None:
-    """Check the oldest open request of a node."""
+    """Check that a node's oldest open request is waiting for an event that will occur."""
     env = process.env
     oldest = next((each for each in process.node.requests.open if not each.answered), None)
     if oldest is None or env.now - oldest.started_at < PATIENCE:
         return
     if process.node.ring.epoch < process.world.ring.epoch:
-        return  # It may have been refused for that, and waits for the newer topology.
+        # Replicas may have rejected the outdated epoch, so the request waits for the new topology.
+        return
     if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
-        return  # A timer goes on with it.
+        return  # A timer will start the next round of reads.
     links = chain(env.links.values(), env.large_links.values())
     if any(_asks(link, oldest) for link in links):
         return
@@ -74,7 +77,7 @@ def judge_stuck(process: "Process") -> None:
         store = process.store
         own = oldest.replicas.my_bit & ~oldest.on_disk_mask
         syncs = own != 0 and not store.volatile and store.position > store.durable_position
-        # The put's write is on this node's disk, and is not counted.
+        # It is an error if the write is already on the local disk but the put has not counted it.
         forgotten = own & oldest.acked and oldest.disk_needed and not store.volatile and not syncs
         skipped = oldest.put_fallbacks is not None and oldest.put_fallbacks.skipped
         if not forgotten and (syncs or oldest.lost or skipped):
@@ -87,7 +90,7 @@ def judge_stuck(process: "Process") -> None:
 
 
 def _asks(link: Link, asker: ReplyHandler) -> bool:
-    """Return whether the peer owes a request an answer, also to what it has asked far owners."""
+    """Return whether a request, or its read from a remote region, awaits a response on a link."""
     batches = chain(link.in_flight, link.unmarked, link._unsent)
     waiting = chain(
         [each for _, each in link.awaiting],

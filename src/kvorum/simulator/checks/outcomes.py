@@ -1,4 +1,4 @@
-"""A witness for the checks of outcomes, which work with every kind of table and workload."""
+"""An observer that checks request outcomes for every kind of table and workload."""
 
 from typing import TYPE_CHECKING
 

@@ -24,8 +24,10 @@ if TYPE_CHECKING:
 ATTEMPTS: Final = 4
 FAILURE_DETECTION_US: Final = 5 * SECOND
 
-Values = dict[bytes, list[bytes]]  # by sort key; records without a value are left out
-Send = Callable[[SimulatedClient, Request[Any]], bool]  # returns whether the request succeeded
+# The values of each sort key. Records without a value are omitted.
+Values = dict[bytes, list[bytes]]
+# Sends a request, and returns whether it succeeded.
+Send = Callable[[SimulatedClient, Request[Any]], bool]
 
 
 class RangeAgreement:
@@ -72,7 +74,7 @@ class RangeAgreement:
         for _ in range(ATTEMPTS):
             by_gets = self._read_by_gets(client, records)
             if by_gets is None:
-                return  # A range promises nothing that a get cannot do.
+                return  # A range read is not required to succeed where a get fails.
             by_range = self._read_by_range(client, records[0])
             if by_range == by_gets:
                 world.count(f"ranges compared with gets {situation}")

@@ -1,4 +1,4 @@
-"""Checks gets that must have seen a write: none misses it while any node still has it."""
+"""Checks that a get with ``after=`` never misses the write while any node still has it."""
 
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 def judge_after(
     world: "World", key: bytes, name: str, started_at: int, after: bytes, found: Found
 ) -> None:
-    """Check the answer to a get of ``key`` that must have seen what the context ``after`` has."""
+    """Check that the response to a get of ``key`` includes every write in the context ``after``."""
     history = world.history.keys.get(key)
     if history is None or world.may_lie_about_disks or world.checks.drop_begun:
         return
@@ -33,7 +33,7 @@ def judge_after(
 
 
 def _missing(history: KeyHistory, started_at: int, after: bytes, shown: bytes) -> list[Mint]:
-    """Return the writes that the one context has seen and the other has not, unless reaped."""
+    """Return the writes that ``after`` covers and ``shown`` does not, except for reaped ones."""
     gone = history.reaped_since(started_at)
     if history.lww:
         times = range(context_clock(shown) + 1, context_clock(after) + 1)

@@ -25,8 +25,8 @@ class RefusedWrites:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        self._refused: dict[bytes, Request[Any]] = {}  # by put id
-        self._stored_by: dict[bytes, str] = {}  # put id -> the first node that stored it
+        self._refused: dict[bytes, Request[Any]] = {}  # The refused requests, by put id.
+        self._stored_by: dict[bytes, str] = {}  # The first node that stored each put, by put id.
 
     def watch(self, process: "Process") -> None:
         """Inspect every record and hint that a process stores from now on."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
-Series = tuple[bytes, str]  # table id and operation
+Series = tuple[bytes, str]  # A metric series is identified by a table id and an operation.
 
 # The outcome of a refusal by its code; any other code is "refused". A request for an unknown table
 # is counted only if the node that received it knows the table, so it has no certain outcome.
@@ -55,10 +55,13 @@ class RequestCounts:
     def __init__(self, world: "World") -> None:
         self._world = world
         self._traffic: dict[Process, Traffic] = {}
-        self._open: dict[Accepted, dict[int, Series]] = {}  # by connection and request number
+        # The requests that await a response, by connection and request number.
+        self._open: dict[Accepted, dict[int, Series]] = {}
 
     def watch(self, process: "Process") -> None:
-        """Include a new process, which must count nothing if no client talks to it."""
+        """Track a new process, so that its counters are checked even if no client
+        connects to it.
+        """
         self._traffic[process] = Traffic()
 
     def on_request(self, port: "Accepted", payload: bytes) -> None:
@@ -84,7 +87,7 @@ class RequestCounts:
         """Compare the counters of every process, past or present, with its traffic."""
         for process, traffic in self._traffic.items():
             if not hasattr(process, "node"):
-                continue  # It failed to start.
+                continue  # The process failed to start.
             for table in process.node.registry.tables():
                 by_operation = process.env.counters.tables[table.id].by_operation()
                 for operation, counts in by_operation.items():

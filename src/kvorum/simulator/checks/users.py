@@ -1,13 +1,13 @@
-"""Checks whom nodes let in while users and rights change during faults.
+"""Checks authorization while users and permissions change during faults.
 
-A change counts at a node once the node has confirmed it, as the answer to the change says, unless
-its disk may have lost it since. Changes of one right that did not know of each other may end either
-way. What is left is certain, and has these checkers:
+A change is binding for a node once the response to the change says that the node confirmed it,
+unless the node's disk may have lost the change since. Concurrent changes of the same permission may
+resolve either way. All other cases have a definite outcome, which these checkers verify:
 
-- ``let in``: a node has served a login that had ended or never was, or a user without the right;
-- ``locked out``: a node has refused a user who has the right;
-- ``impostor``: a node has taken somebody for a member who has no member's certificate;
-- ``users differ``: some time after everything is healed, members know different users.
+- ``let in``: a node accepted a revoked or unknown key, or served a user without permission.
+- ``locked out``: a node refused a user who has permission.
+- ``impostor``: a node accepted a caller as a member without a member's certificate.
+- ``users differ``: the members disagree about the users after all faults were healed.
 """
 
 from collections.abc import Sequence
@@ -22,27 +22,30 @@ from kvorum.protocol.request_handlers import RequiredRight
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-READING: Final = RequiredRight(Level.READ, DEFAULT_TABLE)  # what visitors try
-COVERING: Final = (DEFAULT_TABLE, "def*")  # tables whose rights allow it
+# The permission that the test requests need.
+READING: Final = RequiredRight(Level.READ, DEFAULT_TABLE)
+# The table name and the pattern on which a grant gives that permission.
+COVERING: Final = (DEFAULT_TABLE, "def*")
 
 
 @dataclass(slots=True, eq=False)
 class Change:
-    """One change of a user, as its administrator knows it."""
+    """A change to a user, as seen by the administrator who requested it."""
 
-    maker: int  # the member that was asked
+    maker: int  # The member that received the request.
     user: str
-    what: str  # as in ``UserChange``
+    what: str  # The action, with the same values as in the ``UserChange`` message.
     begun_at: int
-    tables: str = ""  # of a right that is set
+    tables: str = ""  # The table name or pattern whose permission is set.
     level: Level = Level.NONE
-    serial: int = 0  # of the key that ends, or that was made
-    answered_at: int = -1  # -1: not, or nobody knows whether it was made
-    known_to: tuple[int, ...] = ()  # members that have confirmed it
-    refused: bool = False  # for certain, nothing has changed
+    serial: int = 0  # The serial number of the key that is revoked or issued.
+    # When the change was confirmed, or -1 if it failed or its outcome is unknown.
+    answered_at: int = -1
+    known_to: tuple[int, ...] = ()  # The members that have confirmed the change.
+    refused: bool = False  # Whether the request was refused, and so certainly had no effect.
 
     def ends(self, login: "Login") -> bool:
-        """Return whether it ends this login, if it was made by who knew of the login."""
+        """Return whether the change revokes a key, provided that its node knew of the key."""
         if self.user != login.user or self.refused:
             return False
         return self.what == "remove" or (self.what == "end" and self.serial >= login.serial)
@@ -52,7 +55,9 @@ class Change:
 
 
 class Login(NamedTuple):
-    """A key of a user, and the change that has made it; None: nothing has."""
+    """A user's key and the change that issued it. ``issue`` is None for a key that
+    never existed.
+    """
 
     user: str
     serial: int
@@ -64,25 +69,25 @@ class Login(NamedTuple):
 
 
 class UserChecks:
-    """Judges by all changes what nodes answer."""
+    """Checks the nodes' authorization decisions against the history of user changes."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self.changes: list[Change] = []
 
     def judge(self, login: Login, member: int, asked_at: int, admitted: bool) -> None:
-        """Check the answer of a member to a request that was sent at a moment."""
+        """Check whether a member was right to admit or refuse a request sent at ``asked_at``."""
         self._judge(login, (member,), asked_at, admitted, self._world.everybody[member].name)
 
     def unequal(self) -> list[str]:
-        """Return which members differ in their users, as one does that has only just joined."""
+        """Describe members that disagree about the users, such as a member that has just joined."""
         versions = {
             each.node.tables.users.version: each.machine.name for each in self._world.running
         }
         return [f"between {' and '.join(versions.values())}"] if len(versions) > 1 else []
 
     def judge_end(self, logins: Sequence[Login]) -> None:
-        """Check whom all members would let in."""
+        """Check the final authorization decision of every running member for every key."""
         world = self._world
         members = tuple(each.machine.member for each in world.running)
         for process in world.running:
@@ -96,7 +101,9 @@ class UserChecks:
     def _judge(
         self, login: Login, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
     ) -> None:
-        """Check an answer by what at least one of the witnesses had certainly heard of."""
+        """Check a decision against the changes that at least one of ``witnesses``
+        certainly knew.
+        """
         if admitted:
             if reason := self._must_refuse(login, witnesses, asked_at):
                 self._world.fail(f"let in: {name} has served {login.name}, {reason}")
@@ -104,7 +111,7 @@ class UserChecks:
             self._world.fail(f"locked out: {name} has refused {login.name}, who may read")
 
     def _must_refuse(self, login: Login, witnesses: tuple[int, ...], asked_at: int) -> str:
-        """Return why the login must not be served; empty if it may be."""
+        """Return why the key must be refused, or an empty string if it may be accepted."""
         issue = login.issue
         if issue is None:
             return "whom nobody has added"
@@ -145,18 +152,20 @@ class UserChecks:
         return False
 
     def _is_known(self, change: Change, witnesses: tuple[int, ...], moment: int) -> bool:
-        """Return whether a witness had certainly heard of a change before a moment."""
+        """Return whether one of the members in ``witnesses`` certainly knew of a change at
+        ``moment``.
+        """
         return 0 <= change.answered_at < moment and any(
             member in change.known_to and not self._may_have_lost(member, change.begun_at)
             for member in witnesses
         )
 
     def _follows(self, change: Change, earlier: Change) -> bool:
-        """Return whether a change was made by who had heard of the earlier one."""
+        """Return whether the node that made ``change`` already knew of the change ``earlier``."""
         return self._is_known(earlier, (change.maker,), change.begun_at)
 
     def _may_have_lost(self, member: int, moment: int) -> bool:
-        """Return whether a member may have lost what it wrote at a moment or later."""
+        """Return whether a member may have lost data that it wrote at ``moment`` or later."""
         machine = self._world.everybody[member]
         lost_at = max(machine.power_lost_at, machine.destroyed_at)
         return lost_at >= moment or (machine.volatile and machine.touched_at >= moment)

@@ -1,7 +1,8 @@
-"""Checks gets in a region whose disks are all new: after a disaster, or since it has just come.
+"""Checks gets in a region whose disks are all empty, because it was wiped or just added.
 
-There the owners agree that nothing is there, however many are asked. A get must not believe them:
-what all owners in another region have, and had before, is in every answer.
+All owners in such a region agree that a key does not exist, so no read quorum is large enough to
+find it. A get must not trust them. Its response must include every write that all owners in the
+other regions had before the wipe and still have.
 """
 
 from typing import TYPE_CHECKING
@@ -14,26 +15,29 @@ if TYPE_CHECKING:
 
 
 class Renewal:
-    """The checker of such regions in one world."""
+    """Checks the reads in wiped and newly added regions."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By region: when its disks were new, and the dots of each key that others had by then.
+        # By region: when its disks were empty, and the dots of each key that the other regions had
+        # at that time.
         self._renewed: dict[str, tuple[int, dict[bytes, int]]] = {}
 
     def begin(self, region: str) -> None:
-        """Note that a region has nothing, and what the others have."""
+        """Record that a region is empty, and which writes the other regions have now."""
         world = self._world
         known = {key: self._held_elsewhere(one, region) for key, one in world.history.keys.items()}
         self._renewed[region] = world.schedule.now, known
 
     def end(self, region: str, since: int) -> None:
-        """Note that a disk there has again what it had at a moment: it may answer with that."""
+        """Stop checking a region in which a disk was restored from a backup older than the wipe."""
         if region in self._renewed and since <= self._renewed[region][0]:
             del self._renewed[region]
 
     def _held_elsewhere(self, history: KeyHistory, region: str) -> int:
-        """Return the dots that all owners in other regions have; none if one does not run."""
+        """Return the dots that all owners in other regions have, or none if such an
+        owner is down.
+        """
         world = self._world
         owners = [world.everybody.get(each) for each in world.owners_of(history.key)]
         far = [each for each in owners if each is not None and each.region != region]
@@ -48,7 +52,7 @@ class Renewal:
     def judge_get(
         self, history: KeyHistory, name: str, coordinator: int, started_at: int, seen: int
     ) -> None:
-        """Check an answer that has seen some dots, or knows that they are reaped."""
+        """Check the response to a get. ``seen`` are the dots that it covers or that were reaped."""
         region = self._world.everybody[coordinator].region
         since, known = self._renewed.get(region, (started_at, {}))
         if since >= started_at or history.key not in known:

@@ -1,13 +1,14 @@
-"""Checks that writes succeed as soon as a quorum is healed, and still when everything is.
+"""Checks that writes succeed as soon as a quorum has recovered, and after full recovery.
 
-Before the full heal some members stay away: dead, stopped or cut off, but never so many that a key
-loses the majority of its owners. All others are healed, and have a while to notice who is away.
-Then a new client, which knows all addresses, puts keys that are *entitled* to succeed. These have
-enough holders for ``w`` and for the disks that their durability needs: owners, and in a sloppy
-table without bounds on hints also fallbacks.
+Before all faults are healed, a few members are made unavailable: killed, paused or isolated, but
+never so many that a key loses the majority of its owners. All other members are healed and get time
+to notice which members are unavailable. Then a new client, which knows all addresses, writes keys
+for which a put must succeed. These are the keys with enough available replicas for ``w`` and enough
+disks for their durability level. Owners always count as replicas, and fallback nodes count in a
+table with a sloppy quorum unless the plan restricts the space for hints.
 
-A put that is refused for a temporary shortage is repeated, as any client would; so is one that
-timed out where delays are long enough for that.
+Like any client, the checker retries a put that is refused because of temporary overload. It also
+retries after a timeout if the plan's delays are long enough to cause one.
 """
 
 from random import Random
@@ -33,25 +34,27 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.simulation import World
 
-SHARE: Final = 0.6  # of the seeds, in which members stay away
-# Who is away, who is back, and what generations there are. A node that has nothing to do with one
-# that was stopped forwards to it until it hears that it is dead, which takes up to four seconds.
+SHARE: Final = 0.6  # Share of the seeds in which some members stay unavailable at first.
+# Time for the nodes to learn which members are up, and the current reap generations. A node that
+# does not talk to a paused member directly keeps forwarding to it until gossip reports it dead,
+# which takes up to four seconds.
 NOTICING: Final = 5 * SECOND
 CONNECTING: Final = SECOND // 2
 PATIENCE: Final = 60 * SECOND
 TRIES: Final = 8
-KEYS: Final = 2  # of each table
-HINT_BYTES_MAX: Final = NodeConfig().hint_bytes_max  # where no plan bounds hints
+KEYS: Final = 2  # Number of keys that are written in each table.
+# The default limit, which applies unless the plan restricts the space for hints.
+HINT_BYTES_MAX: Final = NodeConfig().hint_bytes_max
 DEAD: Final = "dead"
 STOPPED: Final = "stopped"
 CUT_OFF: Final = "cut off"
 
-# Bounds that a key may have reached; they apply in a healthy cluster, too.
+# Errors for per-key limits, which also occur in a healthy cluster.
 BOUNDED: Final = (TooManySiblings, TooLarge)
 
 
 class Writability:
-    """The checker of writes in one world that is being healed."""
+    """Checks that puts succeed while a cluster recovers from its faults."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -62,7 +65,7 @@ class Writability:
         self._client: SimulatedClient | None = None
 
     def judge_quorum(self) -> None:
-        """Heal all but a few members, and put."""
+        """Heal all but a minority of the members, and check that puts succeed."""
         world = self._world
         random = self._random
         machines = list(world.machines.values())
@@ -79,7 +82,7 @@ class Writability:
         world.heal("all else")
         limit = world.schedule.now + PATIENCE
         world.schedule.run_until(limit, lambda: world.writable)
-        # Answers wait behind what was sent on a slow path.
+        # Responses queue behind data that was sent while a path was slow.
         settled_at = max(world.schedule.now, world.network.all_arrived_at)
         world.schedule.run_until(settled_at + NOTICING)
         client = self._connect()
@@ -88,21 +91,22 @@ class Writability:
         self._bring_back()
 
     def judge_whole(self) -> None:
-        """Put into each table, after everything is healed and has settled."""
+        """Check that a put to each table succeeds after all faults have been healed."""
         chosen: dict[str, Write] = {}
         for write in self._choose([]):
             chosen.setdefault(write.table.name, write)
         self._put_all(self._client or self._connect(), list(chosen.values()), strict=False)
 
-    # Members away.
+    # Making members unavailable.
 
     def _take_away(self, away: "list[Machine]") -> None:
         world = self._world
-        self._away = [machine for machine in away if machine.wanted]  # Others are gone for good.
+        # The other machines are gone permanently, and must not be restarted.
+        self._away = [machine for machine in away if machine.wanted]
         names = ", ".join(machine.name for machine in away)
         world.schedule.tell(f"{names} stays away: {self._manner}")
         if self._manner == CUT_OFF:
-            # The new client is cut off from them, too.
+            # The client that connects later must not reach these members either.
             client = FIRST_CLIENT + len(world.clients)
             hosts = [*world.machines, *(one.host for one in world.clients), client]
             for machine in away:
@@ -119,7 +123,9 @@ class Writability:
                 machine.kill()
 
     def _bring_back(self) -> None:
-        """Start and reconnect the members away, which ``World.heal`` does not do."""
+        """Make the unavailable members eligible to run and reconnect them;
+        ``World.heal`` does not.
+        """
         self._world.network.heal(self._cuts)
         for machine in self._away:
             machine.wanted = True
@@ -131,10 +137,10 @@ class Writability:
         world.schedule.run_until(world.schedule.now + CONNECTING)
         return self._client
 
-    # Keys.
+    # Choosing the keys.
 
     def _choose(self, away: "list[Machine]") -> list[Write]:
-        """Choose keys of each table that are entitled to a write while these members are away."""
+        """Choose keys in each table that must be writable while these members are unavailable."""
         history = self._world.history
         gone = [machine.member for machine in away]
         entitled: dict[str, list[Write]] = {}
@@ -150,12 +156,15 @@ class Writability:
     def _may_be_put(self, ring: Ring, key: bytes, table: TablePlan, gone: list[int]) -> bool:
         world = self._world
         if table.doomed or (table.lww and "clock_far_off" in world.faults):
-            return False  # A later put must have a later time, and that may be hours ahead.
+            # A new put needs a later timestamp than the stored value, which may be hours in the
+            # future.
+            return False
         partition = ring.partition_of_engine_key(key)
         listed = ring.preference_list(partition)
         present = [each for each in listed if self._comes_back(each, gone)]
         if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
-            return False  # A new store needs another holder, to learn the reap generation.
+            # A node with an empty store must learn the reap generation from another replica.
+            return False
         if all(self._is_new(each, partition) for each in present) and (
             world.given_up.machines
             or any(
@@ -163,7 +172,9 @@ class Writability:
                 for far in world.far_rings
             )
         ):
-            return False  # So does a region, as only others may know it then.
+            # All available replicas here are new, and another region is unavailable. That region
+            # may be the only one that knows the reap generation.
+            return False
         owners = ring.owners(partition)
         counting = [member for member in present if member in owners]
         bounds = world.plan.config
@@ -174,19 +185,22 @@ class Writability:
         if second and not table.sloppy:
             there = [each for each in second if each in present]
             if not self._are_enough(there, table, len(second)):
-                return False  # Each set of owners must take it.
+                # While the partition moves, both sets of owners must reach the write quorum.
+                return False
         return self._are_enough(counting, table, len(owners))
 
     def _comes_back(self, member: int, gone: list[int]) -> bool:
-        """Return whether a member runs when all but those ``gone`` are healed.
+        """Return whether a member will be running once all members but those in ``gone`` are
+        healed.
 
-        Its disk may be destroyed for good; and whoever was let in may not have started yet.
+        A machine may have been destroyed permanently, and a member that has just joined may not
+        have started yet.
         """
         machine = self._world.everybody.get(member)
         return member not in gone and machine is not None and machine.wanted
 
     def _are_enough(self, members: list[int], table: TablePlan, count: int) -> bool:
-        """Return whether these members can take a put, of a set of ``count`` owners."""
+        """Return whether these members form a write quorum for a set of ``count`` owners."""
         w = min(table.w, count)
         disks = sum(not self._world.everybody[member].volatile for member in members)
         return len(members) >= w and disks >= disk_acks_needed(int(table.durability), w)
@@ -201,7 +215,7 @@ class Writability:
             or partition in process.node.partitions.initializing
         )
 
-    # Puts.
+    # Sending the puts.
 
     def _put_all(self, client: SimulatedClient, chosen: list[Write], strict: bool) -> None:
         world = self._world
@@ -225,11 +239,12 @@ class Writability:
             self._fail(write, error)
 
     def _put(self, client: SimulatedClient, like: Write) -> Put:
-        """Put without a context, or with one that a client holds."""
+        """Send a put, either without a context or with a context that some client has kept."""
         world = self._world
         held = [one.held[like.name] for one in world.clients if like.name in one.held]
         if world.given_up.machines:
-            held = []  # Some may be of the other one of two clusters.
+            # After a region was declared lost, a context may come from the other cluster.
+            held = []
         context = self._random.choice(held) if held and self._random.random() < 0.5 else None
         operation = Operation(client, "blind", like.table, like.name.partition("/")[2])
         client.put_plainly(operation, context, self._random)

@@ -1,7 +1,7 @@
-"""Members that come and go while clients work, asked for as commands do it.
+"""Adds and removes members under load, with the same requests as the command line tools.
 
-Like disasters (``node_faults.py``) these are functions of the world and an entry of its plan. Whatever
-was asked for must have happened some time after everything is healed.
+Like the other faults (see ``node_faults.py``), these are functions of the world and a planned
+fault. Every requested change must have completed some time after all faults are healed.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,13 +29,13 @@ from kvorum.wire.messages.membership_changes import (
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-FIRST_ASKER: Final = 5001  # host of the first of these clients
-MEMBERS_MAX: Final = 12  # no more join
+FIRST_ASKER: Final = 5001  # Host number of the first client that requests a membership change.
+MEMBERS_MAX: Final = 12  # No more nodes join a cluster of this size.
 AGAIN: Final = SECOND // 2
 
 
 class Wish:
-    """A change of the members, asked for until it is decided or refused for a reason."""
+    """A membership change that is retried until it succeeds or is refused for a valid reason."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Wish:
         on_done: Callable[[Any], None],
         only: int = 0,
     ) -> None:
-        """``only`` is the one member that is asked; 0: any."""
+        """Send the request. ``only`` is the member that must receive it, or 0 for any member."""
         self._world = world
         self._ask = ask
         self._on_done = on_done
@@ -75,16 +75,16 @@ class Wish:
             self._world.schedule.after(AGAIN, self.again)
 
     def on_refused(self, error: KvorumError) -> None:
-        """Do what a person does who reads that it cannot be done."""
+        """Hook for the operator's reaction when the change is refused for a valid reason."""
 
     def _stands_still(self, error: KvorumError) -> bool:
-        """Return whether the region that was asked is gone, or lost, or was given up."""
+        """Return whether the client's region has left, was destroyed, or was declared lost."""
         there = [each for each in self._world.machines.values() if each.wanted]
         is_lost = all(machine.region != self._client.region for machine in there)
         return is_lost or GIVEN_UP in str(error)
 
     def _ask_others(self) -> None:
-        """Ask those who go on."""
+        """Repeat the request with a new client, which connects to a surviving region."""
         self.done = True
         Wish(self._world, self._ask, self._on_done)
 
@@ -106,13 +106,13 @@ class Wish:
 
 
 def join(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Let a new node join, unless there are many already."""
+    """Add a node to the cluster, unless the cluster has reached its maximum size."""
     number = len(world.everybody) + sum(not wish.done for wish in world.wishes)
     return "" if number >= MEMBERS_MAX else let_in(world)
 
 
 def let_in(world: "World") -> str:
-    """Let a new node ask to be let in, and start as soon as it is; return its name."""
+    """Request that a new node joins, start it once it is accepted, and return its name."""
     number = len(world.everybody) + sum(not wish.done for wish in world.wishes)
     name = world.new_name()
 
@@ -128,7 +128,7 @@ def let_in(world: "World") -> str:
         if topology.removals != newest.removals:
             member = newest.named(name)
             if member is None or member.id != answer.member:
-                return  # Who let it in was given up meanwhile.
+                return  # The region that accepted the node has been declared lost in the meantime.
         machine = Machine(world, answer.member, False, topology)
         world.machines[answer.member] = world.everybody[answer.member] = machine
         machine.start()
@@ -139,13 +139,13 @@ def let_in(world: "World") -> str:
 
 
 def leave(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Tell a member to leave; it stops when the others have all that it has."""
+    """Decommission a member. It stops once the other members have all of its data."""
     machine = world.pick(fault.node)
     return "" if len(world.machines) <= world.plan.n else let_go(world, machine)
 
 
 def let_go(world: "World", machine: Machine) -> str:
-    """Tell a member to leave; return its name."""
+    """Request that a member leaves the cluster, and return its name."""
     name = machine.name
 
     def ask() -> Ask[MemberChanged]:
@@ -156,9 +156,9 @@ def let_go(world: "World", machine: Machine) -> str:
 
 
 def recover(world: "World") -> None:
-    """Go on without the votes of disks that are lost, as a person would have to say.
+    """Recover the topology, as an operator would, if a majority of the voters cannot vote.
 
-    Does nothing as long as most voters can vote.
+    A voter cannot vote if it is down or has lost its disk.
     """
     topology = world.ring.topology
     voters = [world.everybody[each] for each in topology.voters if each in world.everybody]
@@ -176,21 +176,21 @@ def recover(world: "World") -> None:
 
 
 class GivingUp(Wish):
-    """A person at one region says that others are lost."""
+    """An operator's request in one region to declare other regions lost."""
 
     def __init__(
         self, world: "World", by: int, regions: list[str], lost: Sequence[Machine]
     ) -> None:
-        """Ask the member ``by`` alone: two of them could decide it twice."""
+        """Send the request only to member ``by``, because two members could each apply it."""
         self._regions = regions
         self._lost = lost
         wish = partial(Ask, RecoverQuery(0, [], regions), MemberChanged)
         super().__init__(world, wish, lambda _: world.count("regions given up"), by)
 
     def again(self) -> None:
-        """Ask, unless it has happened and only the answer was lost.
+        """Send the request, unless an earlier attempt succeeded and only its response was lost.
 
-        By now nodes may join a region of the same name.
+        Repeating it would be harmful, because nodes may have joined a new region of the same name.
         """
         process = self._world.everybody[self._only].process
         removals = () if process is None else process.node.ring.topology.removals
@@ -200,9 +200,10 @@ class GivingUp(Wish):
             super().again()
 
     def _is_meant(self, error: KvorumError) -> bool:
-        """Return whether somebody answers there, and goes on to do so.
+        """Return whether the refusal is final, because the region really is still reachable.
 
-        Connections that a cut has left, or a sudden end, may seem well for a moment.
+        Right after a network partition or a crash, stale connections can make a region appear
+        reachable for a moment, and the request must then be retried.
         """
         if "keeps what they have" not in str(error):
             return super()._is_meant(error)
@@ -210,7 +211,7 @@ class GivingUp(Wish):
         return self._world.healed and any(region in there for region in self._regions)
 
     def on_refused(self, error: KvorumError) -> None:
-        """Give up only the nodes that are lost, if others have joined them meanwhile."""
+        """Remove only the destroyed nodes, because new nodes may have joined their region."""
         world = self._world
         for machine in self._lost:
             if machine.member in world.machines:
@@ -223,9 +224,10 @@ class GivingUp(Wish):
 
 
 def give_up(world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()) -> None:
-    """Let a person at one region say that others are lost; only those of ``lost`` certainly are.
+    """Have an operator in region ``by`` declare other regions lost.
 
-    It is also how a region comes back that others have given up.
+    Only the machines in ``lost`` are really destroyed; the others may still be running. The same
+    request also resumes service in a region that the others have declared lost.
     """
     there = [
         machine.member

@@ -1,7 +1,8 @@
-"""The faults of the network: cuts of every shape, slow and stalling paths, broken connections.
+"""Network faults: network partitions of many shapes, slow paths and connection resets.
 
-``node_faults.py`` says what a fault is. A cut delays what is sent until it heals, as TCP would repeat
-it. Only a reset loses anything, often from the middle of a frame.
+``node_faults.py`` describes the signature of a fault. Data sent over a cut path is delayed until
+the path heals, because TCP would retransmit it. Only a reset loses data, often in the middle of a
+frame.
 """
 
 from collections.abc import Callable, Iterable
@@ -15,7 +16,7 @@ from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.simulation import World
 
 Pairs = list[tuple[int, int]]
-STALL: Final = 300_000  # longest stop of a stalling path
+STALL: Final = 300_000  # The longest time for which a stalling path stops.
 
 
 def _cut(world: World, fault: PlannedFault, pairs: Pairs) -> None:
@@ -32,7 +33,7 @@ def _hosts(world: World) -> list[int]:
 
 
 def _two(world: World, fault: PlannedFault) -> tuple[int, int] | None:
-    """Return two different members; None if there is only one."""
+    """Return two different members, or None if the cluster has only one."""
     node, other = world.pick(fault.node).member, world.pick(fault.other).member
     if node == other:
         other = world.pick(node + 1).member
@@ -57,7 +58,7 @@ def cut_pair(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def isolate(world: World, fault: PlannedFault, random: Random) -> str:
-    """Cut one member off from all others, and some of the clients with it."""
+    """Isolate one member from all other members, and sometimes from the clients as well."""
     alone = world.pick(fault.node).member
     hosts = _hosts(world) if random.random() < 0.3 else list(world.machines)
     others = [host for host in hosts if host != alone]
@@ -82,7 +83,7 @@ def _part(world: World, fault: PlannedFault, sides: dict[int, int]) -> str:
 
 
 def split(world: World, fault: PlannedFault, random: Random) -> str:
-    """Split the members in two, with clients on both sides."""
+    """Split the members into two groups, with clients on both sides."""
     return _part(world, fault, {host: random.randrange(2) for host in _hosts(world)})
 
 
@@ -96,7 +97,7 @@ def halves(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def bridge(world: World, fault: PlannedFault, random: Random) -> str:
-    """Split the members in two, but for one member that both sides reach."""
+    """Split the members into two groups, except for one member that both groups can reach."""
     between = world.pick(fault.node).member
     others = [member for member in world.machines if member != between]
     random.shuffle(others)
@@ -106,7 +107,7 @@ def bridge(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def ring_of_paths(world: World, fault: PlannedFault, random: Random) -> str:
-    """Let each member reach only its two neighbours."""
+    """Arrange the members in a ring in which each can reach only its two neighbors."""
     members = list(world.machines)
     random.shuffle(members)
     size = len(members)
@@ -123,7 +124,7 @@ def ring_of_paths(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def apart(world: World, fault: PlannedFault, random: Random) -> str:
-    """Cut all members off from each other; the paths come back one by one."""
+    """Isolate all members from each other, and then restore the paths one by one."""
     pairs = list(combinations(world.machines, 2))
     random.shuffle(pairs)
     step = fault.duration // (2 * len(pairs) or 1)
@@ -135,7 +136,10 @@ def apart(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def cut_regions(world: World, fault: PlannedFault, random: Random) -> str:
-    """Cut all regions off from each other, also for who joins; with an amount in one direction."""
+    """Isolate the regions from each other, including members that join later.
+
+    If the fault's ``amount`` is not zero, only one direction is cut.
+    """
     members = range(1, max(MEMBERS_MAX, world.plan.members) + 1)
     hosts = [*members, *(client.host for client in world.clients)]
     regions = {host: world.plan.region_of(host) for host in hosts}
@@ -152,7 +156,7 @@ def cut_regions(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def swizzle(world: World, fault: PlannedFault, random: Random) -> str:
-    """Cut several members off, one by one, and heal them in another order."""
+    """Isolate several members one by one, and reconnect them in a different order."""
     members = list(world.machines)
     chosen = random.sample(members, random.randint(1, len(members)))
     order = random.sample(chosen, len(chosen))
@@ -197,7 +201,7 @@ def slow_paths(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def stalls(world: World, fault: PlannedFault, random: Random) -> str:
-    """Stop a path for a moment, again and again."""
+    """Stall one path repeatedly for short periods."""
     pair = _two(world, fault)
     if pair is None:
         return ""

@@ -1,10 +1,13 @@
-"""The faults of processes, machines, clocks and disks, which plans combine freely.
+"""Faults of processes, machines, clocks and disks, which plans can combine freely.
 
-A fault is a function of the world, its entry in the plan, and a random generator of its own. It
-affects the node that the entry names, or the next one for which it is possible, and registers how
-it is undone. It returns what it did, or an empty string if it was not possible anywhere. Faults in
-``draw.INSIDE`` break no promise. Others may break some; the checkers then know from the history.
-``network_faults.py`` has the faults of the network.
+A fault is a function that takes the world, its entry in the plan, and its own random generator. It
+affects the node that the entry names, or the next node to which it can apply, and registers a
+function that undoes it. It returns a description of its effect, or an empty string if it could not
+be applied.
+
+The cluster must keep all guarantees under the faults in ``generate.INSIDE``. The other faults may
+destroy data, and the checkers use the history to decide which losses are acceptable. Network faults
+are in ``network_faults.py``.
 """
 
 from collections.abc import Callable
@@ -24,7 +27,7 @@ Disaster = Callable[[World, PlannedFault, Random], str]
 
 
 def _running(world: World, fault: PlannedFault) -> Machine | None:
-    """Return the node named, or the next one that runs."""
+    """Return the node that the fault names if it is running, or else the next running node."""
     for offset in range(len(world.machines)):
         machine = world.pick(fault.node + offset)
         if machine.process is not None and not machine.paused:
@@ -36,7 +39,9 @@ def _running(world: World, fault: PlannedFault) -> Machine | None:
 
 
 def _of_one(strike: Callable[[Machine], None], heal: Callable[[Machine], None]) -> Disaster:
-    """Return a fault of one running node that ``heal`` undoes."""
+    """Build a fault that applies ``strike`` to one running node and later undoes it
+    with ``heal``.
+    """
 
     def disaster(world: World, fault: PlannedFault, random: Random) -> str:
         machine = _running(world, fault)
@@ -50,7 +55,7 @@ def _of_one(strike: Callable[[Machine], None], heal: Callable[[Machine], None]) 
 
 
 def _of_all(strike: Callable[[Machine], None]) -> Disaster:
-    """Return a fault of all nodes at once, which start again one by one."""
+    """Build a fault that stops all nodes at once and restarts them one by one."""
 
     def disaster(world: World, fault: PlannedFault, random: Random) -> str:
         for machine in world.machines.values():
@@ -62,7 +67,7 @@ def _of_all(strike: Callable[[Machine], None]) -> Disaster:
 
 
 def kill_in_turn(world: World, fault: PlannedFault, random: Random) -> str:
-    """Kill a process while a turn ends, where the order of log and answers matters."""
+    """Kill a process as an event loop iteration ends, around its log write and its responses."""
     machine = _running(world, fault)
     if machine is None or machine.process is None:
         return ""
@@ -76,7 +81,7 @@ def kill_in_turn(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def clock_skew(world: World, fault: PlannedFault, random: Random) -> str:
-    """Set a clock wrong by an allowed amount, to the end of the run."""
+    """Skew a node's clock by an allowed amount for the rest of the run."""
     machine = world.pick(fault.node)
     machine.skew = fault.amount
     world.expiry.on_clock_set(machine.skew)
@@ -84,7 +89,7 @@ def clock_skew(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def clock_step(world: World, fault: PlannedFault, random: Random) -> str:
-    """Let a clock jump, and jump back later."""
+    """Make a node's clock jump, and jump back when the fault is healed."""
     machine = world.pick(fault.node)
     before = machine.skew
     world.until_healed(fault.duration, lambda: setattr(machine, "skew", before))
@@ -109,18 +114,18 @@ def full_disk(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def full_engine(world: World, fault: PlannedFault, random: Random) -> str:
-    """Let the engine run out of space for a while; log and overlay go on as long as they can."""
+    """Make the engine run out of space for a while, so that the log and the memtable fill up."""
     machine = world.pick(fault.node)
     engine = machine.engine
     if not isinstance(engine, SimulatedEngine):
-        return ""  # It has no file.
+        return ""  # An in-memory engine cannot run out of disk space.
     engine.full = True
     world.until_healed(fault.duration, lambda: setattr(engine, "full", False))
     return machine.name
 
 
 def failing_disk(world: World, fault: PlannedFault, random: Random) -> str:
-    """Let all writes to the disk fail for a while, often after a part of the data."""
+    """Make all disk writes fail for a while, often after part of the data has been written."""
     machine = world.pick(fault.node)
     machine.disk.fail_append = True
     world.until_healed(fault.duration, lambda: setattr(machine.disk, "fail_append", False))
@@ -128,7 +133,7 @@ def failing_disk(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def failed_sync(world: World, fault: PlannedFault, random: Random) -> str:
-    """Let syncs fail until the node is restarted."""
+    """Make disk syncs fail until the node is restarted."""
     machine = _running(world, fault)
     if machine is None or machine.volatile:
         return ""
@@ -147,7 +152,8 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
     machine = world.pick(fault.node)
     machine.kill()
     machine.wipe()
-    if world.has_lost_removals:  # Only the person knows who gave the region up, and has the file.
+    # No node still has the topology that declared a region lost, so the operator supplies the file.
+    if world.has_lost_removals:
         machine.topology = world.ring.topology
     world.until_healed(fault.duration, machine.start)
     return machine.name
@@ -156,8 +162,8 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
 def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
     """Take a backup of a disk, and restore it later.
 
-    With an amount it is an image of a node that was stopped cleanly. The restored node is started
-    so many times before it meets anybody.
+    If the fault's ``amount`` is not zero, the backup is a disk image of a cleanly stopped node, and
+    the restored node is started ``amount`` times before it contacts any peer.
     """
     machine = _running(world, fault)
     if machine is None or machine.volatile:
@@ -180,7 +186,7 @@ def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def rot(world: World, fault: PlannedFault, random: Random) -> str:
-    """Flip bits in records of one engine."""
+    """Simulate bit rot by flipping bits in the records of one node's engine."""
     machine = world.pick(fault.node)
     keys = [key for key in sorted(machine.engine.records) if key[0] in (1, 2)]
     if machine.volatile or not keys:
@@ -191,7 +197,7 @@ def rot(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def flipped_bit(world: World, fault: PlannedFault, random: Random) -> str:
-    """Flip a bit in the log of a killed node; its disk is replaced if it then cannot start."""
+    """Kill a node and flip a bit in its write-ahead log. If it cannot start, it gets a new disk."""
     machine = world.pick(fault.node)
     if machine.volatile:
         return ""
@@ -208,7 +214,7 @@ FAULTS: Final[dict[str, Disaster]] = {
     "power_loss_of_all": _of_all(Machine.lose_power),
     "pause": _of_one(Machine.pause, Machine.resume),
     "clean_restart": _of_one(Machine.stop, Machine.start),
-    "clock_far_off": clock_step,  # by hours
+    "clock_far_off": clock_step,  # The clock jumps by up to two hours.
 } | {
     disaster.__name__: disaster
     for disaster in (
@@ -221,7 +227,7 @@ FAULTS: Final[dict[str, Disaster]] = {
 
 
 def strike(world: World, fault: PlannedFault) -> None:
-    """Cause a fault, and note it in the trace."""
+    """Inject a planned fault, and record it in the trace."""
     world.struck = True
     done = FAULTS[fault.kind](world, fault, Random(fault.dice))
     if done:
