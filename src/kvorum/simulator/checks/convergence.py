@@ -28,16 +28,16 @@ def differences(world: "World", history: History) -> list[str]:
             name = history.keys[key].mints[0].write.name
             found.append(f"{name} differs between {' and '.join(_grouped(records))}")
     if not all(ring.is_still for ring in (world.ring, *world.far_rings)):
-        found.append("partitions still move")
+        found.append("partitions are still being moved")
     if not all(wish.done for wish in world.wishes):
-        found.append("a change of the members is not decided")
+        found.append("a membership change is still pending")
     epoch = world.ring.epoch
     if world.has_lost_topology:
         epoch = max((each.node.ring.epoch for each in world.running), default=epoch)
     for machine in world.machines.values():
         process = machine.process
         if process is None:
-            found.append(f"{machine.name} does not run")
+            found.append(f"{machine.name} is not running")
         elif process.node.ring.epoch != epoch:
             found.append(f"{machine.name} has an older topology")
         else:
@@ -56,10 +56,10 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
     node = process.node
     found: list[str] = []
     if node.catch_up.count:
-        found.append(f"{machine.name} is behind in {node.catch_up.count} partitions")
+        found.append(f"{machine.name} is still catching up on {node.catch_up.count} partitions")
     trees = node.records.trees
     if trees.stale_count:
-        found.append(f"{machine.name} has {trees.stale_count} leaves to count")
+        found.append(f"{machine.name} has {trees.stale_count} Merkle tree leaves to recompute")
     else:
         counted, inventory, found_all = Trees(), TableStatsIndex(), True
         start = SPACE_RECORDS
@@ -71,18 +71,20 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
             # A scan returns fewer rows if the values are large, so continue after the last key.
             start = rows[-1][0] + b"\0"
         if counted.leaves != trees.leaves:
-            found.append(f"the leaves of {machine.name} are not what its records make")
+            found.append(f"the Merkle tree leaves of {machine.name} do not match its records")
         if not found_all:
-            found.append(f"{machine.name} has records that no walk over their table would find")
+            found.append(f"{machine.name} has records that a table scan would not find")
         if not node.records.table_stats.agrees_with(inventory):
-            found.append(f"{machine.name} has counted the records of its tables wrongly")
+            found.append(f"the table statistics of {machine.name} do not match its records")
     if process.env.counters.leaves_mended:
-        found.append(f"{machine.name} had leaves that were wrong, and did not know it")
+        found.append(
+            f"{machine.name} had incorrect Merkle tree leaves that were not marked as stale"
+        )
     for session in node.anti_entropy.sessions.values():
         if session.equal_since < 0:
             other = world.ring.member(session.member)
             name = "a former member" if other is None else other.name
-            found.append(f"{machine.name} does not know itself equal to {name}")
+            found.append(f"{machine.name} has not confirmed that it is in sync with {name}")
     return found
 
 

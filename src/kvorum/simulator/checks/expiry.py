@@ -50,8 +50,8 @@ class Expiry:
         expected = wall + ttl if ttl and not value.tombstone else 0
         if value.expiry != expected:
             self._world.fail(
-                f"expiry: {process.machine.name} lets {mint.write.text} end at {value.expiry}, "
-                f"which should be {expected}"
+                f"expiry: {process.machine.name} set the expiry of {mint.write.text} to "
+                f"{value.expiry} instead of {expected}"
             )
 
     def judge_shown(self, mint: Mint, name: str, started_at: int, ended: bool) -> None:
@@ -64,14 +64,14 @@ class Expiry:
             if expiry > self._latest():
                 early = expiry - self._latest()
                 self._world.fail(
-                    f"expired early: a get of {name} shows {mint.write.text} as ended {early} us "
-                    "before any clock has come so far"
+                    f"expired early: a get of {name} reports {mint.write.text} as expired "
+                    f"{early} us before any clock reaches its expiry time"
                 )
         elif expiry <= EPOCH + started_at - self._behind and self._clocks_are_allowed:
             late = EPOCH + started_at - self._behind - expiry
             self._world.fail(
-                f"outlived: a get of {name} shows {mint.write.text} that began {late} us after "
-                "every clock had passed its end"
+                f"outlived: a get of {name} returned {mint.write.text}, although it began {late} "
+                "us after every clock had passed the expiry time"
             )
 
     @property
@@ -91,8 +91,8 @@ class Expiry:
                 self._world.count("expired values without data")
                 if value.expiry > process.env.wall:
                     self._world.fail(
-                        f"dropped early: {process.machine.name} drops the data of a value "
-                        f"{value.expiry - process.env.wall} us before that has expired there"
+                        f"dropped early: {process.machine.name} discarded the data of a value "
+                        f"{value.expiry - process.env.wall} us before it expired on that node"
                     )
 
     def judge_let_go(self, process: "Process", value: Value, text: str) -> None:
@@ -104,5 +104,5 @@ class Expiry:
         if waits_until > self._latest():
             early = waits_until - self._latest()
             self._world.fail(
-                f"reaped early: {process.machine.name} lets go of {text} {early} us before it may"
+                f"reaped early: {process.machine.name} removed {text} {early} us too early"
             )

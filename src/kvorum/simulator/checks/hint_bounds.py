@@ -22,8 +22,8 @@ def judge_hint_bounds(
         full = hint is not None and _adds_to_full(process, key, before, hint)
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
-            f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, {most} "
-            "of them for one owner"
+            f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, {most} of "
+            "them for one owner"
         )
 
 

@@ -134,17 +134,18 @@ class History(OutcomeWitness):
             is_excused = began_anew or self._world.has_missed_its_end(machine, partition)
             if machine.destroyed_at < 0 and not is_excused:
                 self._world.fail(
-                    f"set aside: {machine.name} puts away what it holds, and never lost anything"
+                    f"set aside: {machine.name} set its records aside as stale, although it "
+                    "never lost data"
                 )
             last = self._only_at(machine, history) if self._world.far_rings else ""
             self.on_destroyed(machine, key)
             if last:
-                self._world.fail(f"set aside: {machine.name} puts away the last copy of {last}")
+                self._world.fail(f"set aside: {machine.name} set aside the last copy of {last}")
             return
         for value in map(Value, split_values(old)):
             known = self.dots[value.dot].write.text
             if not value.tombstone and not value.expiry:
-                self._world.fail(f"reaped alive: {machine.name} lets go of {known}")
+                self._world.fail(f"reaped alive: {machine.name} removed the live value {known}")
             self._world.expiry.judge_let_go(process, value, known)
         self._judge_proof(process, key, old)
         self._world.count("records reaped")
@@ -184,7 +185,7 @@ class History(OutcomeWitness):
             held = machine.stored(key)
             if (owner, old) not in let_go and held and not supersedes(record_of(held), old):
                 self._world.fail(
-                    f"reaped unproven: {process.machine.name} lets go of a record that "
+                    f"reaped unproven: {process.machine.name} removed a record that "
                     f"{machine.name} has never seen"
                 )
 
@@ -271,8 +272,9 @@ class History(OutcomeWitness):
         too_few = held < hint.w or on_disk < hint.disks
         if too_few and write.table.name not in self._world.checks.drop_begun:
             self._world.fail(
-                f"hint shed: {process.machine.name} let go of {write.name}, promised to {hint.w} "
-                f"nodes and {hint.disks} disks; {held} owners have it, {on_disk} on a disk"
+                f"hint shed: {process.machine.name} evicted the hint for {write.name}, which "
+                f"required {hint.w} nodes and {hint.disks} disks; {held} owners have it, "
+                f"{on_disk} of them on disk"
             )
         gone = self.went_home.setdefault((process.machine.member, key), [])
         gone.append((None, record, 0))
@@ -302,8 +304,8 @@ class History(OutcomeWitness):
             and (self._missing_at(running, key, record) or self._is_unsynced(running, record))
         ):
             self._world.fail(
-                f"hint dropped: {process.machine.name} let go of {known.mints[0].write.name} "
-                f"before {owner.name} had it on its disk"
+                f"hint dropped: {process.machine.name} removed the hint for "
+                f"{known.mints[0].write.name} before {owner.name} had the record on disk"
             )
             return
         gone = self.went_home.setdefault((process.machine.member, key), [])
@@ -392,7 +394,8 @@ class History(OutcomeWitness):
             history.reap(missing, self._world.schedule.now)
             return
         self._world.fail(
-            f"backwards: {process.machine.name} replaced a record by one that knows less"
+            f"backwards: {process.machine.name} replaced a record with one that has seen fewer "
+            "writes"
         )
 
     def _take_record(
@@ -410,8 +413,8 @@ class History(OutcomeWitness):
                 self._on_mint(process, key, old, record, dot, encoded)
             elif known.write.key != key or encoded not in (known.encoded, known.without_data):
                 self._world.fail(
-                    f"dot twice: {process.machine.name} holds {dot.hex()} with another value than "
-                    f"{known.write.text}"
+                    f"dot twice: {process.machine.name} stores dot {dot.hex()} with a different "
+                    f"value than {known.write.text}"
                 )
         return tuple(dots)
 
@@ -428,7 +431,7 @@ class History(OutcomeWitness):
             if machine.is_given_up or machine.has_lost(history.reaped_at(mint.bit)):
                 return
             self._world.fail(
-                f"undead: {process.machine.name} takes {mint.write.text}, which was reaped"
+                f"undead: {process.machine.name} stored {mint.write.text}, which was reaped"
             )
 
     def _on_mint(
@@ -438,14 +441,18 @@ class History(OutcomeWitness):
         value = Value(encoded)
         write = self.writes.get(value.put_id)
         if write is None or value.data != write.value or value.tombstone != write.tombstone:
-            world.fail(f"strange value: {process.machine.name} wrote {value.data!r}, nobody's put")
+            world.fail(
+                f"strange value: {process.machine.name} stored {value.data!r}, which no "
+                "client wrote"
+            )
             return
         if dot[:8] != process.store.store_id:
             world.fail(
-                f"strange dot: {process.machine.name} brings in {dot.hex()} for the first time"
+                f"strange dot: {process.machine.name} is the first to store {dot.hex()}, a dot "
+                "of another node"
             )
         if write.outcome == REFUSED:
-            world.fail(f"refused appears: {write.text} was refused and is written now")
+            world.fail(f"refused appears: {write.text} was refused, but has now been stored")
         history = self.keys.get(key)
         if history is None:
             history = self.keys[key] = KeyHistory(key, bool(record_flags(record, 0) & LWW))
@@ -461,8 +468,8 @@ class History(OutcomeWitness):
             self._note_past(process, history, mint, old, record)
         elif mint.order < history.reaped_order and "clock_far_off" not in world.faults:
             world.fail(
-                f"overtaken: {process.machine.name} writes {write.text} at a time before that of a "
-                "winner that was reaped: whoever has that one still will not take it"
+                f"overtaken: {process.machine.name} gave {write.text} an earlier timestamp than "
+                "a reaped value, so replicas that still have that value will ignore the write"
             )
         world.schedule.tell(f"{process.machine.name} mints {dot.hex()} for {write.text}")
 

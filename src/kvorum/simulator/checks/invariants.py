@@ -153,7 +153,7 @@ class Checks:
         context = payload[PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count :]
         mint = self._answered_for(coordinator, write, context)
         if mint is None:
-            self._world.fail(f"hollow ack: {write.text} is answered ok and was never written")
+            self._world.fail(f"hollow ack: {write.text} was acknowledged but never stored")
             return
         acks = [
             unpack_ack(payload, PUT_OK_HEAD_BYTES + ACK_BYTES * index) for index in range(ack_count)
@@ -198,7 +198,9 @@ class Checks:
         self, coordinator: "Machine", write: Write, acks: list[tuple[int, int, int]]
     ) -> None:
         if not write.sloppy and any(fallback for _, _, fallback in acks):
-            self._world.fail(f"strict: {write.text} allows no fallbacks, and counts {acks}")
+            self._world.fail(
+                f"strict: {write.text} allows no fallback nodes, but its acks are {acks}"
+            )
         everybody = self._world.everybody
         regions = self._world.ring.topology.regions
         # Only local acks count, unless the coordinator's region is leaving and writes to the owners
@@ -215,8 +217,8 @@ class Checks:
             disks = write.disks_of(w)
         if len(holders) < w or on_disk < disks:
             self._world.fail(
-                f"hollow ack: {write.text} needed {w} holders and {disks} disks, and was answered "
-                f"ok with {acks}"
+                f"hollow ack: {write.text} required {w} replicas and {disks} disks, but was "
+                f"acknowledged with {acks}"
             )
 
     def _take_copy(self, write: Write, mint: Mint, machine: "Machine", level: int) -> None:
@@ -245,8 +247,8 @@ class Checks:
             missing = True
         if missing:
             world.fail(
-                f"hollow ack: {machine.name} is said to hold {write.text} at level {level}, "
-                "which it does not"
+                f"hollow ack: the response claims that {machine.name} has {write.text} at "
+                f"durability level {level}, but it does not"
             )
             return
         copy = Copy(machine, mint, position, level == LEVEL_DISK, now)
@@ -266,7 +268,8 @@ class Checks:
             if not self._history.holds(process, mint):
                 if level == LEVEL_DISK:
                     self._world.fail(
-                        f"hollow ack: {machine.name} has lost {write.text}, which was on its disk"
+                        f"hollow ack: {machine.name} has lost {write.text}, which it "
+                        "acknowledged as on disk"
                     )
                 return
             copy.position = self._history.position_of(process, mint)
@@ -283,7 +286,7 @@ class Checks:
     def judge_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
         if history is None or not write.mints:
-            self._world.fail(f"hollow ack: {write.text} is ok and was never written")
+            self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
             return
         history.acked.append(write)
         if history.lww:
@@ -294,18 +297,21 @@ class Checks:
             own |= each.bit | each.past
         if claimed & ~(own | history.superseded | history.reaped):
             self._world.fail(
-                f"vanished: the context of {write.text} claims what nobody has superseded: "
+                f"vanished: the context of {write.text} covers writes that were never "
+                "superseded: "
                 f"{history.names_of(claimed & ~(own | history.superseded | history.reaped))}"
             )
         if not any(claimed & mint.bit for mint in write.mints):
-            self._world.fail(f"vanished: the context of {write.text} lacks its own write")
+            self._world.fail(
+                f"vanished: the context of {write.text} does not cover the write itself"
+            )
 
     def judge_get(
         self, key: bytes, table: TablePlan, name: str, started_at: int, found: Found
     ) -> None:
         dropped_at = self.dropped_at.get(table.name, started_at)
         if started_at > dropped_at and not self._world.may_forget_tables:
-            self._world.fail(f"undead: {name} is read though its table has been dropped everywhere")
+            self._world.fail(f"undead: {name} was read although all nodes have dropped its table")
         history = self._history.keys.get(key)
         siblings = found.siblings
         if history is None:
@@ -324,7 +330,8 @@ class Checks:
         self._judge_shown(history, name, covered, shown)
         if len(siblings) > history.loose:
             self._world.fail(
-                f"siblings: {name} shows {len(siblings)} values; its writers left {history.loose}"
+                f"siblings: {name} has {len(siblings)} siblings, but its concurrent writes "
+                f"explain only {history.loose}"
             )
         if not found.fallback_read:  # A fallback node cannot know whether it is missing writes.
             self._world.renewal.judge_get(
@@ -371,7 +378,7 @@ class Checks:
             for mint in history.mints:
                 if mint.write.tombstone:
                     gone |= mint.bit
-            self._judge_missed(history, "a key left out", started_at, ring, r, gone)
+            self._judge_missed(history, "an omitted key", started_at, ring, r, gone)
 
     def _judge_missed(
         self,
@@ -435,7 +442,10 @@ class Checks:
         for sibling in siblings:
             mint = self._history.dots.get(sibling.dot)
             if mint is None or mint.write.key != history.key:
-                self._world.fail(f"strange value: {name} shows {sibling.value!r}, nobody's put")
+                self._world.fail(
+                    f"strange value: a get of {name} returned {sibling.value!r}, which no "
+                    "client wrote"
+                )
                 continue
             mask |= mint.bit
             write = mint.write
@@ -450,7 +460,8 @@ class Checks:
         undead = shown & ~expected & ~history.brought_back
         if undead:
             self._world.fail(
-                f"undead: {name} shows {history.names_of(undead)} beside what superseded it"
+                f"undead: {name} returns {history.names_of(undead)} together with a value that "
+                "supersedes it"
             )
         hidden = expected & ~shown & ~history.reaped
         for mint in history.mints:
@@ -458,8 +469,8 @@ class Checks:
                 hidden &= ~mint.bit  # A put that a retry stored twice is returned only once.
         if hidden:
             self._world.fail(
-                f"vanished: the context of {name} covers {history.names_of(hidden)}, which is not "
-                "shown and which nothing known superseded"
+                f"vanished: the context of {name} covers {history.names_of(hidden)}, which was "
+                "neither returned nor superseded"
             )
 
     def _judge_lww(
@@ -471,12 +482,12 @@ class Checks:
         siblings: tuple[Sibling, ...],
     ) -> None:
         if len(siblings) > 1:
-            self._world.fail(f"siblings: {name} keeps one winner and shows {len(siblings)} values")
+            self._world.fail(f"siblings: {name} is last-write-wins but has {len(siblings)} values")
         order = (siblings[0].clock, siblings[0].dot) if siblings else (0, b"")
         for copy in self._seen_by(history, started_at, found):
             if copy.mint.order > order and not history.reaped_since(started_at) & copy.mint.bit:
                 self._world.fail(
-                    f"stale: a get of {name} at {found.replicas} shows less than "
+                    f"stale: a get of {name} at {found.replicas} returned an older value than "
                     f"{copy.mint.write.text}, which {copy.machine.name} holds"
                 )
 
@@ -493,7 +504,7 @@ class Checks:
         meant = meant or self._is_refused_before_first_sync(error)
         meant = meant or self._is_refused_while_initializing(error, key, started_at)
         if world.plan.patient and not (world.struck or meant or world.plan.volatile):
-            world.fail(f"unavailable: {what} failed though nothing is wrong: {error}")
+            world.fail(f"unavailable: {what} failed although no fault was injected: {error}")
 
     def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
         """Return whether a read was refused because new regions had not compared their replicas.
@@ -534,7 +545,7 @@ class Checks:
         """Check that a request completed by its deadline."""
         late = self._world.schedule.now - started_at - self._world.plan.client_timeout
         if late > LATE_MARGIN:
-            self._world.fail(f"late: {what} ended {late} us after its deadline")
+            self._world.fail(f"late: {what} completed {late} us after its deadline")
 
     # Background repair, checked while no client is active.
 
@@ -565,7 +576,9 @@ class Checks:
                 if (record := record_at(machine, key)) and self._goes(record)
             ]
             if holders and table not in self.drop_begun and not self.is_rotten(name):
-                found.append(f"what has ended of {name} at {', '.join(holders)}")
+                found.append(
+                    f"the deleted or expired key {name} is still stored on {', '.join(holders)}"
+                )
         return found
 
     def _goes(self, record: bytes) -> bool:
@@ -607,7 +620,8 @@ class Checks:
         for copy in write.copies:
             if copy.alive and copy.mint not in covered and not self._went_with_memory(copy):
                 self._world.fail(
-                    f"lost: {write.text} was acknowledged, and {copy.machine.name} held it"
+                    f"lost: {write.text} is missing, although it was acknowledged and "
+                    f"{copy.machine.name} held it"
                 )
                 return False
         return not covered
@@ -664,7 +678,7 @@ class Checks:
         name = history.mints[0].write.name
         if len(groups) > 1:
             sides = "; ".join(", ".join(names) for names in groups.values())
-            world.fail(f"unequal: after all was read and mended {name} differs between {sides}")
+            world.fail(f"unequal: {name} differs between {sides} even after read repair")
         if record and history.lww:
             self._judge_winner(history, name, record)
         elif record:
@@ -692,4 +706,6 @@ class Checks:
     def _judge_winner(self, history: KeyHistory, name: str, record: bytes) -> None:
         mint = self._history.dots.get(order_of(record)[1])
         if mint is None or mint.write.key != history.key:
-            self._world.fail(f"strange value: {name} ends as a value that nobody wrote")
+            self._world.fail(
+                f"strange value: the final value of {name} was not written by any client"
+            )

@@ -89,6 +89,6 @@ def objection(writes: Sequence[tuple[bytes, Held]], operations: Sequence[Operati
             fitting = (at for at in range(least, len(states)) if one.fits(states[at]))
             place = next(fitting, -1)
             if place < 0:
-                return f"a {one.kind} was told of {one.seen!r} after the write {least}"
+                return f"a {one.kind} returned {one.seen!r} after the write {least}"
         ended.append((one.ended, place))
     return ""

@@ -152,8 +152,9 @@ class Promptness:
         if operation.started_at >= since and isinstance(request.error, QuorumNotMet):
             took = self._world.schedule.now - since
             self._world.fail(
-                f"refused: {operation.kind} {operation.name} of {operation.client.name}, though "
-                f"{needed} nodes have been in reach for {took // 1000} ms: {request.error}"
+                f"refused: {operation.kind} {operation.name} of {operation.client.name} failed "
+                f"although {needed} nodes have been reachable for {took // 1000} ms: "
+                f"{request.error}"
             )
         if isinstance(request, Put) and (
             operation.started_at < max(since, self._failed_at + NOTICED)
@@ -167,6 +168,6 @@ class Promptness:
         if took > LIMIT * max(needed - 1, 1) and operation not in self._convicted:
             self._convicted[operation] = None
             self._world.fail(
-                f"not prompt: {operation.kind} {operation.name} of {operation.client.name} is "
-                f"open for {took // 1000} ms though {needed} nodes are in reach"
+                f"not prompt: {operation.kind} {operation.name} of {operation.client.name} has "
+                f"been pending for {took // 1000} ms although {needed} nodes are reachable"
             )

@@ -82,8 +82,8 @@ class GivenUp:
         is_strange = mint.member in self.machines and not machine.is_given_up
         if is_strange and 0 <= self._known_at < mint.minted_at:
             self._world.fail(
-                f"given up: {machine.name} takes {mint.write.text}, written in a region after all "
-                "here had heard that it was given up"
+                f"given up: {machine.name} stored {mint.write.text}, which was written in a lost "
+                "region after all surviving nodes knew that it was declared lost"
             )
 
     def judge_end(self) -> None:
@@ -106,8 +106,8 @@ class GivenUp:
                 is_dropped = copy.mint.write.table.name in world.checks.drop_begun
                 if copy.alive and not is_dropped and not self._is_there(process, copy.mint):
                     world.fail(
-                        f"given up: {machine.name} has removed {copy.mint.write.text}, which it "
-                        "alone may have"
+                        f"given up: {machine.name} has removed {copy.mint.write.text}, although "
+                        "it may have had the only copy"
                     )
 
     def _is_there(self, process: "Process", mint: Mint) -> bool:
@@ -130,8 +130,12 @@ class GivenUp:
     def _wrong(self, process: "Process") -> str:
         stands_still = process.node.fencing.by is not None
         if self._goes_on(process):
-            return "stands still, though its region goes on by itself" if stands_still else ""
-        return "" if stands_still else "serves clients, though others go on without its region"
+            return (
+                "is fenced, although its region continues as a separate cluster"
+                if stands_still
+                else ""
+            )
+        return "" if stands_still else "serves clients, although its region was declared lost"
 
     def _is_settled(self) -> bool:
         running = [each.process for each in self.machines.values() if each.process is not None]

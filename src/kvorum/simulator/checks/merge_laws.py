@@ -35,7 +35,7 @@ class MergeLaws:
         broken = broken_law(record, one, other)
         if broken:
             texts = ", ".join(each.hex() for each in (record, one, other))
-            self._world.fail(f"merge: it is not {broken} on {texts}")
+            self._world.fail(f"merge: merging is not {broken} on {texts}")
         self._world.count("records merged by law")
 
 

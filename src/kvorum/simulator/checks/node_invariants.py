@@ -37,8 +37,8 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
     for link in process.env.dirty:
         if link.unanswered_bytes > link.queue_bytes_max:
             process.world.fail(
-                f"link bounds: {name} has {link.unanswered_bytes} bytes on their way to one node, "
-                f"{link.queue_bytes_max} are allowed"
+                f"link bounds: {name} has {link.unanswered_bytes} bytes in flight to one node, "
+                f"but the limit is {link.queue_bytes_max}"
             )
     buffer = process.store.buffer
     if buffer.bytes >= buffer.limit_bytes:
@@ -47,15 +47,15 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
     notes = NOTES + 2 * TOPOLOGY * process.node.ring.partitions
     if overlay_before >= buffer.limit_bytes and buffer.bytes > overlay_before + notes:
         process.world.fail(
-            f"overlay bounds: {name} takes {buffer.bytes - overlay_before} bytes more into an "
-            f"overlay that holds {overlay_before} of {buffer.limit_bytes}"
+            f"overlay bounds: {name} added {buffer.bytes - overlay_before} bytes to a memtable "
+            f"that already held {overlay_before}, with a limit of {buffer.limit_bytes}"
         )
     requests = process.node.requests
     most = process.config.requests_in_flight_max
     if len(requests.open) > most and requests.in_flight > most:
         process.world.fail(
-            f"request bounds: {name} has {requests.in_flight} requests under way, "
-            f"{most} are allowed"
+            f"request bounds: {name} has {requests.in_flight} requests in flight, but the limit "
+            f"is {most}"
         )
 
 
@@ -85,7 +85,7 @@ def judge_stuck(process: "Process") -> None:
     kind = type(oldest).__name__
     process.world.fail(
         f"stuck: {process.machine.name} has had a {kind} open for {env.now - oldest.started_at} "
-        "us that nobody owes anything"
+        "us, and no pending event can complete it"
     )
 
 

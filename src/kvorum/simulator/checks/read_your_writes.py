@@ -27,8 +27,8 @@ def judge_after(
         names = [machine.name for machine in holders if not machine.is_given_up]
         if names:
             world.fail(
-                f"unseen: a get of {name} after {mint.write.text} was answered without it by "
-                f"{found.replicas}, and {names[0]} has it"
+                f"unseen: a get of {name} after {mint.write.text} did not see that write on the "
+                f"replicas {found.replicas}, although {names[0]} has it"
             )
 
 

@@ -95,7 +95,7 @@ class UserChecks:
             assert access is not None
             for login in logins:
                 refusal = access.refusal(Caller(login.user, login.serial), READING)
-                name = f"{process.machine.name}, in the end,"
+                name = f"{process.machine.name}, at the end of the run,"
                 self._judge(login, members, world.schedule.now, not refusal, name)
 
     def _judge(
@@ -114,14 +114,14 @@ class UserChecks:
         """Return why the key must be refused, or an empty string if it may be accepted."""
         issue = login.issue
         if issue is None:
-            return "whom nobody has added"
+            return "who was never added"
         for change in self.changes:
             if (
                 change.ends(login)
                 and self._is_known(change, witnesses, asked_at)
                 and self._follows(change, issue)
             ):
-                return "whose key had ended"
+                return "whose key had been revoked"
         for tables in COVERING:
             sets = [change for change in self.changes if change.sets(login.user, tables)]
             taken = [
@@ -132,7 +132,7 @@ class UserChecks:
             for grant in sets:
                 if grant.level and not any(self._follows(change, grant) for change in taken):
                     return ""
-        return "who had no right to read"
+        return "who had no permission to read"
 
     def _must_admit(self, login: Login, witnesses: tuple[int, ...], asked_at: int) -> bool:
         issue = login.issue

@@ -104,7 +104,7 @@ class Writability:
         # The other machines are gone permanently, and must not be restarted.
         self._away = [machine for machine in away if machine.wanted]
         names = ", ".join(machine.name for machine in away)
-        world.schedule.tell(f"{names} stays away: {self._manner}")
+        world.schedule.tell(f"{names} stays unavailable: {self._manner}")
         if self._manner == CUT_OFF:
             # The client that connects later must not reach these members either.
             client = FIRST_CLIENT + len(world.clients)
@@ -281,4 +281,4 @@ class Writability:
             return  # The key's owners have changed, or not all nodes can know of the change.
         names = ", ".join(machine.name for machine in self._away)
         who = f"{names} is {self._manner} and all else is healed" if names else "all is healed"
-        self._world.fail(f"unavailable: {write.name} takes no put though {who}: {error}")
+        self._world.fail(f"unavailable: a put to {write.name} fails although {who}: {error}")
