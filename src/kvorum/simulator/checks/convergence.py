@@ -19,30 +19,30 @@ if TYPE_CHECKING:
 
 def differences(world: "World", history: History) -> list[str]:
     """Describe every difference between replicas and every repair that is still pending."""
-    found: list[str] = []
+    problems: list[str] = []
     for key in sorted(history.keys):
         owners = world.owners_of(key)
         machines = [world.everybody[owner] for owner in owners if owner in world.everybody]
         records = {machine.name: record_at(machine, key) for machine in machines}
         if len(set(records.values())) > 1:
             name = history.keys[key].mints[0].write.name
-            found.append(f"{name} differs between {' and '.join(_grouped(records))}")
+            problems.append(f"{name} differs between {' and '.join(_grouped(records))}")
     if not all(ring.is_still for ring in (world.ring, *world.far_rings)):
-        found.append("partitions are still being moved")
+        problems.append("partitions are still being moved")
     if not all(wish.done for wish in world.wishes):
-        found.append("a membership change is still pending")
+        problems.append("a membership change is still pending")
     epoch = world.ring.epoch
     if world.has_lost_topology:
         epoch = max((each.node.ring.epoch for each in world.running), default=epoch)
     for machine in world.machines.values():
         process = machine.process
         if process is None:
-            found.append(f"{machine.name} is not running")
+            problems.append(f"{machine.name} is not running")
         elif process.node.ring.epoch != epoch:
-            found.append(f"{machine.name} has an older topology")
+            problems.append(f"{machine.name} has an older topology")
         else:
-            found += _unsettled(world, machine, process)
-    return found
+            problems += _unsettled(world, machine, process)
+    return problems
 
 
 def record_at(machine: "Machine", key: bytes) -> bytes:
@@ -54,12 +54,12 @@ def record_at(machine: "Machine", key: bytes) -> bytes:
 def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[str]:
     """Describe the pending repairs of one node, and any errors in its derived indexes."""
     node = process.node
-    found: list[str] = []
+    problems: list[str] = []
     if node.catch_up.count:
-        found.append(f"{machine.name} is still catching up on {node.catch_up.count} partitions")
+        problems.append(f"{machine.name} is still catching up on {node.catch_up.count} partitions")
     trees = node.records.trees
     if trees.stale_count:
-        found.append(f"{machine.name} has {trees.stale_count} Merkle tree leaves to recompute")
+        problems.append(f"{machine.name} has {trees.stale_count} Merkle tree leaves to recompute")
     else:
         counted, inventory, found_all = Trees(), TableStatsIndex(), True
         start = SPACE_RECORDS
@@ -71,21 +71,21 @@ def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[s
             # A scan returns fewer rows if the values are large, so continue after the last key.
             start = rows[-1][0] + b"\0"
         if counted.leaves != trees.leaves:
-            found.append(f"the Merkle tree leaves of {machine.name} do not match its records")
+            problems.append(f"the Merkle tree leaves of {machine.name} do not match its records")
         if not found_all:
-            found.append(f"{machine.name} has records that a table scan would not find")
+            problems.append(f"{machine.name} has records that a table scan would not find")
         if not node.records.table_stats.agrees_with(inventory):
-            found.append(f"the table statistics of {machine.name} do not match its records")
+            problems.append(f"the table statistics of {machine.name} do not match its records")
     if process.env.counters.leaves_mended:
-        found.append(
+        problems.append(
             f"{machine.name} had incorrect Merkle tree leaves that were not marked as stale"
         )
     for session in node.anti_entropy.sessions.values():
         if session.equal_since < 0:
             other = world.ring.member(session.member)
             name = "a former member" if other is None else other.name
-            found.append(f"{machine.name} has not confirmed that it is in sync with {name}")
-    return found
+            problems.append(f"{machine.name} has not confirmed that it is in sync with {name}")
+    return problems
 
 
 def _grouped(records: dict[str, bytes]) -> list[str]:

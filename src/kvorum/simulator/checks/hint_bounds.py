@@ -14,15 +14,15 @@ def judge_hint_bounds(
     """Check a node's hint size limits after one of its hints has changed."""
     config = process.world.plan.config
     hints = process.node.hints
-    most = max((backlog.bytes for backlog in hints.backlogs.values()), default=0)
-    full = most > config.hint_bytes_per_peer_max
+    largest_backlog = max((backlog.bytes for backlog in hints.backlogs.values()), default=0)
+    full = largest_backlog > config.hint_bytes_per_peer_max
     if full and process.world.moved_at:
         # After a partition has moved, hints for a former owner are readdressed to the current
         # owners, even if that exceeds the limit for these owners. No other hint may exceed it.
         full = hint is not None and _adds_to_full(process, key, before, hint)
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
-            f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, {most} of "
+            f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, {largest_backlog} of "
             "them for one owner"
         )
 
@@ -30,14 +30,14 @@ def judge_hint_bounds(
 def _adds_to_full(process: "Process", key: bytes, before: Hint | None, hint: Hint) -> bool:
     """Return whether a hint is new or has grown for an owner whose hints exceed the limit."""
     former = before.owners if before is not None else ()
-    takers = process.node.ring.takers(process.node.ring.partition_of_engine_key(key))
-    if any(owner not in takers for owner in former):
+    write_replicas = process.node.ring.takers(process.node.ring.partition_of_engine_key(key))
+    if any(owner not in write_replicas for owner in former):
         return False  # The hint is being readdressed to the current owners.
     size = len(hint.encode())
-    held = len(before.encode()) if before is not None else 0
+    previous_size = len(before.encode()) if before is not None else 0
     hints = process.node.hints
-    most = process.world.plan.config.hint_bytes_per_peer_max
+    limit = process.world.plan.config.hint_bytes_per_peer_max
     return any(
-        hints.backlog(owner).bytes > most and size > (held if owner in former else 0)
+        hints.backlog(owner).bytes > limit and size > (previous_size if owner in former else 0)
         for owner in hint.owners
     )

@@ -172,8 +172,8 @@ class History(OutcomeWitness):
         let_go[process.machine.member, old] = None
         partition = process.node.ring.partition_of_engine_key(key)
         known = process.node.generations.known(partition)
-        stood = partition.to_bytes(2, "big") + known.to_bytes(8, "little")
-        stated_after = self._entered.get(stood, self._world.schedule.now)
+        generation_key = partition.to_bytes(2, "big") + known.to_bytes(8, "little")
+        stated_after = self._entered.get(generation_key, self._world.schedule.now)
         for owner in self._world.owners_of(key):
             machine = self._world.everybody.get(owner)
             # The first member of a region owns its partitions immediately, possibly before it
@@ -182,8 +182,8 @@ class History(OutcomeWitness):
                 continue
             if machine.has_forgotten(stated_after):
                 continue
-            held = machine.stored(key)
-            if (owner, old) not in let_go and held and not supersedes(record_of(held), old):
+            stored = machine.stored(key)
+            if (owner, old) not in let_go and stored and not supersedes(record_of(stored), old):
                 self._world.fail(
                     f"reaped unproven: {process.machine.name} removed a record that "
                     f"{machine.name} has never seen"
@@ -250,7 +250,7 @@ class History(OutcomeWitness):
         record = record_of(hint.copy)
         write = self.keys[key].mints[0].write
         asked_at = process.moment_of(process.node.eviction.asked_at)
-        held = on_disk = 0
+        on_owners = on_disk = 0
         ring = self._world.ring_near(process.machine.member)
         number = ring.partition_of_engine_key(key)
         for owner in (*ring.takers(number), *ring.keepers(number)):
@@ -258,26 +258,26 @@ class History(OutcomeWitness):
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
                 # The owner may have had the record when it was queried.
-                held, on_disk = held + 1, on_disk + 1
+                on_owners, on_disk = on_owners + 1, on_disk + 1
                 continue
             if self._missing_at(running, key, record):
                 # An owner without a disk may have lost the record in a restart after it was
                 # queried.
-                held += machine.volatile and running.began_at > asked_at
+                on_owners += machine.volatile and running.began_at > asked_at
                 continue
-            held += 1
+            on_owners += 1
             if not machine.volatile and not self._is_unsynced(running, record):
                 on_disk += 1
                 self._take_all_home(process.machine, key, record, machine)
-        too_few = held < hint.w or on_disk < hint.disks
+        too_few = on_owners < hint.w or on_disk < hint.disks
         if too_few and write.table.name not in self._world.checks.drop_begun:
             self._world.fail(
                 f"hint shed: {process.machine.name} evicted the hint for {write.name}, which "
-                f"required {hint.w} nodes and {hint.disks} disks; {held} owners have it, "
+                f"required {hint.w} nodes and {hint.disks} disks; {on_owners} owners have it, "
                 f"{on_disk} of them on disk"
             )
-        gone = self.went_home.setdefault((process.machine.member, key), [])
-        gone.append((None, record, 0))
+        deliveries = self.went_home.setdefault((process.machine.member, key), [])
+        deliveries.append((None, record, 0))
         self._end_copies(process.machine, key)
 
     def _end_copies(self, machine: "Machine", key: bytes) -> None:
@@ -293,8 +293,11 @@ class History(OutcomeWitness):
         """Check that an owner has the record of a delivered hint, and track the owner's copy."""
         if self._world.story is not None:
             self._world.story.let_go(process.machine.name, key, owner.name)
-        known = self.keys.get(key)
-        if known is None or known.mints[0].write.table.name in self._world.checks.drop_begun:
+        key_history = self.keys.get(key)
+        if (
+            key_history is None
+            or key_history.mints[0].write.table.name in self._world.checks.drop_begun
+        ):
             return
         running = owner.process
         intact = not owner.volatile and owner.destroyed_at < 0
@@ -305,14 +308,14 @@ class History(OutcomeWitness):
         ):
             self._world.fail(
                 f"hint dropped: {process.machine.name} removed the hint for "
-                f"{known.mints[0].write.name} before {owner.name} had the record on disk"
+                f"{key_history.mints[0].write.name} before {owner.name} had the record on disk"
             )
             return
-        gone = self.went_home.setdefault((process.machine.member, key), [])
+        deliveries = self.went_home.setdefault((process.machine.member, key), [])
         if not intact:
-            gone.append((None, record, 0))
+            deliveries.append((None, record, 0))
             return  # The owner may have lost the record again, so its copy cannot be relied on.
-        gone.append((owner, record, self._world.schedule.now))
+        deliveries.append((owner, record, self._world.schedule.now))
         self._take_all_home(process.machine, key, record, owner)
 
     def _take_all_home(
@@ -328,10 +331,10 @@ class History(OutcomeWitness):
 
         Dots that a reap round has removed, with a deleted key or a retired actor, are not required.
         """
-        known = self.keys[key]
-        held = owner.stored(key)
-        there = known.mask_of_record(record_of(held)) if held else 0
-        return known.mask_of_record(record) & ~there & ~known.reaped
+        key_history = self.keys[key]
+        stored = owner.stored(key)
+        seen = key_history.mask_of_record(record_of(stored)) if stored else 0
+        return key_history.mask_of_record(record) & ~seen & ~key_history.reaped
 
     def _is_unsynced(self, process: "Process", record: bytes) -> bool:
         durable = process.store.durable_position
@@ -425,8 +428,8 @@ class History(OutcomeWitness):
         aside as soon as it learns of the reap.
         """
         history = self.keys.get(key)
-        ends = Value(mint.encoded)
-        if history and history.reaped & mint.bit and not ends.tombstone and not ends.expiry:
+        value = Value(mint.encoded)
+        if history and history.reaped & mint.bit and not value.tombstone and not value.expiry:
             machine = process.machine
             if machine.is_given_up or machine.has_lost(history.reaped_at(mint.bit)):
                 return
@@ -490,10 +493,10 @@ class History(OutcomeWitness):
             mint.past = history.mask_of(context_seen(write.context)) & ~mint.bit
         history.superseded |= mint.past
         if old:
-            kept = alive(record)
+            live_values = alive(record)
             for dot in alive(old):
                 known = self.dots.get(dot)
-                if dot not in kept and known is not None and not mint.past & known.bit:
+                if dot not in live_values and known is not None and not mint.past & known.bit:
                     self._world.fail(
                         f"unseen destroyed: {write.text} at {process.machine.name} removed "
                         f"{known.write.text}, which its writer had not seen"
@@ -528,9 +531,9 @@ class History(OutcomeWitness):
         """
         if mint.dot in process.held:
             return process.held[mint.dot]
-        held = process.stored(mint.write.key)
+        stored = process.stored(mint.write.key)
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
-        records = [record_of(held)] if held else []
+        records = [record_of(stored)] if stored else []
         if hint:
             records.append(record_of(hinted_copy(hint)))
         return max(
@@ -589,10 +592,10 @@ class History(OutcomeWitness):
         world = self._world
         rings = (world.ring, *world.far_rings)
         partition_of = world.ring.partition_of_engine_key
-        for one in self.keys.values():
-            partition = partition_of(one.key)
-            taking = [member for ring in rings for member in ring.owners(partition)]
-            keeping = [
+        for key_history in self.keys.values():
+            partition = partition_of(key_history.key)
+            owner_ids = [member for ring in rings for member in ring.owners(partition)]
+            other_ids = [
                 member
                 for ring in rings
                 for member in ring.others(partition) + ring.keepers(partition)
@@ -600,10 +603,10 @@ class History(OutcomeWitness):
             # A member that has never started has no machine.
             owners, others = (
                 [world.everybody[member] for member in members if member in world.everybody]
-                for members in (taking, keeping)
+                for members in (owner_ids, other_ids)
             )
             if machine in owners + others:
-                one.forget_reaps(owners, others, world.schedule.now)
+                key_history.forget_reaps(owners, others, world.schedule.now)
 
     def _forget_dead(self, machine: "Machine") -> None:
         machine.copies = [copy for copy in machine.copies if copy.alive]

@@ -175,10 +175,10 @@ class Checks:
         same put.
         """
         clock = context_clock(context)
-        told = [mint for mint in write.mints if mint.order[0] == clock]
-        own = [mint for mint in told if mint.member == member]
-        found = own or told
-        return found[-1] if found else None
+        matching = [mint for mint in write.mints if mint.order[0] == clock]
+        own = [mint for mint in matching if mint.member == member]
+        candidates = own or matching
+        return candidates[-1] if candidates else None
 
     def _take_copies_of_owners(self, write: Write, mint: Mint, machine: "Machine") -> bool:
         """Record the owners to which a fallback node has delivered the write since its ack."""
@@ -205,11 +205,11 @@ class Checks:
         regions = self._world.ring.topology.regions
         # Only local acks count, unless the coordinator's region is leaving and writes to the owners
         # in another region.
-        near = acks
+        local_acks = acks
         if coordinator.region in regions:
-            near = [ack for ack in acks if everybody[ack[0]].region == coordinator.region]
-        holders = dict.fromkeys(member for member, _, _ in near)
-        on_disk = sum(level == LEVEL_DISK for _, level, _ in near)
+            local_acks = [ack for ack in acks if everybody[ack[0]].region == coordinator.region]
+        holders = dict.fromkeys(member for member, _, _ in local_acks)
+        on_disk = sum(level == LEVEL_DISK for _, level, _ in local_acks)
         w, disks = write.w, write.disks_of(write.w)
         if len(holders) < w or on_disk < disks:
             # A newly added region may have fewer owners than the table's write quorum.
@@ -339,8 +339,10 @@ class Checks:
             )
         if not found.may_miss_acknowledged:
             ring = self._world.ring_near(found.replicas[0])
-            asked = len([each for each in found.replicas if each in ring.owners_of_engine_key(key)])
-            self._judge_missed(history, name, started_at, ring, asked, known | reaped, True)
+            owners_read = len(
+                [replica for replica in found.replicas if replica in ring.owners_of_engine_key(key)]
+            )
+            self._judge_missed(history, name, started_at, ring, owners_read, known | reaped, True)
         for copy in self._seen_by(history, started_at, found):
             if not (known | reaped) & copy.mint.bit:
                 self._world.fail(
@@ -499,11 +501,13 @@ class Checks:
         world = self._world
         # Dropping a table fails its open requests with various errors. Reaching a limit can also
         # leave the outcome of open puts unknown.
-        meant = isinstance(error, Overloaded | Throttled | TooManySiblings) or bool(self.drop_begun)
-        meant = meant or (isinstance(error, OutcomeUnknown) and world.is_crowded)
-        meant = meant or self._is_refused_before_first_sync(error)
-        meant = meant or self._is_refused_while_initializing(error, key, started_at)
-        if world.plan.patient and not (world.struck or meant or world.plan.volatile):
+        is_expected = isinstance(error, Overloaded | Throttled | TooManySiblings) or bool(
+            self.drop_begun
+        )
+        is_expected = is_expected or (isinstance(error, OutcomeUnknown) and world.is_crowded)
+        is_expected = is_expected or self._is_refused_before_first_sync(error)
+        is_expected = is_expected or self._is_refused_while_initializing(error, key, started_at)
+        if world.plan.patient and not (world.struck or is_expected or world.plan.volatile):
             world.fail(f"unavailable: {what} failed although no fault was injected: {error}")
 
     def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
@@ -551,13 +555,13 @@ class Checks:
 
     def hints(self) -> list[str]:
         """Describe the nodes that still hold hints."""
-        found: list[str] = []
+        problems: list[str] = []
         for process in self._world.running:
             if process.node.hints.count:
                 backlogs = process.node.hints.backlogs
                 owed = {owner: len(keys) for owner, keys in backlogs.items() if keys}
-                found.append(f"{process.machine.name} still holds hints for {owed}")
-        return found
+                problems.append(f"{process.machine.name} still holds hints for {owed}")
+        return problems
 
     def unequal(self) -> list[str]:
         """Describe every difference between replicas and every repair that is still pending."""
@@ -567,7 +571,7 @@ class Checks:
         """Describe the keys that owners still store although all their values are deleted or
         expired.
         """
-        found: list[str] = []
+        problems: list[str] = []
         for key, history in self._history.keys.items():
             name, table = history.mints[0].write.name, history.mints[0].write.table.name
             holders = [
@@ -576,10 +580,10 @@ class Checks:
                 if (record := record_at(machine, key)) and self._goes(record)
             ]
             if holders and table not in self.drop_begun and not self.is_rotten(name):
-                found.append(
+                problems.append(
                     f"the deleted or expired key {name} is still stored on {', '.join(holders)}"
                 )
-        return found
+        return problems
 
     def _goes(self, record: bytes) -> bool:
         """Return whether all values of a record were deleted or expired long enough ago to be
@@ -645,8 +649,8 @@ class Checks:
         """
         for history in self._history.keys.values():
             if history.mints[0].write.name == name:
-                held = [machine.stored(history.key) for machine in self._owners(history)]
-                return b"" in held and not any(held)
+                stored = [machine.stored(history.key) for machine in self._owners(history)]
+                return b"" in stored and not any(stored)
         return False
 
     def _owners(self, history: KeyHistory) -> "list[Machine]":
@@ -672,9 +676,9 @@ class Checks:
         groups: dict[tuple[bytes, ...], list[str]] = {}
         record = b""
         for machine in self._owners(history):
-            held = record_at(machine, history.key)
-            record = record or held
-            groups.setdefault(self._worth(history, held), []).append(machine.name)
+            stored = record_at(machine, history.key)
+            record = record or stored
+            groups.setdefault(self._worth(history, stored), []).append(machine.name)
         name = history.mints[0].write.name
         if len(groups) > 1:
             sides = "; ".join(", ".join(names) for names in groups.values())

@@ -92,22 +92,22 @@ class LagChecker:
         processes = [machine.process for machine in machines if machine.process is not None]
         if len(processes) < len(machines):
             return  # The write may be on the disk of a node that is down.
-        checked_with, found = self._found.get(target, ([], set()))
+        checked_with, checked = self._found.get(target, ([], set()))
         if checked_with != processes:
-            found = set()  # A restart may have lost writes.
-        self._found[target] = processes, found
+            checked = set()  # A restart may have lost writes.
+        self._found[target] = processes, checked
         destroyed_at = max(
             max(machine.destroyed_at, machine.touched_at if machine.volatile else -1)
             for machine in world.everybody.values()
         )
-        for write in self._writes(found):
+        for write in self._writes(checked):
             origin = write.origin
             if origin.region == target or origin.is_given_up or write.sent_at <= destroyed_at:
-                found.add(write.put_id)  # The reported lag makes no guarantee about this write.
+                checked.add(write.put_id)  # The reported lag makes no guarantee about this write.
                 continue
             if origin.region != source or write.acked_at >= watermark:
                 continue
-            found.add(write.put_id)
+            checked.add(write.put_id)
             world.count("writes checked against the lag")
             if not any(write.is_at(process) for process in processes):
                 world.fail(

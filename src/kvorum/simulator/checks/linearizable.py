@@ -69,26 +69,26 @@ def objection(writes: Sequence[tuple[bytes, Held]], operations: Sequence[Operati
     resulting state of the key. The key is absent before the first write.
     """
     states: list[Held] = [None, *(held for _, held in writes)]
-    places: dict[bytes, int] = {}
-    for place, (put_id, _) in enumerate(writes, 1):
-        if put_id.strip(b"\0") and put_id in places:
+    positions: dict[bytes, int] = {}
+    for position, (put_id, _) in enumerate(writes, 1):
+        if put_id.strip(b"\0") and put_id in positions:
             return "a put was written twice"
-        places[put_id] = place
+        positions[put_id] = position
     # The end time of each placed operation, and its position among the writes.
     ended: list[tuple[int, int]] = []
-    for one in sorted(operations, key=lambda one: one.began):
-        least = max((place for when, place in ended if when < one.began), default=0)
-        place = places.get(one.put_id, 0) if one.kind != READ else 0
-        if place:
-            if place <= least or not one.makes(states[place - 1], states[place]):
-                return f"the {one.kind} of {one.value!r} cannot have been the write {place}"
-        elif one.ended == NEVER:
+    for operation in sorted(operations, key=lambda operation: operation.began):
+        earliest = max((position for when, position in ended if when < operation.began), default=0)
+        position = positions.get(operation.put_id, 0) if operation.kind != READ else 0
+        if position:
+            if position <= earliest or not operation.makes(states[position - 1], states[position]):
+                return f"the {operation.kind} of {operation.value!r} cannot have been the write {position}"
+        elif operation.ended == NEVER:
             # An operation with an unknown outcome that is not among the writes had no effect.
             continue
         else:
-            fitting = (at for at in range(least, len(states)) if one.fits(states[at]))
-            place = next(fitting, -1)
-            if place < 0:
-                return f"a {one.kind} returned {one.seen!r} after the write {least}"
-        ended.append((one.ended, place))
+            fitting = (at for at in range(earliest, len(states)) if operation.fits(states[at]))
+            position = next(fitting, -1)
+            if position < 0:
+                return f"a {operation.kind} returned {operation.seen!r} after the write {earliest}"
+        ended.append((operation.ended, position))
     return ""

@@ -78,11 +78,16 @@ class Promptness:
         members = world.machines
         for host in (*members, *(client.host for client in world.clients)):
             for member, machine in members.items():
-                there = world.network.path(host, member).cuts == 0
-                back = world.network.path(member, host).cuts == 0
-                up = machine.process is not None and not machine.paused and there and back
+                outbound_ok = world.network.path(host, member).cuts == 0
+                inbound_ok = world.network.path(member, host).cuts == 0
+                up = (
+                    machine.process is not None
+                    and not machine.paused
+                    and outbound_ok
+                    and inbound_ok
+                )
                 half_cut = self._half_cut.pop((host, member), now)
-                if there != back:
+                if outbound_ok != inbound_ok:
                     self._half_cut[host, member] = half_cut
                 since = self._since.get((host, member), 0 if now == 0 else NEVER)
                 if not up:

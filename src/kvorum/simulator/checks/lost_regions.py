@@ -38,10 +38,10 @@ class GivenUp:
     def on_topology(self, before: Topology, topology: Topology) -> None:
         """Record the regions that the newest topology declares lost."""
         for region in topology.removals[len(before.removals) :]:
-            for each in before.members:
-                there = self._world.machines.get(each.id)
-                if each.region == region and there is not None:
-                    self._take(there)
+            for member in before.members:
+                lost_machine = self._world.machines.get(member.id)
+                if member.region == region and lost_machine is not None:
+                    self._take(lost_machine)
             # Members that had left the region earlier handed their data to nodes that are now lost,
             # too.
             for machine in self._world.everybody.values():
@@ -54,8 +54,8 @@ class GivenUp:
     def _has_tables_alone(self) -> bool:
         """Return whether clients have written to a table that no surviving node knows."""
         world = self._world
-        known = {table.name for each in world.running for table in each.node.registry.tables()}
-        written = {each.table.name for each in world.history.writes.values()}
+        known = {table.name for source in world.running for table in source.node.registry.tables()}
+        written = {source.table.name for source in world.history.writes.values()}
         return not written <= {*known, *world.checks.drop_begun}
 
     def heard(self, machine: "Machine", topology: Topology) -> None:
@@ -117,10 +117,10 @@ class GivenUp:
         """
         ring = process.node.ring
         partition = ring.partition_of_engine_key(mint.write.key)
-        has_it = [process]
+        candidates = [process]
         if process.machine.member not in ring.holders(partition):
-            has_it += self._world.running
-        return any(self._world.history.holds(each, mint) for each in has_it)
+            candidates += self._world.running
+        return any(self._world.history.holds(candidate, mint) for candidate in candidates)
 
     def _goes_on(self, process: "Process") -> bool:
         """Return whether the node's region has itself declared the surviving regions lost."""
@@ -128,17 +128,19 @@ class GivenUp:
         return any(region in removals for region in self._world.ring.topology.regions)
 
     def _wrong(self, process: "Process") -> str:
-        stands_still = process.node.fencing.by is not None
+        is_fenced = process.node.fencing.by is not None
         if self._goes_on(process):
             return (
                 "is fenced, although its region continues as a separate cluster"
-                if stands_still
+                if is_fenced
                 else ""
             )
-        return "" if stands_still else "serves clients, although its region was declared lost"
+        return "" if is_fenced else "serves clients, although its region was declared lost"
 
     def _is_settled(self) -> bool:
-        running = [each.process for each in self.machines.values() if each.process is not None]
+        running = [
+            machine.process for machine in self.machines.values() if machine.process is not None
+        ]
         return not any(self._wrong(process) for process in running)
 
 

@@ -20,14 +20,14 @@ LOOK_AGAIN: Final = SECOND // 2
 
 def doubts(world: "World") -> list[str]:
     """Describe each running member that another member does not consider alive."""
-    found = []
+    problems = []
     for process in world.running:
         name, members = process.machine.name, process.node.members
-        for other in [each.machine for each in world.running]:
+        for other in [peer.machine for peer in world.running]:
             belief = members.of(other.member)
             if belief is not None and belief.state != State.ALIVE:
-                found.append(f"{other.name} is believed {belief.state.name} by {name}")
-    return found
+                problems.append(f"{other.name} is believed {belief.state.name} by {name}")
+    return problems
 
 
 def judge_beliefs(world: "World", healed_at: int) -> None:
@@ -36,5 +36,5 @@ def judge_beliefs(world: "World", healed_at: int) -> None:
     until = max(healed_at + BELIEF_PATIENCE, schedule.now + REFUTED_WITHIN)
     while doubts(world) and schedule.now < until:
         schedule.run_until(schedule.now + LOOK_AGAIN)
-    for doubt in doubts(world):
-        world.fail(f"unbelieved: {doubt}, half a minute after everything was healed")
+    for problem in doubts(world):
+        world.fail(f"unbelieved: {problem}, half a minute after everything was healed")

@@ -30,11 +30,11 @@ class MergeLaws:
         self._seen += 1
         if self._seen % ONE_OF:
             return
-        one, other = self._taken.get(key, (record, record))
-        self._taken[key] = (other, record)
-        broken = broken_law(record, one, other)
+        older, newer = self._taken.get(key, (record, record))
+        self._taken[key] = (newer, record)
+        broken = broken_law(record, older, newer)
         if broken:
-            texts = ", ".join(each.hex() for each in (record, one, other))
+            texts = ", ".join(operand.hex() for operand in (record, older, newer))
             self._world.fail(f"merge: merging is not {broken} on {texts}")
         self._world.count("records merged by law")
 

@@ -44,25 +44,25 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
     if buffer.bytes >= buffer.limit_bytes:
         process.world.crowded = True
     # A topology and a vote on the next topology are written even if the memtable is full.
-    notes = NOTES + 2 * TOPOLOGY * process.node.ring.partitions
-    if overlay_before >= buffer.limit_bytes and buffer.bytes > overlay_before + notes:
+    metadata_bytes = NOTES + 2 * TOPOLOGY * process.node.ring.partitions
+    if overlay_before >= buffer.limit_bytes and buffer.bytes > overlay_before + metadata_bytes:
         process.world.fail(
             f"overlay bounds: {name} added {buffer.bytes - overlay_before} bytes to a memtable "
             f"that already held {overlay_before}, with a limit of {buffer.limit_bytes}"
         )
     requests = process.node.requests
-    most = process.config.requests_in_flight_max
-    if len(requests.open) > most and requests.in_flight > most:
+    limit = process.config.requests_in_flight_max
+    if len(requests.open) > limit and requests.in_flight > limit:
         process.world.fail(
             f"request bounds: {name} has {requests.in_flight} requests in flight, but the limit "
-            f"is {most}"
+            f"is {limit}"
         )
 
 
 def judge_stuck(process: "Process") -> None:
     """Check that a node's oldest open request is waiting for an event that will occur."""
     env = process.env
-    oldest = next((each for each in process.node.requests.open if not each.answered), None)
+    oldest = next((request for request in process.node.requests.open if not request.answered), None)
     if oldest is None or env.now - oldest.started_at < PATIENCE:
         return
     if process.node.ring.epoch < process.world.ring.epoch:
@@ -89,17 +89,17 @@ def judge_stuck(process: "Process") -> None:
     )
 
 
-def _asks(link: Link, asker: ReplyHandler) -> bool:
+def _asks(link: Link, request: ReplyHandler) -> bool:
     """Return whether a request, or its read from a remote region, awaits a response on a link."""
     batches = chain(link.in_flight, link.unmarked, link._unsent)
     waiting = chain(
-        [each for _, each in link.awaiting],
+        [handler for _, handler in link.awaiting],
         link._handlers,
         link.again,
         *[batch.handlers for batch in batches],
     )
     return any(
-        each is asker
-        or (isinstance(each, RemoteRegionRead | RemoteReplicaRead) and each.get is asker)
-        for each in waiting
+        handler is request
+        or (isinstance(handler, RemoteRegionRead | RemoteReplicaRead) and handler.get is request)
+        for handler in waiting
     )

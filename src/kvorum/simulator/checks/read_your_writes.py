@@ -34,9 +34,9 @@ def judge_after(
 
 def _missing(history: KeyHistory, started_at: int, after: bytes, shown: bytes) -> list[Mint]:
     """Return the writes that ``after`` covers and ``shown`` does not, except for reaped ones."""
-    gone = history.reaped_since(started_at)
+    reaped = history.reaped_since(started_at)
     if history.lww:
         times = range(context_clock(shown) + 1, context_clock(after) + 1)
-        return [one for one in history.mints if one.order[0] in times and not one.bit & gone]
-    missing = history.mask_of(context_seen(after)) & ~history.mask_of(context_seen(shown)) & ~gone
-    return [one for one in history.mints if one.bit & missing]
+        return [mint for mint in history.mints if mint.order[0] in times and not mint.bit & reaped]
+    missing = history.mask_of(context_seen(after)) & ~history.mask_of(context_seen(shown)) & ~reaped
+    return [mint for mint in history.mints if mint.bit & missing]

@@ -82,7 +82,8 @@ class UserChecks:
     def unequal(self) -> list[str]:
         """Describe members that disagree about the users, such as a member that has just joined."""
         versions = {
-            each.node.tables.users.version: each.machine.name for each in self._world.running
+            process.node.tables.users.version: process.machine.name
+            for process in self._world.running
         }
         return [f"between {' and '.join(versions.values())}"] if len(versions) > 1 else []
 
@@ -124,13 +125,13 @@ class UserChecks:
                 return "whose key had been revoked"
         for tables in COVERING:
             sets = [change for change in self.changes if change.sets(login.user, tables)]
-            taken = [
+            revocations = [
                 change
                 for change in sets
                 if not change.level and self._is_known(change, witnesses, asked_at)
             ]
             for grant in sets:
-                if grant.level and not any(self._follows(change, grant) for change in taken):
+                if grant.level and not any(self._follows(change, grant) for change in revocations):
                     return ""
         return "who had no permission to read"
 

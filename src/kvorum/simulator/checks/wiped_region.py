@@ -26,7 +26,10 @@ class Renewal:
     def begin(self, region: str) -> None:
         """Record that a region is empty, and which writes the other regions have now."""
         world = self._world
-        known = {key: self._held_elsewhere(one, region) for key, one in world.history.keys.items()}
+        known = {
+            key: self._held_elsewhere(history, region)
+            for key, history in world.history.keys.items()
+        }
         self._renewed[region] = world.schedule.now, known
 
     def end(self, region: str, since: int) -> None:
@@ -39,15 +42,15 @@ class Renewal:
         owner is down.
         """
         world = self._world
-        owners = [world.everybody.get(each) for each in world.owners_of(history.key)]
-        far = [each for each in owners if each is not None and each.region != region]
-        if not far or any(each.process is None for each in far):
+        owners = [world.everybody.get(owner) for owner in world.owners_of(history.key)]
+        remote = [owner for owner in owners if owner is not None and owner.region != region]
+        if not remote or any(owner.process is None for owner in remote):
             return 0
-        held = -1
-        for machine in far:
+        common = -1
+        for machine in remote:
             record = record_at(machine, history.key)
-            held &= history.mask_of_record(record) if record else 0
-        return held
+            common &= history.mask_of_record(record) if record else 0
+        return common
 
     def judge_get(
         self, history: KeyHistory, name: str, coordinator: int, started_at: int, seen: int

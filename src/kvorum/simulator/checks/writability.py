@@ -108,7 +108,11 @@ class Writability:
         if self._manner == CUT_OFF:
             # The client that connects later must not reach these members either.
             client = FIRST_CLIENT + len(world.clients)
-            hosts = [*world.machines, *(one.host for one in world.clients), client]
+            hosts = [
+                *world.machines,
+                *(other_client.host for other_client in world.clients),
+                client,
+            ]
             for machine in away:
                 for host in hosts:
                     if host != machine.member:
@@ -168,8 +172,8 @@ class Writability:
         if all(self._is_new(each, partition) for each in present) and (
             world.given_up.machines
             or any(
-                not any(self._comes_back(owner, gone) for owner in far.owners(partition))
-                for far in world.far_rings
+                not any(self._comes_back(owner, gone) for owner in remote_ring.owners(partition))
+                for remote_ring in world.far_rings
             )
         ):
             # All available replicas here are new, and another region is unavailable. That region
@@ -181,10 +185,10 @@ class Writability:
         if table.sloppy and bounds.hint_bytes_max == HINT_BYTES_MAX:
             missing = len(owners) - len(counting)
             counting += [member for member in present if member not in owners][:missing]
-        second = ring.others(partition)
-        if second and not table.sloppy:
-            there = [each for each in second if each in present]
-            if not self._are_enough(there, table, len(second)):
+        other_owners = ring.others(partition)
+        if other_owners and not table.sloppy:
+            available = [each for each in other_owners if each in present]
+            if not self._are_enough(available, table, len(other_owners)):
                 # While the partition moves, both sets of owners must reach the write quorum.
                 return False
         return self._are_enough(counting, table, len(owners))
@@ -241,11 +245,13 @@ class Writability:
     def _put(self, client: SimulatedClient, like: Write) -> Put:
         """Send a put, either without a context or with a context that some client has kept."""
         world = self._world
-        held = [one.held[like.name] for one in world.clients if like.name in one.held]
+        contexts = [one.held[like.name] for one in world.clients if like.name in one.held]
         if world.given_up.machines:
             # After a region was declared lost, a context may come from the other cluster.
-            held = []
-        context = self._random.choice(held) if held and self._random.random() < 0.5 else None
+            contexts = []
+        context = (
+            self._random.choice(contexts) if contexts and self._random.random() < 0.5 else None
+        )
         operation = Operation(client, "blind", like.table, like.name.partition("/")[2])
         client.put_plainly(operation, context, self._random)
         world.count("puts after a heal")
@@ -280,5 +286,7 @@ class Writability:
         if not all(self._may_be_put(ring, write.key, write.table, gone) for ring in rings):
             return  # The key's owners have changed, or not all nodes can know of the change.
         names = ", ".join(machine.name for machine in self._away)
-        who = f"{names} is {self._manner} and all else is healed" if names else "all is healed"
-        self._world.fail(f"unavailable: a put to {write.name} fails although {who}: {error}")
+        situation = (
+            f"{names} is {self._manner} and all else is healed" if names else "all is healed"
+        )
+        self._world.fail(f"unavailable: a put to {write.name} fails although {situation}: {error}")

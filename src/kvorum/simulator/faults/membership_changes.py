@@ -56,14 +56,14 @@ class Wish:
         self.again()
 
     def again(self) -> None:
-        question = self._ask()
-        self._client.ask(question, lambda: self._on_answer(question))
+        request = self._ask()
+        self._client.ask(request, lambda: self._on_answer(request))
 
-    def _on_answer(self, question: Ask[Any]) -> None:
-        error = question.error
+    def _on_answer(self, request: Ask[Any]) -> None:
+        error = request.error
         if error is None:
             self.done = True
-            self._on_done(question.result)
+            self._on_done(request.result)
         elif not self._only and self._stands_still(error):
             self._world.schedule.after(AGAIN, self._ask_others)
         elif self._is_meant(error):
@@ -79,8 +79,8 @@ class Wish:
 
     def _stands_still(self, error: KvorumError) -> bool:
         """Return whether the client's region has left, was destroyed, or was declared lost."""
-        there = [each for each in self._world.machines.values() if each.wanted]
-        is_lost = all(machine.region != self._client.region for machine in there)
+        remaining = [each for each in self._world.machines.values() if each.wanted]
+        is_lost = all(machine.region != self._client.region for machine in remaining)
         return is_lost or GIVEN_UP in str(error)
 
     def _ask_others(self) -> None:
@@ -161,13 +161,13 @@ def recover(world: "World") -> None:
     A voter cannot vote if it is down or has lost its disk.
     """
     topology = world.ring.topology
-    voters = [world.everybody[each] for each in topology.voters if each in world.everybody]
+    voters = [world.everybody[voter] for voter in topology.voters if voter in world.everybody]
     disks = {member.id: member.disk for member in topology.members}
     able = [
-        each
-        for each in voters
-        if each.process is not None
-        and each.process.node.feature(Moves).decree.disk == disks[each.member]
+        voter
+        for voter in voters
+        if voter.process is not None
+        and voter.process.node.feature(Moves).decree.disk == disks[voter.member]
     ]
     if not topology.voters or 2 * len(able) > len(topology.voters):
         return
@@ -194,7 +194,7 @@ class GivingUp(Wish):
         """
         process = self._world.everybody[self._only].process
         removals = () if process is None else process.node.ring.topology.removals
-        if all(region_from_text(each) in removals for each in self._regions):
+        if all(region_from_text(region) in removals for region in self._regions):
             self.done = True
         else:
             super().again()
@@ -207,8 +207,8 @@ class GivingUp(Wish):
         """
         if "keeps what they have" not in str(error):
             return super()._is_meant(error)
-        there = [region_name(each.machine.region) for each in self._world.running]
-        return self._world.healed and any(region in there for region in self._regions)
+        running_regions = [region_name(process.machine.region) for process in self._world.running]
+        return self._world.healed and any(region in running_regions for region in self._regions)
 
     def on_refused(self, error: KvorumError) -> None:
         """Remove only the destroyed nodes, because new nodes may have joined their region."""
@@ -229,13 +229,13 @@ def give_up(world: "World", by: str, regions: list[str], lost: Sequence[Machine]
     Only the machines in ``lost`` are really destroyed; the others may still be running. The same
     request also resumes service in a region that the others have declared lost.
     """
-    there = [
+    members = [
         machine.member
         for machine in world.everybody.values()
         if machine.wanted and region_name(machine.region) == by
     ]
-    if there:
-        GivingUp(world, there[0], regions, lost)
+    if members:
+        GivingUp(world, members[0], regions, lost)
 
 
 MOVES: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (join, leave)

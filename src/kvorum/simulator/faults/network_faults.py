@@ -25,7 +25,7 @@ def _cut(world: World, fault: PlannedFault, pairs: Pairs) -> None:
 
 
 def _both_ways(pairs: Iterable[tuple[int, int]]) -> Pairs:
-    return [way for one, other in pairs for way in ((one, other), (other, one))]
+    return [way for first, other in pairs for way in ((first, other), (other, first))]
 
 
 def _hosts(world: World) -> list[int]:
@@ -132,7 +132,7 @@ def apart(world: World, fault: PlannedFault, random: Random) -> str:
         ways = _both_ways([pair])
         world.network.cut(ways)
         world.until_healed(fault.duration - index * step, partial(world.network.heal, ways))
-    return " ".join(f"{one}-{other}" for one, other in reversed(pairs))
+    return " ".join(f"{first}-{other}" for first, other in reversed(pairs))
 
 
 def cut_regions(world: World, fault: PlannedFault, random: Random) -> str:
