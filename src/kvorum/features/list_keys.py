@@ -1,20 +1,18 @@
-"""Lists the keys of a table, page by page, in the order of the ring.
+"""Lists the keys of a table, page by page, in ring order.
 
-Each part of the ring is read from one replica, so a listing is not the result of a quorum. The
-replica is chosen in this order:
+Each part of the ring is read from one replica, so a listing is not a quorum read. The replica is
+chosen in this order:
 
 1. an owner in this region that has caught up, preferably this node;
 2. an owner in another region that has caught up;
 3. an owner in this region that is still catching up, unless it has never been complete and another
    region may have more. In that case the listing fails, because it could omit any number of keys.
 
-A page ends when it is full, or when many records were read for it, so that the client sees
-progress.
+A page ends when it is full, or when many records have been examined for it, so that the client sees
+progress. Reading is background work and shares that budget.
 
-Reading is background work and shares its budget.
-
-Nothing is kept between two pages: a restore, and tables that are dropped or moved, show in the next
-one. No clock has a say.
+No state is kept between pages, so a restore, a dropped table or a moved partition simply affects
+the next page. The order of a listing does not depend on any clock.
 """
 
 from collections import deque
@@ -47,20 +45,22 @@ from kvorum.wire.messages.listing import (
 )
 
 PAGE_KEYS_MAX: Final = 1000
-PAGE_BYTES_MAX: Final = 256 << 10  # keys on one page
-EXAMINED_MAX: Final = 4096  # records, about, that one owner reads for one page
-PATIENCE: Final = 3_000_000  # for an owner's answer
-LISTINGS_MAX: Final = 64  # of clients, and as many of other members, at a time
+PAGE_BYTES_MAX: Final = 256 << 10  # Maximum total size of the keys on one page.
+# Approximate maximum number of records that one owner examines for one page.
+EXAMINED_MAX: Final = 4096
+PATIENCE: Final = 3_000_000  # How long to wait for an owner's response.
+# Maximum number of concurrent pages for clients, and separately of scans for other members.
+LISTINGS_MAX: Final = 64
 NOT_SERVED: Final = "not served here"
 
 
 class _Scan:
-    """The scan of one range in this node's records, for another member or for a page of its own."""
+    """A scan of one range of this node's records, on behalf of this node or another member."""
 
     __slots__ = ("examined", "keys", "member", "query", "size", "walk")
 
     def __init__(self, member: int, query: LocalKeys, walk: TableScanner) -> None:
-        self.member = member  # who asks
+        self.member = member  # The member that requested the scan.
         self.query = query
         self.walk = walk
         self.keys: list[KeyPair] = []
@@ -78,7 +78,7 @@ class _Scan:
 
 
 class _Page:
-    """One query of a client, until its page is complete."""
+    """A page that a client has requested and that is still being filled."""
 
     __slots__ = ("catching_up", "client", "end", "keys", "query", "size", "start", "tried")
 
@@ -88,22 +88,24 @@ class _Page:
         self.keys: list[KeyPair] = []
         self.size = 0
         self.start = query.start or SPACE_RECORDS
-        self.end = b""  # of the range that the present owner is asked for
-        self.tried: dict[int, None] = {}  # owners already asked for this range
-        self.catching_up: list[int] = []  # those of them that refused because they are catching up
+        self.end = b""  # The end of the range that was requested from the current owner.
+        self.tried: dict[int, None] = {}  # The owners that have already been asked for this range.
+        # The owners that refused this range because they are catching up.
+        self.catching_up: list[int] = []
 
 
 class Listing(Task, Feature):
-    """All listings under way on this node, for its clients and for other members."""
+    """Coordinates key listings for this node's clients, and scans keys for other members."""
 
     __slots__ = ("_asked", "_core", "_number", "_scans", "open")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._number = first_request_number(core.env)
-        self._asked: dict[int, _Page] = {}  # number of a query to an owner -> its page
+        # The page that each outstanding query belongs to, by request number.
+        self._asked: dict[int, _Page] = {}
         self._scans: deque[_Scan] = deque()
-        self.open = 0  # pages of clients
+        self.open = 0  # Number of pages in progress for clients.
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {KeysQuery: RequestHandler(self.on_query, readers, is_counted=True)}
@@ -111,10 +113,10 @@ class Listing(Task, Feature):
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {LocalKeys: self.on_local_keys, LocalKeysAnswer: self.on_local_answer}
 
-    # Requests of clients.
+    # Client requests.
 
     def on_query(self, client: ClientPort, query: KeysQuery) -> None:
-        """Start a page."""
+        """Validate a client's query and start filling its page."""
         self._core.tables.live(query.table_id)
         if not 1 <= query.limit <= PAGE_KEYS_MAX:
             raise BadRequest(f"limit {query.limit}: must lie between 1 and {PAGE_KEYS_MAX}")
@@ -126,7 +128,7 @@ class Listing(Task, Feature):
         self._go_on(_Page(client, query))
 
     def _go_on(self, page: _Page) -> None:
-        """Ask an owner for the next range, or another owner if the last one failed."""
+        """Request the page's next range from an owner that has not been tried yet."""
         core = self._core
         if page.client.closed:
             self.open -= 1
@@ -175,13 +177,13 @@ class Listing(Task, Feature):
         return True
 
     def _on_silence(self, request: int) -> None:
-        """Ask another owner if one has not answered in time."""
+        """Try another owner, because this request has timed out."""
         page = self._asked.pop(request, None)
         if page is not None:
             self._go_on(page)
 
     def on_local_answer(self, member: int, answer: LocalKeysAnswer) -> None:
-        """Take an owner's keys."""
+        """Handle an owner's response with keys."""
         page = self._asked.pop(answer.request, None)
         if page is None:
             return
@@ -193,7 +195,7 @@ class Listing(Task, Feature):
             self._take(page, answer.keys, answer.start)
 
     def _take(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
-        """Add keys to a page; answer the client if that completes it."""
+        """Add keys to a page, and send it to the client if it is complete."""
         page.tried.clear()
         page.catching_up.clear()
         page.keys += keys
@@ -215,7 +217,7 @@ class Listing(Task, Feature):
         if not page.client.closed:
             page.client.send(encode(KeysAnswer(page.query.request, page.keys, start, text)))
 
-    # Queries of members.
+    # Queries from other members.
 
     def on_local_keys(self, member: int, message: LocalKeys) -> None:
         """Start a scan for another member, or refuse it."""
@@ -267,7 +269,7 @@ class Listing(Task, Feature):
         self._core.background.wake(self)
 
     def work_for(self, allowance: int) -> int:
-        """Read a slice of the scan whose turn it is."""
+        """Advance the next scan by one chunk, round-robin."""
         if not self._scans:
             return 0
         scan = self._scans.popleft()
@@ -287,7 +289,8 @@ class Listing(Task, Feature):
         wall = self._core.clocks.wall
         query = scan.query
         rows = scan.walk.read(records)
-        scan.examined += scan.walk.cost // RECORD_READ  # those of other tables, too
+        # The cost includes the records of other tables.
+        scan.examined += scan.walk.cost // RECORD_READ
         for key, copy in rows:
             partition_key = partition_key_of(copy)
             if partition_key.startswith(query.prefix) and holds_value(
@@ -301,7 +304,7 @@ class Listing(Task, Feature):
                     break
 
     def _end_scan(self, scan: _Scan, problem: str) -> None:
-        """Answer whoever has asked for a scan, with nothing of the range if there is a problem."""
+        """Send the result of a scan. After an error, the result covers none of the range."""
         query = scan.query
         answer = LocalKeysAnswer(query.request, scan.keys, scan.walk.at)
         if problem:

@@ -1,11 +1,12 @@
-"""Reads whole records for clients that take a backup.
+"""Serves whole records to clients that take a backup.
 
-A client asks the owners of some partitions for the hashes of their leaves, and reads the leaves
-that it lacks, page by page. If the hashes have not changed afterwards, it has the records of one
-moment. Reading is background work and shares its budget; hashes are answered at once.
+A client asks the owners of some partitions for their Merkle leaf hashes, and then reads the leaves
+that it lacks, page by page. If the hashes are unchanged afterwards, the records it has read form a
+consistent snapshot of those leaves. Reading records is background work and shares that budget. Hash
+queries are answered immediately.
 
-Restoring needs no node's help: a client writes the records. Values expire at the moments that they
-had, so a clock that is off makes none of them last longer.
+A restore needs no support from the nodes, because a client writes the records. Restored values keep
+their original expiry times, so a wrong clock cannot extend their life.
 """
 
 from collections import deque
@@ -35,18 +36,19 @@ from kvorum.wire.messages.backup import (
 
 PAGE_ROWS_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 512 << 10
-PAGES_MAX: Final = 64  # under way at a time
+PAGES_MAX: Final = 64  # Maximum number of pages that are being read at the same time.
 
 
 class BackupReader(Task, Feature):
-    """Answers the queries of clients that take a backup."""
+    """Responds to the queries of clients that take a backup."""
 
     __slots__ = ("_allowance", "_core", "_last", "_pages")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._pages: deque[Iterator[int]] = deque()  # ``_read`` for each
-        self._allowance = 0  # units for the present step
+        # One ``_read`` generator for each page in progress.
+        self._pages: deque[Iterator[int]] = deque()
+        self._allowance = 0  # The work units available to the current step.
         self._last = LastBackup(core)
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -65,7 +67,7 @@ class BackupReader(Task, Feature):
         self._last.describe(status)
 
     def on_query(self, client: ClientPort, query: BackupQuery) -> None:
-        """Answer a query, or begin to read a page."""
+        """Respond to a hash query, or start reading a page of records."""
         if isinstance(query, HashesQuery):
             if query.ended or query.incomplete_ended:
                 self._last.on_backup(query)
@@ -94,7 +96,7 @@ class BackupReader(Task, Feature):
         return HashesAnswer(query.request, known, hashes, behind, self._core.env.wall)
 
     def work_for(self, allowance: int) -> int:
-        """Read slices for one page after the other."""
+        """Advance the pages in progress by one chunk each, round-robin."""
         cost = 0
         while self._pages and cost < allowance:
             self._allowance = allowance - cost
@@ -106,7 +108,7 @@ class BackupReader(Task, Feature):
         return cost
 
     def _read(self, client: ClientPort, query: CopyQuery) -> Iterator[int]:
-        """Read a page and send it; yield the cost of each slice."""
+        """Read one page and send it. Yields the cost of each chunk."""
         walk = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
         size = 0
@@ -137,7 +139,7 @@ class BackupReader(Task, Feature):
         rows: list[tuple[bytes, bytes]],
         following: bytes,
     ) -> None:
-        """Answer with a page, unless its records are those of a copy out of use."""
+        """Send a page, unless this node has stopped serving one of its partitions meanwhile."""
         partitions = self._core.partitions
         for number in [leaf >> partitions.ring.shift for leaf in query.leaves]:
             if partitions.owned[number] < 0:

@@ -1,12 +1,13 @@
-"""Moves partitions to the members that should have them, and decides changes of the members.
+"""Drives rebalancing, and handles the membership changes that clients request.
 
-While anything moves, every member tells the planner once a second how far it is (``Word``). The
-planner is the lowest voter that is believed alive. It makes the next topology from the present one
-and from what members have said (``next_topology.py``), and proposes it to the voters. All state is in the
-topology, so another member can take over at any moment.
+While partitions are moving, every member regularly sends a progress report to the planner. The
+planner is the voter with the lowest id that is believed to be alive. It computes the next topology
+from the current one and from the reports (``next_topology.py``), and proposes it to the voters
+(``paxos.py``). All state is in the topology, so another member can take over as the planner at any
+time.
 
-A node that a client has asked to let a member in, or to let one go, proposes that itself, and tries
-again if another topology was decided first.
+A node that a client asks to add or remove a member proposes that change itself, and retries if
+another topology is chosen first.
 """
 
 from collections.abc import Collection
@@ -44,16 +45,19 @@ from kvorum.wire.messages.membership_changes import (
     WordTold,
 )
 
-PACE: Final = 500_000  # between two words of a member, and two steps of the planner
-LOOK_AFTER_DEAD: Final = 5_000_000  # between two looks at who has to be replaced
+# Interval between a member's progress reports, and between the planner's steps.
+PACE: Final = 500_000
+# Interval between checks for dead members that must be replaced.
+LOOK_AFTER_DEAD: Final = 5_000_000
 VOTE_NEEDED: Final = (
     "the nodes of this cluster have never all been running at once, and until then all voters must "
     "be for a change. For a new address stop all nodes, change it in every copy of the topology "
     "file, and start them"
 )
-EDIT_PATIENCE: Final = 8_000_000  # for a change; clients wait for 10 s
-REQUEST_AGE: Final = 60_000_000  # that a client may go on repeating one
-ROLL_CALL: Final = 500_000  # for voters to say that they are there, before a recovery
+# How long a membership change may take. This is below the client's timeout of 10 s.
+EDIT_PATIENCE: Final = 8_000_000
+REQUEST_AGE: Final = 60_000_000  # How long a client may keep retrying one join request.
+ROLL_CALL: Final = 500_000  # How long a recovery waits for the voters to show that they are alive.
 REMOVED: Final = (
     "this node left or was removed from the cluster while it was down or unreachable. To use this "
     "machine again, join under a new name and with an empty data directory"
@@ -61,17 +65,17 @@ REMOVED: Final = (
 
 
 class _Made(NamedTuple):
-    """A change that is decided, and whose client is answered when others know of it."""
+    """A change that has been chosen. Its client gets a response once other members know of it."""
 
     edit: Edit[Any]
     answer: bytes
-    epoch: int  # of the topology that has it
-    until: int  # when the client is answered in any case
-    others: list[int]  # members in reach
+    epoch: int  # The epoch of the topology that contains the change.
+    until: int  # The time at which the client gets its response in any case.
+    others: list[int]  # The reachable members that should learn of the change first.
 
 
 class Planning:
-    """One node's part in moves and changes of the members."""
+    """This node's role in rebalancing and in membership changes."""
 
     __slots__ = (
         "_core", "_edits", "_made", "_planner", "_random", "_recoveries",
@@ -84,33 +88,41 @@ class Planning:
         self.edited_file = edited_file
         self._random = core.env.random_of("moves")
         self._reporter = Reporter(core, self)
-        self.words: dict[int, Word] = {}  # the latest of each member, if this node may plan
+        # The latest progress report of each member. It is used when this node is the planner.
+        self.words: dict[int, Word] = {}
         self._planner = Planner(core, self)
-        self._edits: list[Edit[Any]] = []  # that clients wait for
-        self._made: list[_Made] = []  # those of them that are decided
-        self._recoveries: list[Recovery] = []  # the same, while voters are asked who is there
+        self._edits: list[Edit[Any]] = []  # The requested changes that have not been chosen yet.
+        # The changes that have been chosen but not yet reported to their clients.
+        self._made: list[_Made] = []
+        # The requested recoveries that are waiting to learn which voters are alive.
+        self._recoveries: list[Recovery] = []
         self._replace_after = core.config.replace_after_s * 1_000_000
         self._wakes_at = -1
-        self.stored = core.ring.epoch  # the newest topology on this node's disk
+        # The epoch of the newest topology that is synced to this node's disk.
+        self.stored = core.ring.epoch
         self.wake()
 
-    # When there is something to do.
+    # Scheduling.
 
     def wake(self, pause: int = PACE) -> None:
-        """Look at what there is to do, after a pause."""
+        """Schedule ``on_timer`` to run after about ``pause`` microseconds."""
         at = self._core.env.now + pause
         if self._wakes_at < 0 or at < self._wakes_at - PACE:
-            # Members that propose at the same time would go on to do so.
+            # Add jitter, because two members that propose at the same time would otherwise keep
+            # colliding.
             self._wakes_at = at - self._random.randrange(PACE // 4)
             self._core.timers.at(self._wakes_at, self.on_timer)
 
     def look_after_dead(self) -> None:
-        """Look some time whether anybody has to be replaced, if anybody is away."""
+        """If any member is down, schedule a check of whether it must be replaced."""
         if self._core.members.gone:
             self.wake(min(LOOK_AFTER_DEAD, self._replace_after or LOOK_AFTER_DEAD))
 
     def on_topology(self, changed: list[int]) -> None:
-        """Go on under another topology, which the log has by now; these entries are others."""
+        """Continue under a new topology, which is already in the write-ahead log.
+
+        ``changed`` lists the partitions whose assignment has changed.
+        """
         core = self._core
         self._reporter.on_topology()
         self._planner.on_topology(changed)
@@ -124,7 +136,7 @@ class Planning:
 
     @property
     def is_idle(self) -> bool:
-        """Whether all partitions are where they should be, and nobody has asked for anything."""
+        """Whether all partitions have reached their target owners and no change is pending."""
         core = self._core
         topology = core.ring.topology
         if not is_agreed(topology) and not self._replace_after:
@@ -133,7 +145,8 @@ class Planning:
         return (
             not self.busy
             and me is not None
-            and me.disk == self.decree.disk  # Until it is named there, it may not vote.
+            # This node cannot vote until the topology names its disk.
+            and me.disk == self.decree.disk
             and core.ring.is_still
             and not is_changing(topology)
             and not any(member.state for member in topology.members)
@@ -143,7 +156,7 @@ class Planning:
     def on_timer(self) -> None:
         core = self._core
         if not 0 <= self._wakes_at <= core.env.now:
-            return  # Another timer has come first.
+            return  # This timer was superseded by an earlier one.
         self._wakes_at = -1
         if core.ring.member(core.me) is None:
             self._say_farewell()
@@ -163,20 +176,23 @@ class Planning:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        """The members that decide the next topology."""
+        """The members that vote on the next topology."""
         return self.decree.voters
 
     @property
     def planner(self) -> int:
-        """The lowest voter that is believed alive."""
+        """The member that plans moves: the voter with the lowest id that is
+        believed to be alive.
+        """
         gone = self._core.members.gone
         voters = self.voters
         return next((each for each in voters if each not in gone), voters[0])
 
     def find_dead(self) -> tuple[int, ...]:
-        """Return members that have been silent for so long that others take their place.
+        """Return the members that have been down for so long that they should be replaced.
 
-        A region of which nobody answers is cut off, not dead: it goes on by itself.
+        Members of a region in which no node responds are excluded. Such a region is assumed to be
+        cut off by a network partition, and to be still running.
         """
         members = self._core.members
         if not self._replace_after or not members.gone:
@@ -190,10 +206,10 @@ class Planning:
         return tuple(sorted(dead))
 
     def _regions_in_reach(self, silent: Collection[int]) -> dict[str, None]:
-        """Return the regions of which anybody is not ``silent``.
+        """Return the regions that have at least one member outside of ``silent``.
 
-        In a large cluster this node's neighbours tell. Others there may have no neighbour here who
-        would notice that they are silent.
+        In a large cluster, only this node's direct neighbors are considered. The other members of a
+        remote region may have no neighbor in this region that would notice their failure.
         """
         on_call, members = self._core.env.on_demand, self._core.ring.topology.members
         neighbours = [each for each in members if each.id not in on_call]
@@ -202,7 +218,7 @@ class Planning:
         return {each.region: None for each in neighbours if each.id not in silent}
 
     def _find_answering(self) -> dict[int, None]:
-        """Return the other members that answer now, as far as this node can tell."""
+        """Return the other members that are currently responding, as far as this node can tell."""
         core = self._core
         env, gone = core.env, core.members.gone
         heard = {
@@ -216,33 +232,35 @@ class Planning:
             if each.id != core.me and each.id not in silent and each.region in there
         }
 
-    # Words.
+    # Progress reports.
 
     def tell(self, member: int, word: Word) -> None:
-        """Send a member this node's word; it may be this node itself."""
+        """Send this node's progress report to a member, which may be this node itself."""
         core = self._core
         if member == core.me:
             self.words[member] = word
         elif core.peer_features.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
-            core.env.send(member, WordTold(word))  # Older software knows no words.
+            # Older releases do not understand progress reports.
+            core.env.send(member, WordTold(word))
 
     def on_word(self, member: int, told: WordTold) -> None:
-        """Take a member's word."""
+        """Handle a member's progress report."""
         self.words[member] = told.word
         self._try_recoveries()
         self.wake()
 
     def word(self) -> Word:
-        """Return this node's word without a look at what moves, for who only asks if it is here."""
+        """Return a report without any move progress, for a member that only checks for liveness."""
         return Word(self.stored, [], [], self.decree.disk)
 
     # Planning.
 
     def may_plan(self) -> bool:
-        """Return whether this node plans, and there is any use in a proposal.
+        """Return whether this node is the planner and a proposal could succeed.
 
-        The first topology names no disks, so all of its voters must accept the next one. It is
-        decided as soon as they have met: later one of them may be dead, and has to be replaced.
+        The initial topology names no disks, so all of its voters must accept its successor. That
+        successor is proposed as soon as the voters have met, because one of them may die later and
+        need to be replaced.
         """
         if self.planner != self._core.me or self.outdated():
             return False
@@ -251,7 +269,7 @@ class Planning:
         return self._replace_after > 0 and all(voter in self.words for voter in self.voters)
 
     def outdated(self, wanted: int = TOPOLOGY_FORMAT) -> str:
-        """Return the names of the members whose software cannot read a topology of this format."""
+        """Return the names of the members whose release cannot read this topology format."""
         core = self._core
         formats = core.peer_features.formats
         return ", ".join(
@@ -260,12 +278,12 @@ class Planning:
             if member.id != core.me and formats.get(member.id, wanted) < wanted
         )
 
-    # Changes that clients ask for.
+    # Changes that clients request.
 
     def on_question(
         self, client: ClientPort, message: JoinQuery | MemberChange | RecoverQuery
     ) -> None:
-        """Take a client's wish for a change of the members. Raises ``BadRequest``."""
+        """Handle a client's request for a membership change. Raises ``BadRequest``."""
         if isinstance(message, MemberChange) and self._is_vital(message.name):
             if message.action == "lose":
                 check_copies(self._core.ring.topology, message)
@@ -291,15 +309,16 @@ class Planning:
         self.wake()
 
     def _check_join(self, client: ClientPort, message: JoinQuery) -> None:
-        """Raise ``BadRequest`` if a node's software or clock does not fit.
+        """Raise ``BadRequest`` if a joining node's release or clock is incompatible.
 
-        It asks by a client of its release.
+        The joining node sends its request through a client of its own release, so the client's
+        features are the node's features.
         """
         if text := self._core.handshakes.unreadable_table(client.resolutions):
             raise BadRequest(f"{message.name} {text}")
         most = self._core.config.max_clock_skew_ms * 1000
         ahead = message.wall - self._core.env.wall
-        # A request that has waited on its way seems to come from a clock that is behind.
+        # A request that was delayed or retried appears to come from a clock that is behind.
         if message.wall and not -most - REQUEST_AGE <= ahead <= most:
             raise BadRequest(
                 f"the clock of {message.name} is {abs(ahead) // 1_000_000} s "
@@ -308,9 +327,9 @@ class Planning:
             )
 
     def _is_vital(self, name: str) -> bool:
-        """Return whether nothing can be decided without this member.
+        """Return whether no topology can be chosen without this member's vote.
 
-        So it is with each voter of a cluster that has never decided anything.
+        This is true of every voter in a cluster that is still on its initial topology.
         """
         member = self._core.ring.topology.named(name)
         if member is None or member.id not in self.voters:
@@ -324,17 +343,18 @@ class Planning:
         return link is not None and not (link.connected or link.on_call)
 
     def _finish_edits(self) -> None:
-        """Have all clients answered whose change the topology has.
+        """Complete all requested changes that the current topology contains.
 
-        None of them waits for a change before it: that one may need the vote of a member that
-        starts only with this answer.
+        A completed change does not wait for earlier requests. An earlier change may need the vote
+        of a joining member, which starts only after it has received its own response.
         """
         core = self._core
         topology = core.ring.topology
         for edit in self._edits[:]:
             if edit.is_made(topology):
                 self._edits.remove(edit)
-                # Their answers say which topology they have. In a large cluster neighbours do.
+                # Probe the peers, because their acks report their epoch. In a large cluster,
+                # probing the direct neighbors is enough.
                 near = [each for each in core.peer_ids if each not in core.env.on_demand]
                 asked = [each for each in near if core.membership.probe_member(each)]
                 until = core.env.now + CONFIRM_PATIENCE
@@ -343,9 +363,9 @@ class Planning:
         self.tell_made()
 
     def tell_made(self) -> None:
-        """Answer the clients whose changes all members in reach know of, or had time to.
+        """Respond to the clients whose change is known to all reachable members, or has timed out.
 
-        Whoever asks any of them afterwards is told of the change, too.
+        Waiting ensures that a client sees its change whichever node it asks next.
         """
         core = self._core
         epochs = core.topology_sync.epochs
@@ -356,7 +376,7 @@ class Planning:
                 made.edit.finish(made.answer)
 
     def _try_edits(self) -> None:
-        """Propose the oldest change that is still wanted."""
+        """Propose the oldest change that is still pending."""
         self._finish_edits()
         core = self._core
         topology = core.ring.topology
@@ -377,7 +397,7 @@ class Planning:
                 self.decree.propose(moved)
 
     def _check_edit(self, edit: Edit[Any]) -> None:
-        """Raise ``Refused`` if a change has waited for too long, or cannot be decided."""
+        """Raise ``Refused`` if a change has timed out or cannot be proposed."""
         topology = self._core.ring.topology
         if self._core.env.now - edit.began_at > EDIT_PATIENCE:
             names = ", ".join(
@@ -387,18 +407,19 @@ class Planning:
                 f"the voters {names} have not decided it in time; it may still be made. If most of "
                 "their disks are lost or new: kvorum topology recover"
             )
-            # A new node asks again; a person is told at once who is missing.
+            # A joining node retries after ``QuorumNotMet``, but an operator should see the cause at
+            # once.
             raise QuorumNotMet(text) if isinstance(edit, Join) else BadRequest(text)
         if self.outdated():
             raise BadRequest(f"{self.outdated()} runs an older version of kvorum: upgrade it first")
 
     def _check_format(self, successor: Topology) -> None:
-        """Raise ``BadRequest`` if some member cannot read what is to be proposed."""
+        """Raise ``BadRequest`` if some member could not read the proposed topology."""
         if older := self.outdated(successor.format):
             raise BadRequest(f"{older} runs a version that knows no regions: upgrade it first")
 
     def _go_on_without(self, client: ClientPort, asked: RecoverQuery) -> None:
-        """Give up regions as lost: by a vote if there are enough voters, else without."""
+        """Declare regions lost: by a vote if enough voters remain, and otherwise without one."""
         core = self._core
         topology = core.ring.topology
         regions = [region_from_text(region) for region in asked.regions]
@@ -409,7 +430,8 @@ class Planning:
             self._finish_when_known(recovery, topology)
             return
         check_removal(topology, regions, core.me, self._find_answering())
-        # The first topology needs all voters, and those a word from each other region.
+        # A vote on the initial topology would need all voters, and each of them would need to hear
+        # from every other region.
         if core.fencing.by is None and is_agreed(topology):
             self._call_voters(recovery)
         else:
@@ -417,7 +439,7 @@ class Planning:
             self._recover_now(recovery)
 
     def _recover_now(self, recovery: Recovery) -> None:
-        """Go on under a topology that needs no votes."""
+        """Switch to a recovery topology without a vote."""
         core = self._core
         topology = core.ring.topology
         try:
@@ -425,7 +447,8 @@ class Planning:
         except BadRequest as error:
             recovery.finish(error)
             return
-        # Nobody else has decided it, so it must be on this disk before anybody hears of it.
+        # No other node has stored this topology, so it must be on this node's disk before it is
+        # announced.
         noted = with_note(topology, successor, core.env.wall)
         core.store.put(KEY_TOPOLOGY, encode_topology(noted))
         core.when_durable.then(partial(self._on_recovered, recovery, noted))
@@ -438,9 +461,10 @@ class Planning:
             recovery.finish(recovery.answer(topology))
 
     def _finish_when_known(self, recovery: Recovery, topology: Topology) -> None:
-        """Answer when all who stay know the topology, or had time to; else one disk alone has it.
+        """Respond when all remaining members know the topology, or after a timeout.
 
-        They may stand still, and go on only with it.
+        Until then the topology is on only one disk, and the other members may be fenced until they
+        receive it.
         """
         core = self._core
         others = [member.id for member in topology.staying if member.id != core.me]
@@ -451,7 +475,9 @@ class Planning:
         self.wake()
 
     def _call_voters(self, recovery: Recovery) -> None:
-        """Ask who of the voters is there, and with which disk, before going on without them."""
+        """Ask each voter whether it is alive and which disk it has, before
+        recovering without it.
+        """
         core = self._core
         recovery.client.begin_request()
         self._recoveries.append(recovery)
@@ -465,7 +491,9 @@ class Planning:
         self.wake()
 
     def _try_recoveries(self) -> None:
-        """Go on with a recovery when all voters have answered that can, or had time to."""
+        """Run the recoveries for which all live voters have responded, or the wait
+        has timed out.
+        """
         gone = self._core.members.gone
         awaited = [each for each in self.voters if each not in self.words and each not in gone]
         for recovery in self._recoveries[:]:
@@ -474,7 +502,7 @@ class Planning:
                 self._recover(recovery)
 
     def _recover(self, recovery: Recovery) -> None:
-        """Go on without regions, or without most voters if a person says that they are lost."""
+        """Continue without the regions or the voters that the operator has declared lost."""
         topology = self._core.ring.topology
         if recovery.is_made(topology):
             self._finish_when_known(recovery, topology)
@@ -497,9 +525,9 @@ class Planning:
             recovery.finish(BadRequest(text))
 
     def _can_vote(self, voter: Member, may_be_slow: bool) -> bool:
-        """Return whether a voter that was asked for its word has the disk on which its votes are.
+        """Return whether a voter that was asked for a report still has the disk with its votes.
 
-        ``may_be_slow`` says what is believed of one that is in reach, and has not answered yet.
+        ``may_be_slow`` is the result for a voter that is reachable but has not responded yet.
         """
         word = self.words.get(voter.id)
         if word is None:
@@ -508,13 +536,15 @@ class Planning:
 
     @property
     def busy(self) -> bool:
-        """Whether any client waits for a change."""
+        """Whether any client is waiting for a membership change."""
         return bool(self._edits or self._made or self._recoveries)
 
-    # For people.
+    # Status.
 
     def coming(self, filled: bool = False) -> list[int]:
-        """Return the partitions that this node is going to own; only ``filled`` ones if asked."""
+        """Return the partitions that are moving to this node; with ``filled``, only
+        caught-up ones.
+        """
         core = self._core
         return [
             number
@@ -525,7 +555,9 @@ class Planning:
         ]
 
     def logs_coming(self) -> list[int]:
-        """Return the own partitions whose logs come here, as this region becomes home."""
+        """Return the partitions whose Raft logs this node receives because its
+        region is promoted.
+        """
         core = self._core
         change = core.ring.topology.home_change
         if change is None or change.next != core.ring.region:
@@ -533,7 +565,7 @@ class Planning:
         return core.ring.partitions_of(core.me)
 
     def kept(self) -> list[int]:
-        """Return the partitions that this node keeps until all owners have what it has."""
+        """Return the partitions that this node keeps until the new owners have all their data."""
         core = self._core
         return [
             number
@@ -541,13 +573,13 @@ class Planning:
             if core.partitions.get(number).role == ReplicaRole.DRAINING
         ]
 
-    # The end of a membership.
+    # Leaving the cluster.
 
     def _say_farewell(self) -> None:
-        """Stop once most voters have the topology without this node on their disks.
+        """Shut down once a majority of the voters has stored the topology without this node.
 
-        Until then this node may be the only one that knows it. A voter that refuses it as a former
-        member knows it, too.
+        Until then this node may be the only one that knows that topology. A voter that rejects this
+        node as a former member counts as knowing it.
         """
         core = self._core
         voters = self.voters

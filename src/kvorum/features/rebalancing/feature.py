@@ -1,11 +1,11 @@
-"""Joins what changes the members and moves partitions: the votes, the plan, and the edited file.
+"""The rebalancing feature: combines Paxos, the controller, and reloading of the topology file.
 
-A node without this part follows each topology that it hears of, and changes none.
+A node without this feature applies every topology that it learns of, but never proposes one.
 
-- **A dropped table** moves until its records are gone.
-- **A restore** is no change of the members.
-- **A clock that was set:** topologies are ordered by their epochs. Only the notes of who changed
-  what have a time, for people.
+- **A dropped table** is moved like any other until its records have been deleted.
+- **A restore** does not change the membership.
+- **A change of the wall clock** has no effect, because topologies are ordered by epoch. Timestamps
+  appear only in the topology history, for operators.
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
 
 
 class Moves(Feature):
-    """The part of a node that has a say in who the members are, and what each of them owns."""
+    """Takes part in deciding who the members are and which partitions each of them owns."""
 
     __slots__ = ("_core", "decree", "edited_file", "planning")
 

@@ -1,7 +1,7 @@
-"""Changes of the members that somebody has asked for, until the cluster has decided them.
+"""The membership changes that clients can request.
 
-Each change is a function from one topology to the next, so it can be tried again after another
-change has come first. It refuses what cannot be done, with the cause and a way out.
+Each change is a function from one topology to the next, so it can be retried after another change
+has been chosen first. A change that is impossible is refused, with the reason and an alternative.
 """
 
 from abc import ABC, abstractmethod
@@ -37,7 +37,7 @@ W = TypeVar("W", bound=JoinQuery | MemberChange | RecoverQuery)
 
 
 class Edit(ABC, Generic[W]):
-    """One change, and the client that waits for it."""
+    """One requested change, and the client that is waiting for it."""
 
     __slots__ = ("began_at", "client", "wish")
 
@@ -47,23 +47,23 @@ class Edit(ABC, Generic[W]):
         self.began_at = now
 
     def is_made(self, topology: Topology) -> bool:
-        """Return whether the topology has the change; False for one made at once or not at all."""
+        """Return whether the topology already contains the change. The default is False."""
         return False
 
     @abstractmethod
     def made(self, topology: Topology, planner: int) -> Topology:
-        """Return the next epoch, with the change. Raises ``BadRequest``."""
+        """Return the next topology, with the change applied. Raises ``BadRequest``."""
 
     def decided(self, topology: Topology, planner: int) -> Topology:
-        """Return the next epoch, with the change, for a vote. Raises ``BadRequest``."""
+        """Return the topology to propose to the voters. Raises ``BadRequest``."""
         return self.made(topology, planner)
 
     def answer(self, topology: Topology) -> bytes:
-        """Return the answer for the client, now that the change is decided."""
+        """Return the response for the client, after the change has been chosen."""
         return encode(MemberChanged(self.wish.request, topology.epoch))
 
     def finish(self, answer: bytes | Refused) -> None:
-        """Send the client its answer, or the reason why there is no change."""
+        """Send the client its response, or the reason why the change was refused."""
         if isinstance(answer, Refused):
             answer = refused(self.wish.request, answer)
         self.client.answer(answer)
@@ -78,7 +78,7 @@ def _checked(topology: Topology) -> Topology:
 
 
 def _check_host(topology: Topology, name: str, host: str) -> None:
-    """Refuse an address at which the others would not find the member."""
+    """Refuse a host at which the other members could not reach the member."""
     if text := refusal(host, [each.host for each in topology.members if each.name != name]):
         raise BadRequest(text)
 
@@ -92,9 +92,10 @@ def _unknown(topology: Topology, name: str) -> BadRequest:
 
 
 def check_copies(topology: Topology, wish: MemberChange) -> None:
-    """Raise ``BadRequest`` if a member can leave, or be given up, only with ``fewer_copies``.
+    """Raise ``BadRequest`` if removing a member would leave fewer than ``n`` replicas.
 
-    Nobody can keep a lost member, but those that leave at the same time can stay.
+    ``fewer_copies`` overrides the check. A lost member cannot be kept, so its removal is refused
+    only if other members are leaving and could stay instead.
     """
     own = topology.named(wish.name)
     others = [
@@ -119,7 +120,7 @@ def check_copies(topology: Topology, wish: MemberChange) -> None:
 
 
 class Join(Edit[JoinQuery]):
-    """Lets a new member in."""
+    """Adds a new member."""
 
     __slots__ = ()
 
@@ -170,15 +171,15 @@ class Join(Edit[JoinQuery]):
 
 
 class Change(Edit[MemberChange]):
-    """Changes one member: it leaves, stays after all, is lost, or gets another address.
+    """Changes one member: it leaves, cancels leaving, is declared lost, or gets new settings.
 
-    Or all members of a region leave, or stay after all.
+    Leaving and canceling can also apply to all members of a region.
     """
 
     __slots__ = ()
 
     def _meant(self, topology: Topology) -> list[Member]:
-        """Return the members that the change is about."""
+        """Return the members that the change applies to."""
         if self.wish.of_region:
             region = region_from_text(self.wish.name)
             return [member for member in topology.members if member.region == region]
@@ -234,16 +235,16 @@ class Change(Edit[MemberChange]):
 def check_removal(
     topology: Topology, regions: Sequence[str], me: int, answering: Collection[int]
 ) -> None:
-    """Raise ``BadRequest`` if regions cannot be given up as lost from the member ``me``.
+    """Raise ``BadRequest`` if the member ``me`` may not declare these regions lost.
 
-    ``answering`` are the members that do answer it.
+    ``answering`` lists the members that currently respond to it.
     """
     present = topology.regions
     for region in regions:
         if region not in present:
             name = region_name(region)
             raise BadRequest(f"there is no region {name!r}; there are {regions_text(present)}")
-    # Who is about to leave stays if all others are lost.
+    # Members that are leaving count here, because they stay if all others are lost.
     others = [each for each in topology.members if each.state != "lost"]
     if len(present) == 1 and all(each.region in regions for each in others):
         raise BadRequest(f"{region_name(present[0])} is the last region")
@@ -273,7 +274,7 @@ def check_removal(
 
 
 class NewHome(Edit[MemberChange]):
-    """Has another region become home, or takes that back as long as it is not."""
+    """Starts promoting another region to primary, or cancels a promotion that has not finished."""
 
     __slots__ = ()
 
@@ -290,18 +291,18 @@ class NewHome(Edit[MemberChange]):
 
 
 class Recovery(Edit[RecoverQuery]):
-    """Goes on without members that are lost, though they were most of the voters.
+    """Continues without a lost majority of the voters, or without whole regions.
 
-    Or without whole regions. If the voters can decide that, it is an ordinary change.
+    If enough voters remain, removing regions is an ordinary change that goes through Paxos.
     """
 
     __slots__ = ()
 
     def is_made(self, topology: Topology) -> bool:
-        """Return whether the regions were given up, and nobody of such a name has run since.
+        """Return whether the regions have been declared lost, and no node has run in them since.
 
-        A client asks again if its connection ends before the answer. Meanwhile a node may have been
-        let in there that has yet to start.
+        A client retries if its connection closes before the response. In the meantime, a new node
+        that has not started yet may have been added to such a region.
         """
         regions = self.wish.regions
         there = {
@@ -314,12 +315,12 @@ class Recovery(Edit[RecoverQuery]):
         )
 
     def is_lost(self, member: Member) -> bool:
-        """Return whether a person says that a member is lost."""
+        """Return whether the operator has declared this member lost."""
         wish = self.wish
         return member.name in wish.without or member.region in wish.regions
 
     def decided(self, topology: Topology, planner: int) -> Topology:
-        """Return the next epoch without the regions, for the voters."""
+        """Return the topology without the lost regions, to be proposed to the voters."""
         members = [
             msgspec.structs.replace(each, state="lost") if self.is_lost(each) else each
             for each in topology.members
@@ -330,10 +331,12 @@ class Recovery(Edit[RecoverQuery]):
         for name in self.wish.without:
             if topology.named(name) is None:
                 raise _unknown(topology, name)
-        # If all others were about to leave, they stay: nobody else could take what they have.
+        # If all surviving members were leaving, they stay, because no other node could take their
+        # data.
         stays = all(self.is_lost(member) for member in topology.staying)
         members = [
-            # A disk that is not named may vote. Those of other regions are lost, not exchanged.
+            # Clearing a member's disk id lets it vote with whatever disk it has now. That is not
+            # needed when a region is lost, because the survivors' disks have not been replaced.
             msgspec.structs.replace(
                 each,
                 disk=each.disk if self.wish.regions else "",

@@ -1,11 +1,12 @@
-"""Makes the next epoch, a slice at a time: clients and members wait for every turn.
+"""Computes the next topology of a rebalance, in small steps that do not delay requests.
 
-**Targets.** Where each partition should get to follows from the members. That takes a second in a
-large cluster, so it is worked out beside the turns (``Environment.run_in_thread``).
+**Targets.** The target owners of each partition follow from the list of members. Computing them
+takes about a second in a large cluster, so it happens in a thread (``Environment.run_in_thread``).
 
-**Rounds.** The planner then looks at the partitions that are not where they should be, some in each
-turn, and collects the steps that they can take. An epoch changes few entries, since every member
-puts it in force within one turn, in which clients wait; the next epoch follows soon.
+**Rounds.** The planner then examines the partitions that have not reached their targets, a few in
+each event loop iteration, and collects the next step of each. One epoch changes only a few
+assignments, because every member applies it within a single iteration, during which clients wait.
+The next epoch follows soon after.
 """
 
 from collections import OrderedDict
@@ -28,22 +29,28 @@ from kvorum.protocol.core import Core
 if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import Planning
 
-CHANGES_LEAST: Final = 64  # entries that one epoch may change; but in large clusters ...
-CHANGES_SHIFT: Final = 6  # ... one in 64, as there every epoch by itself costs more
-VISITS_MAX: Final = 64  # partitions in one turn
-SLICE_PAUSE: Final = 4_000  # between two turns of a round
-NEXT_ROUND: Final = 50_000  # after an epoch that had no room for all steps
+CHANGES_LEAST: Final = 64  # Number of assignments that one epoch may change in a small cluster.
+# With many partitions, one epoch may change 1/64 of them, because each epoch has a higher fixed
+# cost.
+CHANGES_SHIFT: Final = 6
+VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
+SLICE_PAUSE: Final = 4_000  # Pause between two steps of a round.
+# Pause before the next round, after an epoch that could not hold all possible changes.
+NEXT_ROUND: Final = 50_000
 
 
 class Targets:
-    """The owners that partitions should get, given the members and which of them are dead."""
+    """The target owners of all partitions, for a given list of members and of dead members."""
 
     __slots__ = ("made_for", "open", "placed", "refused")
 
     def __init__(self, topology: Topology, dead: tuple[int, ...]) -> None:
-        """Work out where copies should be; in any thread, as only the arguments are touched."""
+        """Compute the placement. This may run in any thread, because it only reads
+        its arguments.
+        """
         self.made_for = (without_disks(topology), dead)
-        self.refused = ""  # why partitions stay where they are, if the plan breaks a rule
+        # If the computed placement violates a rule, the reason. The partitions then stay in place.
+        self.refused = ""
         self.placed: list[Placed] = []
         for region in topology.regions:
             self.placed += self._place(view_of(topology, region), dead)
@@ -54,7 +61,7 @@ class Targets:
         ]
 
     def _place(self, topology: Topology, dead: tuple[int, ...]) -> list[Placed]:
-        """Return where the partitions of one region should be."""
+        """Return the target placement of one region's partitions."""
         entries = written_down(topology)
         present = [
             Placed(entry.next_owners or entry.owners, entry.fallbacks or ()) for entry in entries
@@ -68,7 +75,7 @@ class Targets:
 
 
 def is_there(entry: PartitionEntry, target: Placed) -> bool:
-    """Return whether a partition is where it should be, and nothing of its move is left."""
+    """Return whether a partition has reached its target and its move has completely finished."""
     return (
         entry.owners == target.owners
         and entry.fallbacks == target.fallbacks
@@ -77,12 +84,12 @@ def is_there(entry: PartitionEntry, target: Placed) -> bool:
 
 
 def without_disks(topology: Topology) -> tuple[Member, ...]:
-    """Return the members as far as they matter for the placement of partitions."""
+    """Return the members without their disk ids, which do not affect the placement."""
     return tuple(msgspec.structs.replace(member, disk="") for member in topology.members)
 
 
 class Planner:
-    """Plans the next epochs while this node is the one to do so."""
+    """Computes and proposes the next topologies while this node is the planner."""
 
     __slots__ = (
         "_changes_max", "_core", "_planning", "_queue", "_round", "_targets", "_wanted",
@@ -94,30 +101,32 @@ class Planner:
         self._planning = planning
         self._changes_max = max(CHANGES_LEAST, core.ring.partitions >> CHANGES_SHIFT)
         self._targets: Targets | None = None
-        # What targets are being worked out for.
+        # The members and dead members for which the targets were last requested.
         self._wanted: tuple[tuple[Member, ...], tuple[int, ...]] = ((), ())
-        # Partitions that may not be where they should be; those looked at go to the end.
+        # The partitions that may not have reached their targets. Examined ones move to the end.
         self._queue: OrderedDict[int, None] = OrderedDict()
-        self._round: Iterator[None] | None = None  # the present one, which takes many turns
-        self._was_full = False  # the last epoch had no room for all steps
+        # The round in progress, which spans many event loop iterations.
+        self._round: Iterator[None] | None = None
+        self._was_full = False  # Whether the last epoch reached the limit on changed assignments.
 
     @property
     def is_done(self) -> bool:
-        """Whether all partitions are where they should be, given the present members."""
+        """Whether all partitions have reached their targets for the current members."""
         targets = self._targets
         present = (without_disks(self._core.ring.topology), self._planning.find_dead())
         return targets is not None and targets.made_for == present and not self._queue
 
     def on_topology(self, changed: list[int]) -> None:
-        """Begin anew under another topology, in which these entries are others."""
+        """Abandon the current round, and queue the partitions whose assignment has changed."""
         self._round = None
         ring, queue = self._core.ring, self._queue
         total = len(ring.topology.partitions)
         if ring.far:
-            firsts = range(0, total, ring.partitions)  # of each region
+            # The index of each region's first assignment.
+            firsts = range(0, total, ring.partitions)
             changed = [first + number for first in firsts for number in ring.affected]
         for number in [each for each in queue if each >= total]:
-            del queue[number]  # Its region has gone.
+            del queue[number]  # The assignment belonged to a region that has been removed.
         queue.update(dict.fromkeys(changed))
         if self._was_full:
             self._core.timers.at(self._core.env.now + NEXT_ROUND, self.on_timer)
@@ -129,7 +138,7 @@ class Planner:
             self.plan()
 
     def plan(self) -> None:
-        """Begin a round, unless one is under way or there are no targets yet."""
+        """Start a round, unless one is in progress or the targets are not ready yet."""
         dead = self._planning.find_dead()
         if self._round is None and is_changing(self._core.ring.topology) and self._change_home():
             return
@@ -138,7 +147,7 @@ class Planner:
             next(self._round, None)
 
     def _change_home(self) -> bool:
-        """Propose the next step to another home; return whether partitions have to wait for it."""
+        """Propose the next step of a region promotion. Return whether moves must wait for it."""
         core = self._core
         topology, members = core.ring.topology, core.members
         doubted = [each.member for each in members.beliefs() if each.state == State.SUSPECT]
@@ -149,7 +158,9 @@ class Planner:
         return step is not None or (change is not None and change.joint)
 
     def _has_targets(self, topology: Topology, dead: tuple[int, ...]) -> bool:
-        """Return whether there are targets for these members; else have them worked out."""
+        """Return whether the targets for these members are ready, and start
+        computing them if not.
+        """
         wanted = (without_disks(topology), dead)
         if self._wanted != wanted:
             self._wanted = wanted
@@ -158,14 +169,14 @@ class Planner:
 
     def _take_targets(self, targets: Targets) -> None:
         if targets.made_for != self._wanted:
-            return  # The members have changed again.
+            return  # The membership has changed again during the computation.
         if targets.refused:
             self._core.env.report("plan_refused", reason=targets.refused)
         self._targets = targets
         self._queue.update(dict.fromkeys(targets.open))
 
     def _make_epoch(self, dead: tuple[int, ...]) -> Iterator[None]:
-        """Look at the queued partitions, some in each turn, and propose what they can do next."""
+        """Examine the queued partitions, a few per iteration, and propose their next steps."""
         core, queue = self._core, self._queue
         topology = core.ring.topology
         lost = [member.id for member in topology.members if member.state == "lost"]
@@ -178,7 +189,8 @@ class Planner:
                 yield
             if changes >= self._changes_max:
                 break
-            assert self._targets is not None  # Others may have come since the last turn.
+            # The targets may have been replaced since the last iteration, but never cleared.
+            assert self._targets is not None
             number, _ = queue.popitem(last=False)
             entry, target = entries[number], self._targets.placed[number]
             if is_there(entry, target):
@@ -196,9 +208,9 @@ class Planner:
             self._planning.decree.propose(successor)
 
     def _with_disks(self, topology: Topology) -> tuple[Member, ...]:
-        """Return the members, each with the disk that it has named last.
+        """Return the members, each with the disk id from its latest report.
 
-        A voter whose disk was replaced votes again only after that.
+        A voter whose disk was replaced can vote again only after a topology names the new disk.
         """
         disks = {member: word.disk for member, word in self._planning.words.items()}
         return tuple(

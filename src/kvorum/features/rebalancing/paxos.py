@@ -1,14 +1,14 @@
-"""Decides the next topology: one Paxos decree for each epoch, among the voters of that epoch.
+"""Chooses the next topology: one instance of single-decree Paxos for each epoch.
 
-A proposer asks the voters to *promise* its ballot, and then to *accept* its topology. If a voter
-has accepted another topology before, the proposer has to go on with that one. What most voters have
-accepted is decided: no other topology can follow the present one. (Lamport, "Paxos Made Simple",
-2001.)
+The acceptors are the voters of the current topology. A proposer first asks them to *promise* its
+ballot, and then to *accept* its topology. If a voter has already accepted another topology, the
+proposer must continue with that one. A topology that a majority has accepted is chosen, and no
+other topology can succeed the current one. See Lamport, "Paxos Made Simple", 2001.
 
-A vote is on the voter's disk before anybody is told of it. It is bound to the topology that it
-succeeds, by epoch and hash, and to the disk that this topology names for the voter: a new disk
-knows nothing of earlier votes, so its node may vote again only when a topology names it. The first
-topology names no disks; all of its voters have to accept.
+A voter syncs its state to disk before it responds. Its vote is bound to the topology that is being
+succeeded, by epoch and hash, and to the disk that this topology names for the voter. A new disk
+knows nothing of earlier votes, so its node may vote again only after a topology names that disk.
+The initial topology names no disks, and therefore needs the acceptance of all its voters.
 """
 
 from functools import partial
@@ -33,16 +33,18 @@ from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.wire.messages.gossip import TopologyChanged
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, Deciding, Prepare, Promise
 
-PATIENCE: Final = 1_000_000  # for one attempt
-INQUIRY: Final = 10_000_000  # after a start, for all others to say that they know no newer one
-CALL: Final = 3_000_000  # the same where this node knows of nobody else
+PATIENCE: Final = 1_000_000  # How long a proposer waits for one ballot to succeed.
+# After a crash or on a new disk, how long a voter waits for all other members to confirm that they
+# know no newer topology.
+INQUIRY: Final = 10_000_000
+CALL: Final = 3_000_000  # The corresponding wait for a node that knows of no other members.
 
 
 NO_BALLOT: Final = Ballot()
 
 
 class Vote(msgspec.Struct, array_like=True, gc=False):
-    """The promise and the acceptance of a voter for the successor of one epoch."""
+    """A voter's durable Paxos state for the successor of one epoch."""
 
     epoch: int
     promised: Ballot = NO_BALLOT
@@ -55,21 +57,24 @@ _decode_vote: Final = msgspec.msgpack.Decoder(Vote).decode
 
 
 class _Attempt:
-    """One ballot of this node."""
+    """The proposer's state for one ballot."""
 
     __slots__ = ("accepted_by", "ballot", "best", "is_chosen", "promised_by", "topology")
 
     def __init__(self, ballot: Ballot, topology: Topology) -> None:
         self.ballot = ballot
-        self.topology = topology  # what this node proposes, or has to
-        self.best = NO_BALLOT  # the highest one under which any voter has accepted something
-        self.is_chosen = False  # ``topology`` is final: voters have been asked to accept it
+        # The topology to propose: this node's own, or one that a voter has already accepted.
+        self.topology = topology
+        # The highest ballot under which any responding voter has accepted a topology.
+        self.best = NO_BALLOT
+        # Whether phase 2 has begun, so that ``topology`` can no longer change.
+        self.is_chosen = False
         self.promised_by: dict[int, None] = {}
         self.accepted_by: dict[int, None] = {}
 
 
 class Decree:
-    """One node's part in deciding the successor of the present topology."""
+    """This node's proposer and acceptor for the successor of the current topology."""
 
     __slots__ = (
         "_attempt", "_core", "_hash", "_highest", "_is_forked", "_vote", "_votes_from",
@@ -79,12 +84,12 @@ class Decree:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._attempt: _Attempt | None = None
-        self._highest = 0  # number of the highest ballot heard of
+        self._highest = 0  # The highest ballot number seen so far.
         store = core.store
         kept = store.get(KEY_VOTE)
         self._vote = _decode_vote(kept) if kept else Vote(0)
-        # This disk may be new, or rolled back to before a vote, so others are heard first. Who
-        # knows of no others leaves them time to call.
+        # This disk may be new, or rolled back to before a vote, so the node hears from the others
+        # before it votes. A node that knows of no other members gives them time to connect.
         inquiry = INQUIRY if len(core.ring.member_ids) > 1 else CALL
         self._votes_from = 0 if store.clean_start else core.env.now + inquiry
         self._hash = b""
@@ -93,17 +98,18 @@ class Decree:
         self.on_topology()
 
     def on_topology(self) -> None:
-        """Begin anew: another topology is to be succeeded."""
+        """Start a new Paxos instance, because the current topology has changed."""
         topology = self._core.ring.topology
         self.voters = topology.voters or choose_voters(topology.members, ())
         self._attempt = None
         self._hash = topology_hash(topology)
-        self._is_forked = False  # another member has another topology of the same epoch
+        # Whether another member has a different topology with the same epoch.
+        self._is_forked = False
         if self._vote.epoch != topology.epoch:
             self._vote = Vote(topology.epoch)
 
     def are_enough(self, votes: dict[int, None]) -> bool:
-        """Return whether these voters can decide."""
+        """Return whether these voters form a quorum."""
         voters = self.voters
         ring = self._core.ring
         if any((member := ring.member(each)) is None or not member.disk for each in voters):
@@ -113,9 +119,10 @@ class Decree:
     # Proposing.
 
     def propose(self, topology: Topology) -> None:
-        """Propose a successor, unless an attempt is under way.
+        """Propose a successor topology, unless a ballot is already in progress.
 
-        An attempt that takes too long is given up. Whoever wants the change proposes it again.
+        A ballot that takes too long is abandoned, and the caller must then propose its change
+        again.
         """
         core = self._core
         if self._attempt is not None or topology.epoch != core.ring.epoch + 1:
@@ -129,7 +136,7 @@ class Decree:
             self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
 
     def _written(self, topology: Topology) -> TopologyChanged:
-        """Return a proposed topology as a change of the present one."""
+        """Encode a proposed topology as a difference from the current one."""
         present = self._core.ring.topology
         return make_change(present.epoch, present.members, topology)
 
@@ -137,13 +144,14 @@ class Decree:
         """Return the topology in a message. Raises ``TopologyInvalid``."""
         attempt = self._attempt
         if member == self._core.me and attempt is not None and attempt.is_chosen:
-            return attempt.topology  # To work it out again would hold up clients.
+            # This is the node's own proposal. Rebuilding it would delay clients.
+            return attempt.topology
         if message.change is None:
             raise TopologyInvalid("a voter has named a topology without what it changes")
         return apply_change(self._core.ring.topology, message.change)
 
     def send(self, member: int, message: Deciding) -> None:
-        """Send a message; one to this node itself is taken at once."""
+        """Send a message to a member. A message to this node itself is handled immediately."""
         core = self._core
         if member != core.me:
             core.env.send(member, message)
@@ -157,7 +165,7 @@ class Decree:
     # Messages.
 
     def on_message(self, member: int, message: Deciding) -> None:
-        """Take a message of a proposer or of a voter."""
+        """Handle a Paxos message from a proposer or a voter."""
         if message.epoch != self._core.ring.epoch:
             return
         if message.hash != self._hash:
@@ -175,11 +183,12 @@ class Decree:
                 self._on_accepted(member, message)
 
     def _on_fork(self, member: int) -> None:
-        """Note that a member has another topology of this epoch.
+        """Record that a member has a different topology with the same epoch.
 
-        If both were decided, voters have lost their votes. The cluster must not go on from both, so
-        this node votes no more until a newer one has come. First topologies are files, which may
-        differ by an edit; nothing follows them unless all voters have the same.
+        If both topologies were chosen, some voters must have lost their votes. The cluster must not
+        continue from both, so this node stops voting until a newer topology arrives. Initial
+        topologies are files, which may differ because one was edited; they get no successor unless
+        all voters have the same file.
         """
         if self._is_forked:
             return
@@ -189,7 +198,7 @@ class Decree:
 
     @property
     def _may_vote(self) -> bool:
-        """Whether this node is a voter, and its disk knows all its votes."""
+        """Whether this node is a voter whose disk holds all of its earlier votes."""
         core = self._core
         member = core.ring.member(core.me)
         return (
@@ -204,7 +213,7 @@ class Decree:
 
     @property
     def _has_heard_all(self) -> bool:
-        """Whether no other member knows a newer topology."""
+        """Whether every other member has confirmed that it knows no newer topology."""
         core = self._core
         epochs, present = core.topology_sync.epochs, core.ring.epoch
         others = [each for each in core.ring.member_ids if each != core.me]
@@ -212,9 +221,10 @@ class Decree:
 
     @property
     def _has_heard_regions(self) -> bool:
-        """Whether somebody in each other region knows no newer topology, either.
+        """Whether a member of each other region has confirmed that it knows no newer topology.
 
-        Where all disks of a region are new, only they can know one, and a cut may last for long.
+        If all disks of this region are new, only another region can know a newer one, and a network
+        partition between regions may last for a long time.
         """
         core = self._core
         epochs, present = core.topology_sync.epochs, core.ring.epoch
@@ -236,7 +246,7 @@ class Decree:
         self._answer(member)
 
     def _answer(self, member: int) -> None:
-        """Tell a proposer what this node has promised and accepted."""
+        """Send a proposer the ballots that this node has promised and accepted."""
         vote = self._vote
         promise = Promise(vote.epoch, self._hash, vote.promised, vote.accepted, b"")
         if vote.document:
@@ -244,7 +254,7 @@ class Decree:
         self._tell(member, promise)
 
     def _tell(self, member: int, message: Promise | Accepted) -> None:
-        """Send an answer once the vote is on the disk."""
+        """Store the voter's state, and send the response once it is on disk."""
         core = self._core
         core.store.put(KEY_VOTE, _encode_vote(self._vote))
         core.when_durable.then(partial(self.send, member, message))
@@ -273,7 +283,7 @@ class Decree:
         if attempt is None:
             return
         if promise.ballot > attempt.ballot:
-            self._attempt = None  # Another proposer is ahead.
+            self._attempt = None  # Another proposer has a higher ballot.
             return
         if promise.ballot != attempt.ballot or attempt.is_chosen:
             return

@@ -1,15 +1,18 @@
-"""A planned change of home: another region gets the logs of atomic tables, and the voters.
+"""The planned promotion of another region: it takes over the Raft logs and the topology voters.
 
-Each step is an epoch of the topology:
+The primary region is called ``home`` in the topology. Each step of a promotion is one epoch:
 
-1. *copy*: the owners there take the rows of all logs, and exchange their records with home. Nobody
-   waits for them, so it may take long, and a cut harms nobody.
-2. *joint*: whatever leaders decide and answer needs a majority of the owners there, too. It begins
-   when these have all that was there before, and lasts a moment. If they fail, step 1 follows.
-3. The voters are there. So it is home now, its owners lead, and the former ones drop their logs: no
-   former leader gets a majority any more, as each of them knows of this step.
+1. *Copy.* The owners in the new region receive the entries of all Raft logs as learners, and run
+   anti-entropy with the primary region. No request waits for them, so this step may take long, and
+   a network partition does no harm.
+2. *Joint consensus.* Every commit and every read also needs a majority of the owners in the new
+   region. This step begins once they have caught up, and lasts only a moment. If they fail, the
+   promotion returns to step 1.
+3. *Switch.* The voters move to the new region, which makes it the primary. Its owners lead the Raft
+   groups, and the former owners delete their logs. A former leader can no longer get a majority,
+   because each of them knows of this step.
 
-Until the last one a person can take the change back.
+An operator can cancel the promotion at any time before the last step.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -22,7 +25,7 @@ from kvorum.model.cluster.topology import HomeChange, Topology, Word
 
 
 def with_next_home(topology: Topology, planner: int, region: str | None) -> Topology:
-    """Return the next epoch, in which a region begins to copy the logs; None takes that back."""
+    """Return the topology that starts promoting a region. None cancels the promotion."""
     return _step(topology, planner, HomeChange(topology.epoch + 1, region))
 
 
@@ -33,9 +36,10 @@ def next_step(
     gone: Collection[int],
     doubted: Collection[int] = (),
 ) -> Topology | None:
-    """Return the next epoch if the change of home has its next step to make.
+    """Return the topology for the promotion's next step, or None if it must wait.
 
-    The planner holds members that are ``gone`` for dead, and ``doubted`` ones perhaps.
+    ``gone`` lists the members that the planner believes dead, and ``doubted`` those that it
+    suspects.
     """
     change = topology.home_change
     if change is None or change.next is None:
@@ -58,12 +62,12 @@ def next_step(
 
 
 def is_changing(topology: Topology) -> bool:
-    """Return whether another region is becoming home."""
+    """Return whether a promotion is in progress."""
     return topology.home_change is not None and topology.home_change.next is not None
 
 
 def wanted_home(topology: Topology) -> str:
-    """Return the region that is home, or becomes it."""
+    """Return the region that is being promoted, or otherwise the current primary region."""
     change = topology.home_change
     if change is not None and change.next is not None:
         return change.next
@@ -71,14 +75,14 @@ def wanted_home(topology: Topology) -> str:
 
 
 def has_logs(topology: Topology, word: Word) -> bool:
-    """Return whether a member has all logs that it should get, by its word in this epoch."""
+    """Return whether a member has reported, in this epoch, that it has received all Raft logs."""
     return word.epoch == topology.epoch and topology.ring_size in word.ready
 
 
 def _are_most(
     owners: Sequence[tuple[int, ...]], members: Collection[int], gone: Collection[int]
 ) -> bool:
-    """Return whether ``members`` that are not gone are most owners of each partition."""
+    """Return whether the live ``members`` are a majority of the owners of every partition."""
     there = dict.fromkeys([each for each in members if each not in gone])
     return all(2 * sum(each in there for each in one) > len(one) for one in dict.fromkeys(owners))
 
