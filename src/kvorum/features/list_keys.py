@@ -119,11 +119,18 @@ class Listing(Task, Feature):
         """Validate a client's query and start filling its page."""
         self._core.tables.live(query.table_id)
         if not 1 <= query.limit <= PAGE_KEYS_MAX:
-            raise BadRequest(f"limit {query.limit}: must lie between 1 and {PAGE_KEYS_MAX}")
+            raise BadRequest(
+                f"the limit must be between 1 and {PAGE_KEYS_MAX}, but it is {query.limit}"
+            )
         if query.start and not SPACE_RECORDS < query.start < SPACE_HINTS:
-            raise BadRequest("start: must be where an earlier page ended, or empty")
+            raise BadRequest(
+                "the start position must be empty, or the position that an earlier page returned"
+            )
         if self.open >= LISTINGS_MAX:
-            raise Overloaded(f"{self.open} listings are under way here, which is the limit")
+            raise Overloaded(
+                f"this node is already running {self.open} listings, which is its limit; "
+                "retry later"
+            )
         self.open += 1
         self._go_on(_Page(client, query))
 
@@ -277,7 +284,7 @@ class Listing(Task, Feature):
         try:
             self._slice(scan, min(allowance // RECORD_READ + 1, ROWS_MAX))
         except EngineFailed as error:
-            problem = str(error) or "the engine has failed"
+            problem = str(error) or "the storage engine has failed"
         if problem or scan.done:
             self._end_scan(scan, problem)
         else:

@@ -75,9 +75,9 @@ class BackupReader(Task, Feature):
             return
         leaves = query.leaves
         if leaves != sorted(set(leaves)) or not leaves or not 0 <= leaves[0] <= leaves[-1] < LEAVES:
-            raise BadRequest(f"leaves: must be one or more, ascending, and lie below {LEAVES}")
+            raise BadRequest(f"the list of leaves must be non-empty, ascending, and below {LEAVES}")
         if len(self._pages) >= PAGES_MAX:
-            raise Overloaded(f"{PAGES_MAX} pages of backups are being read here")
+            raise Overloaded(f"this node is already reading {PAGES_MAX} backup pages; retry later")
         self._pages.append(self._read(client, query))
         self._core.background.wake(self)
 
@@ -123,7 +123,7 @@ class BackupReader(Task, Feature):
                 try:
                     some = walk.read(min(self._allowance // RECORD_READ + 1, ROWS_MAX))
                 except EngineFailed as error:
-                    problem = Overloaded(str(error) or "the engine has failed")
+                    problem = Overloaded(str(error) or "the storage engine has failed")
                     client.refuse(query.request, problem)
                     return
                 for key, copy in some:
@@ -143,7 +143,7 @@ class BackupReader(Task, Feature):
         partitions = self._core.partitions
         for number in [leaf >> partitions.ring.shift for leaf in query.leaves]:
             if partitions.owned[number] < 0:
-                problem = Overloaded(f"partition {number} is not served here")
+                problem = Overloaded(f"this node does not serve partition {number} at the moment")
                 client.refuse(query.request, problem)
                 return
         client.send(encode(CopyAnswer(query.request, rows, following)))

@@ -50,9 +50,9 @@ PACE: Final = 500_000
 # Interval between checks for dead members that must be replaced.
 LOOK_AFTER_DEAD: Final = 5_000_000
 VOTE_NEEDED: Final = (
-    "the nodes of this cluster have never all been running at once, and until then all voters must "
-    "be for a change. For a new address stop all nodes, change it in every copy of the topology "
-    "file, and start them"
+    "this change needs every voter, because the nodes of this cluster have never all been "
+    "running at the same time. To change a node's address, stop all nodes, edit the address in "
+    "every copy of the topology file, and start them again"
 )
 # How long a membership change may take. This is below the client's timeout of 10 s.
 EDIT_PATIENCE: Final = 8_000_000
@@ -322,8 +322,8 @@ class Planning:
         if message.wall and not -most - REQUEST_AGE <= ahead <= most:
             raise BadRequest(
                 f"the clock of {message.name} is {abs(ahead) // 1_000_000} s "
-                f"{'ahead of' if ahead > 0 else 'behind'} that of {self._core.name}, and at most "
-                f"{most // 1_000_000} s are allowed: set it right, and start the node again"
+                f"{'ahead of' if ahead > 0 else 'behind'} that of {self._core.name}, but at most "
+                f"{most // 1_000_000} s are allowed; correct the clock and start the node again"
             )
 
     def _is_vital(self, name: str) -> bool:
@@ -404,8 +404,9 @@ class Planning:
                 member.name for member in topology.members if member.id in self.voters
             )
             text = (
-                f"the voters {names} have not decided it in time; it may still be made. If most of "
-                "their disks are lost or new: kvorum topology recover"
+                f"the voters ({names}) did not agree on the change in time, but it may still "
+                "take effect. Check that a majority of them is running. If most of their disks "
+                "have been lost or replaced, use kvorum topology recover"
             )
             # A joining node retries after ``QuorumNotMet``, but an operator should see the cause at
             # once.
@@ -416,7 +417,10 @@ class Planning:
     def _check_format(self, successor: Topology) -> None:
         """Raise ``BadRequest`` if some member could not read the proposed topology."""
         if older := self.outdated(successor.format):
-            raise BadRequest(f"{older} runs a version that knows no regions: upgrade it first")
+            raise BadRequest(
+                f"{older} runs an older version of kvorum that does not support regions: "
+                "upgrade it first"
+            )
 
     def _go_on_without(self, client: ClientPort, asked: RecoverQuery) -> None:
         """Declare regions lost: by a vote if enough voters remain, and otherwise without one."""
@@ -521,7 +525,10 @@ class Planning:
             self._try_edits()
         else:
             names = ", ".join(member.name for member in able)
-            text = f"most voters are there ({names}), so there is nothing to recover"
+            text = (
+                "there is nothing to recover, because a majority of the voters is available "
+                f"({names})"
+            )
             recovery.finish(BadRequest(text))
 
     def _can_vote(self, voter: Member, may_be_slow: bool) -> bool:
@@ -591,7 +598,9 @@ class Planning:
             or voter in core.handshakes.left_behind_by
         ]
         if 2 * len(knowing) > len(voters):
-            core.env.leave("it has left the cluster, which has all that it had")
+            core.env.leave(
+                "this node has left the cluster, and the other nodes have all of its data"
+            )
             return
         for voter in voters:
             core.env.send(voter, WordQuery())

@@ -88,7 +88,7 @@ def _names(members: Sequence[Member]) -> str:
 
 
 def _unknown(topology: Topology, name: str) -> BadRequest:
-    return BadRequest(f"there is no member {name!r}; there are {_names(topology.members)}")
+    return BadRequest(f"there is no member {name!r}; the members are {_names(topology.members)}")
 
 
 def check_copies(topology: Topology, wish: MemberChange) -> None:
@@ -107,15 +107,17 @@ def check_copies(topology: Topology, wish: MemberChange) -> None:
     leaving = [member for member in others if member.state == "leaving"]
     if wish.fewer_copies or not staying or len(staying) >= topology.n:
         return
-    text = f"with {_names(staying)} alone there would be fewer than n={topology.n} copies of "
+    text = (
+        f"with only {_names(staying)} left, there would be fewer than n={topology.n} replicas of "
+    )
     if wish.action == "leave":
-        text += "everything. Let another node join first, or allow it with --fewer-copies"
+        text += "each key. Add another node first, or allow it with --fewer-copies"
         raise BadRequest(text)
     if wish.action == "lose" and leaving and len(staying) < len(topology.staying):
         last = leaving[-1].name
         raise BadRequest(
-            f"{text}everything, as {_names(leaving)} would leave, too. Let {last} stay "
-            f"(kvorum leave {last} --undo), or allow it with --fewer-copies"
+            f"{text}each key, because {_names(leaving)} would leave too. Keep {last} (kvorum "
+            f"leave {last} --undo), or allow it with --fewer-copies"
         )
 
 
@@ -136,18 +138,20 @@ class Join(Edit[JoinQuery]):
         wish = self.wish
         known = topology.named(wish.name)
         if known is not None and known.state:
-            raise BadRequest(f"the member {wish.name} is {known.state}; wait until it is gone")
+            raise BadRequest(
+                f"the member {wish.name} is {known.state}; wait until it has been removed"
+            )
         if known is not None:
             raise BadRequest(
-                f"there is a member {wish.name} already, at {known.address}. Choose another name, "
-                f"or start this node with that address if it is the same one"
+                f"there is already a member {wish.name}, at {known.address}. Choose another "
+                "name, or use that address if this is the same node"
             )
         _check_host(topology, wish.name, wish.host)
         for each in topology.members:
             if (each.host, each.port) == (wish.host, wish.port):
                 raise BadRequest(
-                    f"the member {each.name} has the address {each.address}: give {wish.name} "
-                    "another one"
+                    f"the member {each.name} already has the address {each.address}; give "
+                    f"{wish.name} another address"
                 )
         member = Member(
             next_member_id(topology),
@@ -211,7 +215,8 @@ class Change(Edit[MemberChange]):
             raise _unknown(topology, wish.name)
         if any(member.state == "lost" for member in meant) and wish.action != "lose":
             raise BadRequest(
-                f"{wish.name} was declared lost; it can only join anew, under a new name"
+                f"{wish.name} was declared lost; it can only join again as a new node, under a "
+                "new name"
             )
         changed = {member.id: self._changed(member) for member in meant}
         if changed[meant[0].id].host != meant[0].host:
@@ -219,15 +224,19 @@ class Change(Edit[MemberChange]):
         members = tuple(changed.get(each.id, each) for each in topology.members)
         if all(each.state for each in members):
             kind = "region" if wish.of_region else "member"
-            raise BadRequest(f"{wish.name} is the last {kind}: stop it instead")
+            raise BadRequest(
+                f"{wish.name} is the last {kind} of the cluster, so it cannot leave; stop it "
+                "instead"
+            )
         if not wish.of_region:
             check_copies(topology, wish)
         home = home_of(topology.members, topology.voters)
         staying = [each.region for each in members if not each.state]
         if home not in staying:
             raise BadRequest(
-                f"without {wish.name} nobody would be left in {region_name(home)}, where atomic "
-                f"tables live. Have them move first: kvorum topology home {region_name(staying[0])}"
+                f"without {wish.name}, no node would be left in the primary region "
+                f"{region_name(home)}, which serves the atomic tables. Promote another region "
+                f"first: kvorum region promote {region_name(staying[0])}"
             )
         return _checked(succeed(topology, planner, members=members))
 
@@ -243,16 +252,18 @@ def check_removal(
     for region in regions:
         if region not in present:
             name = region_name(region)
-            raise BadRequest(f"there is no region {name!r}; there are {regions_text(present)}")
+            raise BadRequest(
+                f"there is no region {name!r}; the regions are {regions_text(present)}"
+            )
     # Members that are leaving count here, because they stay if all others are lost.
     others = [each for each in topology.members if each.state != "lost"]
     if len(present) == 1 and all(each.region in regions for each in others):
-        raise BadRequest(f"{region_name(present[0])} is the last region")
+        raise BadRequest(f"{region_name(present[0])} is the last region, so it cannot be removed")
     own = next(member for member in topology.members if member.id == me)
     if own.region in regions:
         raise BadRequest(
-            f"{own.name}, which was asked, is of {region_name(own.region)} itself: ask a node of "
-            "the region that is to go on, with --nodes"
+            f"the request went to {own.name}, which is itself in {region_name(own.region)}; use "
+            "--nodes to send it to a node of the surviving region"
         )
     living = [each for each in topology.members if each.id in answering or each.id == me]
     there = [each.name for each in living if each.region in regions]
@@ -260,16 +271,18 @@ def check_removal(
         listed = ", ".join(there[:-1]) + (" and " if there[1:] else "") + there[-1]
         region = next(each.region for each in living if each.name == there[0])
         raise BadRequest(
-            f"{listed} of {regions_text(regions)} answer{'' if there[1:] else 's'}. kvorum leave "
-            f"--region {region_name(region)} keeps what they have"
+            f"{listed} of {regions_text(regions)} still respond{'' if there[1:] else 's'}, so "
+            "the region is not lost. To remove it without losing data, use kvorum leave "
+            f"--region {region_name(region)}"
         )
     heard = {member.region: None for member in living}
     silent = [region for region in present if region not in heard and region not in regions]
     if silent:
         all_silent = ",".join(map(region_name, [*regions, *silent]))
         raise BadRequest(
-            f"nobody of {regions_text(silent)} answers either, and two sides must not both count "
-            f"on the same region: give up {all_silent}, or wait"
+            f"no node of {regions_text(silent)} responds either, so it could end up on both "
+            f"sides of a split cluster; declare {all_silent} lost together, or wait until it "
+            "responds"
         )
 
 
@@ -285,7 +298,7 @@ class NewHome(Edit[MemberChange]):
         region = region_from_text(self.wish.name)
         if region not in topology.regions:
             there = regions_text(topology.regions)
-            raise BadRequest(f"there is no region {self.wish.name!r}; there is {there}")
+            raise BadRequest(f"there is no region {self.wish.name!r}; the regions are {there}")
         is_home = region == home_of(topology.members, topology.voters)
         return with_next_home(topology, planner, None if is_home else region)
 
@@ -349,5 +362,5 @@ class Recovery(Edit[RecoverQuery]):
             for each in topology.members
         ]
         if all(each.state for each in members):
-            raise BadRequest("nobody would be left")
+            raise BadRequest("no member would be left in the cluster")
         return _checked(recovered(topology, planner, members))

@@ -147,7 +147,7 @@ class Decree:
             # This is the node's own proposal. Rebuilding it would delay clients.
             return attempt.topology
         if message.change is None:
-            raise TopologyInvalid("a voter has named a topology without what it changes")
+            raise TopologyInvalid("a voter's message refers to a topology but does not contain it")
         return apply_change(self._core.ring.topology, message.change)
 
     def send(self, member: int, message: Deciding) -> None:
