@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvorum.client.ops.requests import Get
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.next_topology import Planner
 from kvorum.features.rebalancing.progress_reporter import Reporter
 from kvorum.features.rebalancing.transitions import Steps
@@ -75,7 +75,9 @@ class Mover:
 
     def is_ready(self, *members: int, but_for: int = 0) -> bool:
         """Whether these say that they have exchanged all, as owners to be or as keepers."""
-        reporters = [self.process(each).node.feature(Moves).planning._reporter for each in members]
+        reporters = [
+            self.process(each).node.feature(Rebalancing).controller._reporter for each in members
+        ]
         for reporter in reporters:
             reporter.note_puts()
         lacking = [reporter.lacking(self.partition) for reporter in reporters]
@@ -260,7 +262,11 @@ def says_clean_before_it_has_handed_over(patch: Patch) -> None:
     honest = Reporter.lacking
 
     def lacking(self: Reporter, number: int) -> list[int] | None:
-        return [] if number in self._core.feature(Moves).planning.kept() else honest(self, number)
+        return (
+            []
+            if number in self._core.feature(Rebalancing).controller.draining_partitions()
+            else honest(self, number)
+        )
 
     patch.setattr(Reporter, "lacking", lacking)
 

@@ -48,7 +48,7 @@ PAGE_KEYS_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 256 << 10  # Maximum total size of the keys on one page.
 # Approximate maximum number of records that one owner examines for one page.
 EXAMINED_MAX: Final = 4096
-PATIENCE: Final = 3_000_000  # How long to wait for an owner's response.
+OWNER_TIMEOUT_US: Final = 3_000_000  # How long to wait for an owner's response.
 # Maximum number of concurrent pages for clients, and separately of scans for other members.
 LISTINGS_MAX: Final = 64
 NOT_SERVED: Final = "not served here"
@@ -57,12 +57,12 @@ NOT_SERVED: Final = "not served here"
 class _Scan:
     """A scan of one range of this node's records, on behalf of this node or another member."""
 
-    __slots__ = ("examined", "keys", "member", "query", "size", "walk")
+    __slots__ = ("examined", "keys", "member", "query", "scanner", "size")
 
     def __init__(self, member: int, query: LocalKeys, walk: TableScanner) -> None:
         self.member = member  # The member that requested the scan.
         self.query = query
-        self.walk = walk
+        self.scanner = walk
         self.keys: list[KeyPair] = []
         self.size = 0
         self.examined = 0
@@ -70,7 +70,7 @@ class _Scan:
     @property
     def done(self) -> bool:
         return (
-            self.walk.done
+            self.scanner.done
             or len(self.keys) >= self.query.limit
             or self.size > PAGE_BYTES_MAX
             or self.examined >= EXAMINED_MAX
@@ -94,16 +94,16 @@ class _Page:
         self.catching_up: list[int] = []
 
 
-class Listing(Task, Feature):
+class KeyListing(Task, Feature):
     """Coordinates key listings for this node's clients, and scans keys for other members."""
 
-    __slots__ = ("_asked", "_core", "_number", "_scans", "open")
+    __slots__ = ("_core", "_number", "_pending", "_scans", "open")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._number = first_request_number(core.env)
         # The page that each outstanding query belongs to, by request number.
-        self._asked: dict[int, _Page] = {}
+        self._pending: dict[int, _Page] = {}
         self._scans: deque[_Scan] = deque()
         self.open = 0  # Number of pages in progress for clients.
 
@@ -132,25 +132,25 @@ class Listing(Task, Feature):
                 "retry later"
             )
         self.open += 1
-        self._go_on(_Page(client, query))
+        self._request_next_range(_Page(client, query))
 
-    def _go_on(self, page: _Page) -> None:
+    def _request_next_range(self, page: _Page) -> None:
         """Request the page's next range from an owner that has not been tried yet."""
         core = self._core
         if page.client.closed:
             self.open -= 1
             return
         partition = core.ring.partition_of_engine_key(page.start.ljust(3, b"\0"))
-        near = sorted(core.ring.owners(partition), key=lambda owner: owner != core.me)
-        far = [owner for owner in core.ring.all_owners(partition) if owner not in near]
-        for owner in near + far:
+        local = sorted(core.ring.owners(partition), key=lambda owner: owner != core.me)
+        remote = [owner for owner in core.ring.all_owners(partition) if owner not in local]
+        for owner in local + remote:
             if owner not in page.tried:
                 page.tried[owner] = None
                 if self._ask_for_page(page, partition, owner, caught_up_only=True):
                     return
         while page.catching_up:
             owner = page.catching_up.pop(0)
-            if owner in near and self._ask_for_page(page, partition, owner, caught_up_only=False):
+            if owner in local and self._ask_for_page(page, partition, owner, caught_up_only=False):
                 return
         # The client continues at this position, which must be a valid one for the first page too.
         position = max(page.start, SPACE_RECORDS + b"\0")
@@ -170,38 +170,40 @@ class Listing(Task, Feature):
         limit = query.limit - len(page.keys)
         page.end = self._range_end(partition, owner)
         self._number += 1
-        asked = LocalKeys(
+        local_query = LocalKeys(
             self._number, query.table_id, query.prefix, page.start, page.end, limit, caught_up_only
         )
         if owner == core.me:
-            self._asked[asked.request] = page
-            self._serve(owner, asked)
+            self._pending[local_query.request] = page
+            self._serve(owner, local_query)
             return True
-        if not core.env.send(owner, asked):
+        if not core.env.send(owner, local_query):
             return False
-        self._asked[asked.request] = page
-        core.timers.at(core.env.now + PATIENCE, partial(self._on_silence, asked.request))
+        self._pending[local_query.request] = page
+        core.timers.at(
+            core.env.now + OWNER_TIMEOUT_US, partial(self._on_timeout, local_query.request)
+        )
         return True
 
-    def _on_silence(self, request: int) -> None:
+    def _on_timeout(self, request: int) -> None:
         """Try another owner, because this request has timed out."""
-        page = self._asked.pop(request, None)
+        page = self._pending.pop(request, None)
         if page is not None:
-            self._go_on(page)
+            self._request_next_range(page)
 
     def on_local_answer(self, member: int, answer: LocalKeysAnswer) -> None:
         """Handle an owner's response with keys."""
-        page = self._asked.pop(answer.request, None)
+        page = self._pending.pop(answer.request, None)
         if page is None:
             return
         if answer.text == CATCHING_UP:
             page.catching_up.append(member)
         if not page.start < answer.start <= page.end:
-            self._go_on(page)  # The owner could not read its records.
+            self._request_next_range(page)  # The owner could not read its records.
         else:
-            self._take(page, answer.keys, answer.start)
+            self._add_keys(page, answer.keys, answer.start)
 
-    def _take(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
+    def _add_keys(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
         """Add keys to a page, and send it to the client if it is complete."""
         page.tried.clear()
         page.catching_up.clear()
@@ -217,7 +219,7 @@ class Listing(Task, Feature):
             self._finish(page, b"" if at_end else start, "")
         else:
             page.start = start
-            self._go_on(page)
+            self._request_next_range(page)
 
     def _finish(self, page: _Page, start: bytes, text: str) -> None:
         self.open -= 1
@@ -282,22 +284,22 @@ class Listing(Task, Feature):
         scan = self._scans.popleft()
         problem = ""
         try:
-            self._slice(scan, min(allowance // RECORD_READ + 1, ROWS_MAX))
+            self._read_chunk(scan, min(allowance // RECORD_READ + 1, ROWS_MAX))
         except EngineFailed as error:
             problem = str(error) or "the storage engine has failed"
         if problem or scan.done:
             self._end_scan(scan, problem)
         else:
             self._scans.append(scan)
-        return scan.walk.cost
+        return scan.scanner.cost
 
-    def _slice(self, scan: _Scan, records: int) -> None:
+    def _read_chunk(self, scan: _Scan, records: int) -> None:
         """Read up to ``records`` records of a scan."""
         wall = self._core.clocks.wall
         query = scan.query
-        rows = scan.walk.read(records)
+        rows = scan.scanner.read(records)
         # The cost includes the records of other tables.
-        scan.examined += scan.walk.cost // RECORD_READ
+        scan.examined += scan.scanner.cost // RECORD_READ
         for key, copy in rows:
             partition_key = partition_key_of(copy)
             if partition_key.startswith(query.prefix) and holds_value(
@@ -307,13 +309,13 @@ class Listing(Task, Feature):
                 scan.keys.append((partition_key, sort_key))
                 scan.size += len(partition_key) + len(sort_key)
                 if len(scan.keys) >= query.limit:
-                    scan.walk.at = key + b"\0"  # The next page begins here.
+                    scan.scanner.at = key + b"\0"  # The next page begins here.
                     break
 
     def _end_scan(self, scan: _Scan, problem: str) -> None:
         """Send the result of a scan. After an error, the result covers none of the range."""
         query = scan.query
-        answer = LocalKeysAnswer(query.request, scan.keys, scan.walk.at)
+        answer = LocalKeysAnswer(query.request, scan.keys, scan.scanner.at)
         if problem:
             answer = LocalKeysAnswer(query.request, [], query.start, problem)
         self._respond(scan.member, answer)

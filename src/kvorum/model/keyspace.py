@@ -36,7 +36,7 @@ KEY_GIVEN_UP: Final = b"\x00given"  # the topology that gave up this node's regi
 KEY_LEASE: Final = b"\x00lease"  # u64 BE: the highest time that the hybrid clock may issue
 KEY_TOPOLOGY: Final = b"\x00topology"  # the newest document put in force
 KEY_UNADOPTED: Final = b"\x00unadopted"  # bit map: partitions that have yet to adopt a generation
-KEY_VOTE: Final = b"\x00vote"  # msgpack: this node's ``Vote`` on the next topology
+KEY_VOTE: Final = b"\x00vote"  # msgpack: this node's ``AcceptorState`` on the next topology
 # By partition: the last generation here, and the last one that dropped something; absent: 0.
 SPACE_GENERATIONS: Final = b"\x00gen"
 SPACE_RAISED: Final = b"\x00raised"  # by partition: u64 BE, the last generation raised here

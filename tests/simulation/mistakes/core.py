@@ -15,7 +15,7 @@ from kvorum.client.ops.requests import Request
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.ranges.range_read import RangeChunkCoordinator
 from kvorum.features.read_your_writes import ReadYourWritesGet
-from kvorum.features.rebalancing.paxos import Decree
+from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.transitions import Steps
 from kvorum.features.tombstones.reap_rounds import Reaping, Round
 from kvorum.model.cluster import member_status
@@ -573,7 +573,7 @@ def asks_no_fallback(patch: Patch) -> None:
 
 def decides_with_one_vote(patch: Patch) -> None:
     """Whoever has promised or accepted first is taken for most voters."""
-    patch.setattr(Decree, "are_enough", lambda self, votes: True)
+    patch.setattr(TopologyPaxos, "is_quorum", lambda self, votes: True)
 
 
 def applies_changes_to_any_topology(patch: Patch) -> None:

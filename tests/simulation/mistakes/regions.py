@@ -8,7 +8,7 @@ import pytest
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.ranges.range_read import RangeChunkCoordinator
 from kvorum.features.rebalancing import next_topology, paxos, primary_region_change, transitions
-from kvorum.features.rebalancing.controller import Planning
+from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.tombstones.reap_rounds import Reaping
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.ring import Ring
@@ -129,12 +129,12 @@ def never_compares_regions(patch: Patch) -> None:
 
 
 def replaces_whom_a_cut_hides(patch: Patch) -> None:
-    def find_dead(self: Planning) -> tuple[int, ...]:
+    def find_dead(self: RebalanceController) -> tuple[int, ...]:
         members = self._core.members
-        limit = self._core.env.now - self._replace_after
+        limit = self._core.env.now - self._replace_after_us
         return tuple(sorted(each for each in members.gone if members.since(each) <= limit))
 
-    patch.setattr(Planning, "find_dead", find_dead)
+    patch.setattr(RebalanceController, "find_dead", find_dead)
 
 
 def spreads_votes_over_two_regions(patch: Patch) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvorum.client.ops.requests import Get
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.model.quorum import Durability
 from kvorum.simulator.faults.membership_changes import give_up, let_go, let_in
 from kvorum.simulator.faults.region_faults import leave_region, move_home, wiped_region
@@ -191,9 +191,9 @@ def deleted_in_a_cut(stage: Stage) -> None:
 def replaced_in_a_cut(stage: Stage) -> None:
     """Home may replace the dead, and us is only out of reach."""
     stage.play(SIX)
-    plannings = [each.node.feature(Moves).planning for each in stage.world.running]
+    plannings = [each.node.feature(Rebalancing).controller for each in stage.world.running]
     for planning in plannings:
-        planning._replace_after = 1_000_000
+        planning._replace_after_us = 1_000_000
     stage.play(*CUT, "pass 20s")
     assert not any(planning.find_dead() for planning in plannings), "a region that lives is dead"
     stage.play("heal")

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
-from kvorum.features.list_keys import EXAMINED_MAX, LISTINGS_MAX, PATIENCE, Listing
+from kvorum.features.list_keys import EXAMINED_MAX, LISTINGS_MAX, OWNER_TIMEOUT_US, KeyListing
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.background_scheduler import RECORD_READ
@@ -139,7 +139,7 @@ def test_where_nobody_answers_the_page_says_so() -> None:
     mine = one.ring.partitions_of(1)
     first_other = next(p for p in range(one.ring.partitions) if p not in mine)
     one.question(query())
-    one.advance(PATIENCE * 2)
+    one.advance(OWNER_TIMEOUT_US * 2)
     answer = one.client.message(KeysAnswer)
     assert answer.text == f"no owner of partition {first_other} can list its keys"
     assert one.ring.partition_of_engine_key(answer.start.ljust(3, b"\0")) == first_other
@@ -187,13 +187,13 @@ def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
     one = filled(2 * ROWS_MAX, OneNode(durable=False).connect())
     one.env.sent.clear()
     one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", SPACE_RECORDS, SPACE_HINTS, 1000))
-    assert one.node.feature(Listing).work_for(ROWS_MAX * RECORD_READ)
+    assert one.node.feature(KeyListing).work_for(ROWS_MAX * RECORD_READ)
 
     def fail(*_: object) -> list[tuple[bytes, bytes]]:
         raise EngineFailed("a bad disk")
 
     one.store.scan_runs = fail
-    one.node.feature(Listing).work_for(ROWS_MAX * RECORD_READ)
+    one.node.feature(KeyListing).work_for(ROWS_MAX * RECORD_READ)
     assert one.env.sent == [(2, LocalKeysAnswer(9, [], SPACE_RECORDS, "a bad disk"))]
 
 

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERED, succeed
 from kvorum.features.tombstones.feature import Deletes
 from kvorum.model.cluster.regions import entries_of
@@ -178,7 +178,7 @@ def test_a_region_of_which_nobody_answers_is_cut_off_and_not_dead() -> None:
     one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
     one.node.members.gone.update(dict.fromkeys(HERE + THERE))
-    planning = one.node.feature(Moves).planning
+    planning = one.node.feature(Rebalancing).controller
     assert planning.find_dead() == HERE
 
 
@@ -190,7 +190,7 @@ def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_
     one.advance(2_000_000)
     one.env.on_demand = {6: None}
     one.node.members.gone.update(dict.fromkeys((*HERE, 2, 4)))
-    assert one.node.feature(Moves).planning.find_dead() == HERE
+    assert one.node.feature(Rebalancing).controller.find_dead() == HERE
 
 
 def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:

@@ -37,7 +37,7 @@ from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent, si
 from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
-from kvorum.features.rebalancing.primary_region_change import is_changing
+from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.transitions import choose_voters, next_member_id
 from kvorum.model.cluster.regions import arranged, home_of, region_from_text, region_name, views_of
 from kvorum.model.cluster.topology import VOLATILE, Member, Topology, encode_topology
@@ -483,7 +483,7 @@ def move_primary_region(client: Client, region: str) -> int:
 def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
     """Request the change, wait until it ends, and return its epoch and the resulting primary."""
     epoch = client.change_member(region, "home")
-    watch_moves(client, lambda topology: not is_changing(topology), promotion_progress_text)
+    watch_moves(client, lambda topology: not is_promoting(topology), promotion_progress_text)
     topology = client.learn_topology()
     return epoch, region_name(home_of(topology.members, topology.voters))
 

@@ -16,7 +16,7 @@ from kvorum.cli.framework.output import out
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, KvorumError, NotAllowed, SettingsInvalid
-from kvorum.features.rebalancing.primary_region_change import is_changing, wanted_home
+from kvorum.features.rebalancing.primary_region_change import is_promoting, target_primary_region
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.model.cluster.regions import home_of, region_name
 from kvorum.model.cluster.topology import Member, Topology
@@ -128,7 +128,7 @@ def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
 def _role(survey: RegionSurvey, name: str) -> str:
     if name == survey.primary:
         return "primary"
-    is_next = name == region_name(wanted_home(survey.topology))
+    is_next = name == region_name(target_primary_region(survey.topology))
     return "becoming primary" if is_next else "secondary"
 
 
@@ -259,7 +259,7 @@ def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
     try:
         topology = client.learn_topology()
         primary = region_name(home_of(topology.members, topology.voters))
-        if primary == name and not is_changing(topology):
+        if primary == name and not is_promoting(topology):
             return None
         out.note(
             f"Declared lost: {', '.join(lost)}. The primary role is now moving to {name}, which "

@@ -72,21 +72,23 @@ class LastBackup:
             ended = max(ended, self.ended + 1)
             self._store(BackupReport(self.ended, every, ended, query.missing_regions))
 
-    def tell(self, member: int) -> None:
+    def send_report(self, member: int) -> None:
         """Send the report to a member, in a message that earlier releases accept as well."""
         if self.ended or self._report.incomplete_ended:
             # Without ``counts``, the response could be mistaken for a failed count of records.
             self._core.env.send(member, TablesUpdate(0, [], counts=True, backup=self._report))
 
-    def on_told(self, member: int, update: TablesUpdate) -> None:
+    def on_report(self, member: int, update: TablesUpdate) -> None:
         """Adopt the parts of another member's report that are newer, and pass them on."""
-        told, own = update.backup, self._report
-        if told is None or not _are_seconds(told.ended, told.every, told.incomplete_ended):
+        received, own = update.backup, self._report
+        if received is None or not _are_seconds(
+            received.ended, received.every, received.incomplete_ended
+        ):
             return
-        if self._is_in_future(max(told.ended, told.incomplete_ended)):
+        if self._is_in_future(max(received.ended, received.incomplete_ended)):
             return
-        complete = told if told.ended > own.ended else own
-        incomplete = told if told.incomplete_ended > own.incomplete_ended else own
+        complete = received if received.ended > own.ended else own
+        incomplete = received if received.incomplete_ended > own.incomplete_ended else own
         merged = BackupReport(complete.ended, complete.every)
         if incomplete.incomplete_ended > complete.ended:
             merged = BackupReport(
@@ -99,7 +101,7 @@ class LastBackup:
             self._store(merged)
             for other in self._core.peer_ids:
                 if other != member and other not in self._core.env.on_demand:
-                    self.tell(other)
+                    self.send_report(other)
 
     def _is_in_future(self, seconds: int) -> bool:
         return seconds > self._core.env.wall // MICROSECONDS + CLOCK_TOLERANCE_SECONDS

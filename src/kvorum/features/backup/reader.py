@@ -58,10 +58,10 @@ class BackupReader(Task, Feature):
         }
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        return {TablesUpdate: self._last.on_told}
+        return {TablesUpdate: self._last.on_report}
 
     def on_connected(self, member: int) -> None:
-        self._last.tell(member)
+        self._last.send_report(member)
 
     def describe(self, status: StatusAnswer) -> None:
         self._last.describe(status)
@@ -109,27 +109,27 @@ class BackupReader(Task, Feature):
 
     def _read(self, client: ClientPort, query: CopyQuery) -> Iterator[int]:
         """Read one page and send it. Yields the cost of each chunk."""
-        walk = Scanner(self._core.store)
+        scanner = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         for first, end in spans_of(query.leaves, 0):
-            walk.begin(max(leaf_start(first), query.start), leaf_start(end))
-            while not walk.done:
+            scanner.begin(max(leaf_start(first), query.start), leaf_start(end))
+            while not scanner.done:
                 if len(rows) >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
-                    self._send_page(client, query, rows, walk.at)
+                    self._send_page(client, query, rows, scanner.at)
                     return
                 if client.closed:
                     return
                 try:
-                    some = walk.read(min(self._allowance // RECORD_READ + 1, ROWS_MAX))
+                    chunk = scanner.read(min(self._allowance // RECORD_READ + 1, ROWS_MAX))
                 except EngineFailed as error:
                     problem = Overloaded(str(error) or "the storage engine has failed")
                     client.refuse(query.request, problem)
                     return
-                for key, copy in some:
+                for key, copy in chunk:
                     rows.append((key, with_own(copy, NO_OWN)))
                     size += len(key) + len(copy)
-                yield walk.cost + len(some) * RUN_SENT
+                yield scanner.cost + len(chunk) * RUN_SENT
         self._send_page(client, query, rows, b"")
 
     def _send_page(
@@ -137,7 +137,7 @@ class BackupReader(Task, Feature):
         client: ClientPort,
         query: CopyQuery,
         rows: list[tuple[bytes, bytes]],
-        following: bytes,
+        next_start: bytes,
     ) -> None:
         """Send a page, unless this node has stopped serving one of its partitions meanwhile."""
         partitions = self._core.partitions
@@ -146,4 +146,4 @@ class BackupReader(Task, Feature):
                 problem = Overloaded(f"this node does not serve partition {number} at the moment")
                 client.refuse(query.request, problem)
                 return
-        client.send(encode(CopyAnswer(query.request, rows, following)))
+        client.send(encode(CopyAnswer(query.request, rows, next_start)))

@@ -16,17 +16,17 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.features.rebalancing.member_changes import (
-    Change,
-    Edit,
-    Join,
-    NewHome,
+    JoinChange,
+    MemberUpdate,
     Recovery,
-    check_copies,
+    RegionPromotion,
+    RequestedChange,
     check_removal,
+    check_replica_count,
 )
 from kvorum.features.rebalancing.next_topology import Planner
-from kvorum.features.rebalancing.paxos import Decree
-from kvorum.features.rebalancing.primary_region_change import is_changing
+from kvorum.features.rebalancing.paxos import TopologyPaxos
+from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.progress_reporter import Reporter
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.model.cluster.regions import region_from_text
@@ -46,57 +46,72 @@ from kvorum.wire.messages.membership_changes import (
 )
 
 # Interval between a member's progress reports, and between the planner's steps.
-PACE: Final = 500_000
+STEP_INTERVAL_US: Final = 500_000
 # Interval between checks for dead members that must be replaced.
-LOOK_AFTER_DEAD: Final = 5_000_000
+DEAD_CHECK_INTERVAL_US: Final = 5_000_000
 VOTE_NEEDED: Final = (
     "this change needs every voter, because the nodes of this cluster have never all been "
     "running at the same time. To change a node's address, stop all nodes, edit the address in "
     "every copy of the topology file, and start them again"
 )
 # How long a membership change may take. This is below the client's timeout of 10 s.
-EDIT_PATIENCE: Final = 8_000_000
-REQUEST_AGE: Final = 60_000_000  # How long a client may keep retrying one join request.
-ROLL_CALL: Final = 500_000  # How long a recovery waits for the voters to show that they are alive.
+CHANGE_TIMEOUT_US: Final = 8_000_000
+JOIN_REQUEST_AGE_MAX_US: Final = 60_000_000  # How long a client may keep retrying one join request.
+VOTER_POLL_TIMEOUT_US: Final = (
+    500_000  # How long a recovery waits for the voters to show that they are alive.
+)
 REMOVED: Final = (
     "this node left or was removed from the cluster while it was down or unreachable. To use this "
     "machine again, join under a new name and with an empty data directory"
 )
 
 
-class _Made(NamedTuple):
+class _ChosenChange(NamedTuple):
     """A change that has been chosen. Its client gets a response once other members know of it."""
 
-    edit: Edit[Any]
+    edit: RequestedChange[Any]
     answer: bytes
     epoch: int  # The epoch of the topology that contains the change.
     until: int  # The time at which the client gets its response in any case.
     others: list[int]  # The reachable members that should learn of the change first.
 
 
-class Planning:
+class RebalanceController:
     """This node's role in rebalancing and in membership changes."""
 
     __slots__ = (
-        "_core", "_edits", "_made", "_planner", "_random", "_recoveries",
-        "_replace_after", "_reporter", "_wakes_at", "decree", "edited_file", "stored", "words",
+        "_chosen",
+        "_core",
+        "_edits",
+        "_planner",
+        "_random",
+        "_recoveries",
+        "_replace_after_us",
+        "_reporter",
+        "_wakes_at",
+        "edited_file",
+        "paxos",
+        "reports",
+        "stored",
     )  # fmt: skip
 
-    def __init__(self, core: Core, decree: Decree, edited_file: EditedFile) -> None:
+    def __init__(self, core: Core, decree: TopologyPaxos, edited_file: EditedFile) -> None:
         self._core = core
-        self.decree = decree
+        self.paxos = decree
         self.edited_file = edited_file
         self._random = core.env.random_of("moves")
         self._reporter = Reporter(core, self)
         # The latest progress report of each member. It is used when this node is the planner.
-        self.words: dict[int, Word] = {}
+        self.reports: dict[int, Word] = {}
         self._planner = Planner(core, self)
-        self._edits: list[Edit[Any]] = []  # The requested changes that have not been chosen yet.
+        self._edits: list[
+            RequestedChange[Any]
+        ] = []  # The requested changes that have not been chosen yet.
         # The changes that have been chosen but not yet reported to their clients.
-        self._made: list[_Made] = []
+        self._chosen: list[_ChosenChange] = []
         # The requested recoveries that are waiting to learn which voters are alive.
         self._recoveries: list[Recovery] = []
-        self._replace_after = core.config.replace_after_s * 1_000_000
+        self._replace_after_us = core.config.replace_after_s * 1_000_000
         self._wakes_at = -1
         # The epoch of the newest topology that is synced to this node's disk.
         self.stored = core.ring.epoch
@@ -104,19 +119,19 @@ class Planning:
 
     # Scheduling.
 
-    def wake(self, pause: int = PACE) -> None:
+    def wake(self, pause: int = STEP_INTERVAL_US) -> None:
         """Schedule ``on_timer`` to run after about ``pause`` microseconds."""
         at = self._core.env.now + pause
-        if self._wakes_at < 0 or at < self._wakes_at - PACE:
+        if self._wakes_at < 0 or at < self._wakes_at - STEP_INTERVAL_US:
             # Add jitter, because two members that propose at the same time would otherwise keep
             # colliding.
-            self._wakes_at = at - self._random.randrange(PACE // 4)
+            self._wakes_at = at - self._random.randrange(STEP_INTERVAL_US // 4)
             self._core.timers.at(self._wakes_at, self.on_timer)
 
-    def look_after_dead(self) -> None:
+    def schedule_dead_check(self) -> None:
         """If any member is down, schedule a check of whether it must be replaced."""
         if self._core.members.gone:
-            self.wake(min(LOOK_AFTER_DEAD, self._replace_after or LOOK_AFTER_DEAD))
+            self.wake(min(DEAD_CHECK_INTERVAL_US, self._replace_after_us or DEAD_CHECK_INTERVAL_US))
 
     def on_topology(self, changed: list[int]) -> None:
         """Continue under a new topology, which is already in the write-ahead log.
@@ -139,16 +154,16 @@ class Planning:
         """Whether all partitions have reached their target owners and no change is pending."""
         core = self._core
         topology = core.ring.topology
-        if not is_agreed(topology) and not self._replace_after:
+        if not is_agreed(topology) and not self._replace_after_us:
             return not self.busy
         me = core.ring.member(core.me)
         return (
             not self.busy
             and me is not None
             # This node cannot vote until the topology names its disk.
-            and me.disk == self.decree.disk
+            and me.disk == self.paxos.disk
             and core.ring.is_still
-            and not is_changing(topology)
+            and not is_promoting(topology)
             and not any(member.state for member in topology.members)
             and (self.planner != core.me or self._planner.is_done)
         )
@@ -159,7 +174,7 @@ class Planning:
             return  # This timer was superseded by an earlier one.
         self._wakes_at = -1
         if core.ring.member(core.me) is None:
-            self._say_farewell()
+            self._finish_leaving()
             return
         if self._has_left:
             core.env.leave(REMOVED)
@@ -171,13 +186,13 @@ class Planning:
         self._try_recoveries()
         if not self.is_idle or self.edited_file.moved:
             self.wake()
-        elif self._replace_after:
-            self.look_after_dead()
+        elif self._replace_after_us:
+            self.schedule_dead_check()
 
     @property
     def voters(self) -> tuple[int, ...]:
         """The members that vote on the next topology."""
-        return self.decree.voters
+        return self.paxos.voters
 
     @property
     def planner(self) -> int:
@@ -186,7 +201,7 @@ class Planning:
         """
         gone = self._core.members.gone
         voters = self.voters
-        return next((each for each in voters if each not in gone), voters[0])
+        return next((member for member in voters if member not in gone), voters[0])
 
     def find_dead(self) -> tuple[int, ...]:
         """Return the members that have been down for so long that they should be replaced.
@@ -195,14 +210,20 @@ class Planning:
         cut off by a network partition, and to be still running.
         """
         members = self._core.members
-        if not self._replace_after or not members.gone:
+        if not self._replace_after_us or not members.gone:
             return ()
-        limit = self._core.env.now - self._replace_after
-        there = self._regions_in_reach(members.gone)
+        limit = self._core.env.now - self._replace_after_us
+        regions = self._regions_in_reach(members.gone)
         in_reach = {
-            each.id: None for each in self._core.ring.topology.members if each.region in there
+            member.id: None
+            for member in self._core.ring.topology.members
+            if member.region in regions
         }
-        dead = [each for each in members.gone if members.since(each) <= limit and each in in_reach]
+        dead = [
+            member
+            for member in members.gone
+            if members.since(member) <= limit and member in in_reach
+        ]
         return tuple(sorted(dead))
 
     def _regions_in_reach(self, silent: Collection[int]) -> dict[str, None]:
@@ -212,46 +233,46 @@ class Planning:
         remote region may have no neighbor in this region that would notice their failure.
         """
         on_call, members = self._core.env.on_demand, self._core.ring.topology.members
-        neighbours = [each for each in members if each.id not in on_call]
-        known = {each.region: None for each in neighbours}
-        neighbours += [each for each in members if each.region not in known]
-        return {each.region: None for each in neighbours if each.id not in silent}
+        neighbors = [member for member in members if member.id not in on_call]
+        known = {member.region: None for member in neighbors}
+        neighbors += [member for member in members if member.region not in known]
+        return {member.region: None for member in neighbors if member.id not in silent}
 
     def _find_answering(self) -> dict[int, None]:
         """Return the other members that are currently responding, as far as this node can tell."""
         core = self._core
         env, gone = core.env, core.members.gone
         heard = {
-            each: None for each, link in env.links.items() if link.connected and not link.silent
+            member: None for member, link in env.links.items() if link.connected and not link.silent
         } | env.on_demand
-        silent = [each for each in core.peer_ids if each in gone or each not in heard]
-        there = self._regions_in_reach(silent)
+        silent = [member for member in core.peer_ids if member in gone or member not in heard]
+        regions = self._regions_in_reach(silent)
         return {
-            each.id: None
-            for each in core.ring.topology.members
-            if each.id != core.me and each.id not in silent and each.region in there
+            member.id: None
+            for member in core.ring.topology.members
+            if member.id != core.me and member.id not in silent and member.region in regions
         }
 
     # Progress reports.
 
-    def tell(self, member: int, word: Word) -> None:
+    def send_report(self, member: int, word: Word) -> None:
         """Send this node's progress report to a member, which may be this node itself."""
         core = self._core
         if member == core.me:
-            self.words[member] = word
+            self.reports[member] = word
         elif core.peer_features.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
             # Older releases do not understand progress reports.
             core.env.send(member, WordTold(word))
 
-    def on_word(self, member: int, told: WordTold) -> None:
+    def on_report(self, member: int, message: WordTold) -> None:
         """Handle a member's progress report."""
-        self.words[member] = told.word
+        self.reports[member] = message.word
         self._try_recoveries()
         self.wake()
 
-    def word(self) -> Word:
+    def liveness_report(self) -> Word:
         """Return a report without any move progress, for a member that only checks for liveness."""
-        return Word(self.stored, [], [], self.decree.disk)
+        return Word(self.stored, [], [], self.paxos.disk)
 
     # Planning.
 
@@ -266,7 +287,7 @@ class Planning:
             return False
         if is_agreed(self._core.ring.topology):
             return True
-        return self._replace_after > 0 and all(voter in self.words for voter in self.voters)
+        return self._replace_after_us > 0 and all(voter in self.reports for voter in self.voters)
 
     def outdated(self, wanted: int = TOPOLOGY_FORMAT) -> str:
         """Return the names of the members whose release cannot read this topology format."""
@@ -280,30 +301,30 @@ class Planning:
 
     # Changes that clients request.
 
-    def on_question(
+    def on_request(
         self, client: ClientPort, message: JoinQuery | MemberChange | RecoverQuery
     ) -> None:
         """Handle a client's request for a membership change. Raises ``BadRequest``."""
         if isinstance(message, MemberChange) and self._is_vital(message.name):
             if message.action == "lose":
-                check_copies(self._core.ring.topology, message)
+                check_replica_count(self._core.ring.topology, message)
                 message = RecoverQuery(message.request, [message.name])
-            elif self._is_away(message.name):
+            elif self._is_unreachable(message.name):
                 raise BadRequest(VOTE_NEEDED)
         if isinstance(message, RecoverQuery):
             if message.regions:
-                self._go_on_without(client, message)
+                self._declare_regions_lost(client, message)
             else:
-                self._call_voters(Recovery(client, message, self._core.env.now))
+                self._poll_voters(Recovery(client, message, self._core.env.now))
             return
         now = self._core.env.now
         if isinstance(message, JoinQuery):
             self._check_join(client, message)
-            self._edits.append(Join(client, message, now))
+            self._edits.append(JoinChange(client, message, now))
         elif message.action == "home":
-            self._edits.append(NewHome(client, message, now))
+            self._edits.append(RegionPromotion(client, message, now))
         else:
-            self._edits.append(Change(client, message, now))
+            self._edits.append(MemberUpdate(client, message, now))
         client.begin_request()
         self._try_edits()
         self.wake()
@@ -316,14 +337,14 @@ class Planning:
         """
         if text := self._core.handshakes.unreadable_table(client.resolutions):
             raise BadRequest(f"{message.name} {text}")
-        most = self._core.config.max_clock_skew_ms * 1000
+        skew_max = self._core.config.max_clock_skew_ms * 1000
         ahead = message.wall - self._core.env.wall
         # A request that was delayed or retried appears to come from a clock that is behind.
-        if message.wall and not -most - REQUEST_AGE <= ahead <= most:
+        if message.wall and not -skew_max - JOIN_REQUEST_AGE_MAX_US <= ahead <= skew_max:
             raise BadRequest(
                 f"the clock of {message.name} is {abs(ahead) // 1_000_000} s "
                 f"{'ahead of' if ahead > 0 else 'behind'} that of {self._core.name}, but at most "
-                f"{most // 1_000_000} s are allowed; correct the clock and start the node again"
+                f"{skew_max // 1_000_000} s are allowed; correct the clock and start the node again"
             )
 
     def _is_vital(self, name: str) -> bool:
@@ -335,9 +356,9 @@ class Planning:
         if member is None or member.id not in self.voters:
             return False
         others = dict.fromkeys(voter for voter in self.voters if voter != member.id)
-        return not self.decree.are_enough(others)
+        return not self.paxos.is_quorum(others)
 
-    def _is_away(self, name: str) -> bool:
+    def _is_unreachable(self, name: str) -> bool:
         member = self._core.ring.topology.named(name)
         link = self._core.env.link_to(member.id) if member is not None else None
         return link is not None and not (link.connected or link.on_call)
@@ -351,29 +372,29 @@ class Planning:
         core = self._core
         topology = core.ring.topology
         for edit in self._edits[:]:
-            if edit.is_made(topology):
+            if edit.is_applied(topology):
                 self._edits.remove(edit)
                 # Probe the peers, because their acks report their epoch. In a large cluster,
                 # probing the direct neighbors is enough.
-                near = [each for each in core.peer_ids if each not in core.env.on_demand]
-                asked = [each for each in near if core.membership.probe_member(each)]
+                neighbors = [member for member in core.peer_ids if member not in core.env.on_demand]
+                probed = [member for member in neighbors if core.membership.probe_member(member)]
                 until = core.env.now + CONFIRM_PATIENCE
-                made = _Made(edit, edit.answer(topology), topology.epoch, until, asked)
-                self._made.append(made)
-        self.tell_made()
+                chosen = _ChosenChange(edit, edit.response(topology), topology.epoch, until, probed)
+                self._chosen.append(chosen)
+        self.respond_to_chosen()
 
-    def tell_made(self) -> None:
+    def respond_to_chosen(self) -> None:
         """Respond to the clients whose change is known to all reachable members, or has timed out.
 
         Waiting ensures that a client sees its change whichever node it asks next.
         """
         core = self._core
         epochs = core.topology_sync.epochs
-        for made in self._made[:]:
-            known = all(epochs.get(member, 0) >= made.epoch for member in made.others)
-            if known or core.env.now >= made.until:
-                self._made.remove(made)
-                made.edit.finish(made.answer)
+        for chosen in self._chosen[:]:
+            known = all(epochs.get(member, 0) >= chosen.epoch for member in chosen.others)
+            if known or core.env.now >= chosen.until:
+                self._chosen.remove(chosen)
+                chosen.edit.finish(chosen.answer)
 
     def _try_edits(self) -> None:
         """Propose the oldest change that is still pending."""
@@ -383,23 +404,23 @@ class Planning:
         for edit in self._edits[:]:
             try:
                 self._check_edit(edit)
-                successor = edit.decided(topology, core.me)
+                successor = edit.proposal(topology, core.me)
                 self._check_format(successor)
             except Refused as error:
                 self._edits.remove(edit)
                 edit.finish(error)
                 continue
-            self.decree.propose(successor)
+            self.paxos.propose(successor)
             return
         if self.edited_file.moved and not self.outdated():
             moved = self.edited_file.successor()
             if moved is not None:
-                self.decree.propose(moved)
+                self.paxos.propose(moved)
 
-    def _check_edit(self, edit: Edit[Any]) -> None:
+    def _check_edit(self, edit: RequestedChange[Any]) -> None:
         """Raise ``Refused`` if a change has timed out or cannot be proposed."""
         topology = self._core.ring.topology
-        if self._core.env.now - edit.began_at > EDIT_PATIENCE:
+        if self._core.env.now - edit.began_at > CHANGE_TIMEOUT_US:
             names = ", ".join(
                 member.name for member in topology.members if member.id in self.voters
             )
@@ -410,7 +431,7 @@ class Planning:
             )
             # A joining node retries after ``QuorumNotMet``, but an operator should see the cause at
             # once.
-            raise QuorumNotMet(text) if isinstance(edit, Join) else BadRequest(text)
+            raise QuorumNotMet(text) if isinstance(edit, JoinChange) else BadRequest(text)
         if self.outdated():
             raise BadRequest(f"{self.outdated()} runs an older version of kvorum: upgrade it first")
 
@@ -422,14 +443,14 @@ class Planning:
                 "upgrade it first"
             )
 
-    def _go_on_without(self, client: ClientPort, asked: RecoverQuery) -> None:
+    def _declare_regions_lost(self, client: ClientPort, request: RecoverQuery) -> None:
         """Declare regions lost: by a vote if enough voters remain, and otherwise without one."""
         core = self._core
         topology = core.ring.topology
-        regions = [region_from_text(region) for region in asked.regions]
-        asked = RecoverQuery(asked.request, asked.without, regions)
-        recovery = Recovery(client, asked, core.env.now)
-        if recovery.is_made(topology):
+        regions = [region_from_text(region) for region in request.regions]
+        request = RecoverQuery(request.request, request.without, regions)
+        recovery = Recovery(client, request, core.env.now)
+        if recovery.is_applied(topology):
             client.begin_request()
             self._finish_when_known(recovery, topology)
             return
@@ -437,7 +458,7 @@ class Planning:
         # A vote on the initial topology would need all voters, and each of them would need to hear
         # from every other region.
         if core.fencing.by is None and is_agreed(topology):
-            self._call_voters(recovery)
+            self._poll_voters(recovery)
         else:
             client.begin_request()
             self._recover_now(recovery)
@@ -447,7 +468,7 @@ class Planning:
         core = self._core
         topology = core.ring.topology
         try:
-            successor = recovery.made(topology, core.me)
+            successor = recovery.apply(topology, core.me)
         except BadRequest as error:
             recovery.finish(error)
             return
@@ -459,10 +480,10 @@ class Planning:
 
     def _on_recovered(self, recovery: Recovery, topology: Topology) -> None:
         self._core.topology_sync.spread(topology, self._core.peer_ids)
-        if recovery.wish.regions:
+        if recovery.request.regions:
             self._finish_when_known(recovery, topology)
         else:
-            recovery.finish(recovery.answer(topology))
+            recovery.finish(recovery.response(topology))
 
     def _finish_when_known(self, recovery: Recovery, topology: Topology) -> None:
         """Respond when all remaining members know the topology, or after a timeout.
@@ -473,12 +494,12 @@ class Planning:
         core = self._core
         others = [member.id for member in topology.staying if member.id != core.me]
         until = core.env.now + CONFIRM_PATIENCE
-        answer = recovery.answer(topology)
-        self._made.append(_Made(recovery, answer, topology.epoch, until, others))
-        self.tell_made()
+        answer = recovery.response(topology)
+        self._chosen.append(_ChosenChange(recovery, answer, topology.epoch, until, others))
+        self.respond_to_chosen()
         self.wake()
 
-    def _call_voters(self, recovery: Recovery) -> None:
+    def _poll_voters(self, recovery: Recovery) -> None:
         """Ask each voter whether it is alive and which disk it has, before
         recovering without it.
         """
@@ -486,9 +507,9 @@ class Planning:
         recovery.client.begin_request()
         self._recoveries.append(recovery)
         for voter in self.voters:
-            self.words.pop(voter, None)
+            self.reports.pop(voter, None)
             if voter == core.me:
-                self.words[voter] = self.word()
+                self.reports[voter] = self.liveness_report()
             else:
                 core.env.send(voter, WordQuery())
         self._try_recoveries()
@@ -499,16 +520,18 @@ class Planning:
         has timed out.
         """
         gone = self._core.members.gone
-        awaited = [each for each in self.voters if each not in self.words and each not in gone]
+        awaited = [
+            member for member in self.voters if member not in self.reports and member not in gone
+        ]
         for recovery in self._recoveries[:]:
-            if not awaited or self._core.env.now - recovery.began_at >= ROLL_CALL:
+            if not awaited or self._core.env.now - recovery.began_at >= VOTER_POLL_TIMEOUT_US:
                 self._recoveries.remove(recovery)
                 self._recover(recovery)
 
     def _recover(self, recovery: Recovery) -> None:
         """Continue without the regions or the voters that the operator has declared lost."""
         topology = self._core.ring.topology
-        if recovery.is_made(topology):
+        if recovery.is_applied(topology):
             self._finish_when_known(recovery, topology)
             return
         able = [
@@ -516,11 +539,11 @@ class Planning:
             for member in topology.members
             if member.id in self.voters
             and not recovery.is_lost(member)
-            and self._can_vote(member, bool(recovery.wish.regions))
+            and self._can_vote(member, bool(recovery.request.regions))
         ]
-        if not self.decree.are_enough({member.id: None for member in able}):
+        if not self.paxos.is_quorum({member.id: None for member in able}):
             self._recover_now(recovery)
-        elif recovery.wish.regions:
+        elif recovery.request.regions:
             self._edits.append(recovery)
             self._try_edits()
         else:
@@ -536,7 +559,7 @@ class Planning:
 
         ``may_be_slow`` is the result for a voter that is reachable but has not responded yet.
         """
-        word = self.words.get(voter.id)
+        word = self.reports.get(voter.id)
         if word is None:
             return may_be_slow and self._core.env.reaches(voter.id)
         return voter.disk in ("", word.disk)
@@ -544,11 +567,11 @@ class Planning:
     @property
     def busy(self) -> bool:
         """Whether any client is waiting for a membership change."""
-        return bool(self._edits or self._made or self._recoveries)
+        return bool(self._edits or self._chosen or self._recoveries)
 
     # Status.
 
-    def coming(self, filled: bool = False) -> list[int]:
+    def incoming_partitions(self, filled: bool = False) -> list[int]:
         """Return the partitions that are moving to this node; with ``filled``, only
         caught-up ones.
         """
@@ -561,7 +584,7 @@ class Planning:
             and not (filled and core.partitions.behind[number])
         ]
 
-    def logs_coming(self) -> list[int]:
+    def incoming_logs(self) -> list[int]:
         """Return the partitions whose Raft logs this node receives because its
         region is promoted.
         """
@@ -571,7 +594,7 @@ class Planning:
             return []
         return core.ring.partitions_of(core.me)
 
-    def kept(self) -> list[int]:
+    def draining_partitions(self) -> list[int]:
         """Return the partitions that this node keeps until the new owners have all their data."""
         core = self._core
         return [
@@ -582,7 +605,7 @@ class Planning:
 
     # Leaving the cluster.
 
-    def _say_farewell(self) -> None:
+    def _finish_leaving(self) -> None:
         """Shut down once a majority of the voters has stored the topology without this node.
 
         Until then this node may be the only one that knows that topology. A voter that rejects this
@@ -594,7 +617,7 @@ class Planning:
         knowing = [
             voter
             for voter in voters
-            if (voter in self.words and self.words[voter].epoch >= epoch)
+            if (voter in self.reports and self.reports[voter].epoch >= epoch)
             or voter in core.handshakes.left_behind_by
         ]
         if 2 * len(knowing) > len(voters):

@@ -11,8 +11,8 @@ A node without this feature applies every topology that it learns of, but never 
 from collections.abc import Mapping
 from typing import Any
 
-from kvorum.features.rebalancing.controller import Planning
-from kvorum.features.rebalancing.paxos import Decree
+from kvorum.features.rebalancing.controller import RebalanceController
+from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
@@ -29,54 +29,54 @@ from kvorum.wire.messages.membership_changes import (
 from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
 
 
-class Moves(Feature):
+class Rebalancing(Feature):
     """Takes part in deciding who the members are and which partitions each of them owns."""
 
-    __slots__ = ("_core", "decree", "edited_file", "planning")
+    __slots__ = ("_core", "controller", "edited_file", "paxos")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.decree = Decree(core)
+        self.paxos = TopologyPaxos(core)
         self.edited_file = EditedFile(core, core.initial_topology)
-        self.planning = Planning(core, self.decree, self.edited_file)
+        self.controller = RebalanceController(core, self.paxos, self.edited_file)
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
-            kind: RequestHandler(self._on_question, is_change=True)
+            kind: RequestHandler(self._on_request, is_change=True)
             for kind in (JoinQuery, MemberChange, RecoverQuery)
         }
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        planning = self.planning
+        controller = self.controller
         return {
-            **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.decree.on_message),
-            WordTold: planning.on_word,
-            WordQuery: lambda member, query: WordTold(planning.word()),
+            **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.paxos.on_message),
+            WordTold: controller.on_report,
+            WordQuery: lambda member, query: WordTold(controller.liveness_report()),
         }
 
     def on_topology(self, changed: list[int]) -> None:
-        self.decree.on_topology()
+        self.paxos.on_topology()
         self.edited_file.on_topology()
-        self.planning.on_topology(changed)
+        self.controller.on_topology(changed)
 
     def on_message_handled(self) -> None:
-        self.planning.tell_made()
+        self.controller.respond_to_chosen()
 
     def on_probe_interval(self) -> None:
-        self.planning.look_after_dead()
+        self.controller.schedule_dead_check()
 
     @property
     def has_pending_requests(self) -> bool:
-        return self.planning.busy
+        return self.controller.busy
 
     def describe(self, status: StatusAnswer) -> None:
-        logs = self.planning.logs_coming()
-        status.partitions_coming = len(self.planning.coming()) + len(logs)
-        status.partitions_filled = len(self.planning.coming(filled=True)) + sum(
+        logs = self.controller.incoming_logs()
+        status.partitions_coming = len(self.controller.incoming_partitions()) + len(logs)
+        status.partitions_filled = len(self.controller.incoming_partitions(filled=True)) + sum(
             self._core.features_are_ready(number) for number in logs
         )
-        status.partitions_kept = len(self.planning.kept())
+        status.partitions_kept = len(self.controller.draining_partitions())
 
-    def _on_question(self, client: ClientPort, question: Any) -> None:
-        self.planning.on_question(client, question)
+    def _on_request(self, client: ClientPort, request: Any) -> None:
+        self.controller.on_request(client, request)
         self._core.reconfiguration.apply_newest()

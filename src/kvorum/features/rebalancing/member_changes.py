@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from kvorum.errors import BadRequest, Refused
-from kvorum.features.rebalancing.primary_region_change import wanted_home, with_next_home
+from kvorum.features.rebalancing.primary_region_change import start_promotion, target_primary_region
 from kvorum.features.rebalancing.transitions import next_member_id, recovered, succeed
 from kvorum.model.cluster.host_checks import refusal
 from kvorum.model.cluster.lost_regions import regions_text
@@ -36,36 +36,36 @@ from kvorum.wire.messages.membership_changes import (
 W = TypeVar("W", bound=JoinQuery | MemberChange | RecoverQuery)
 
 
-class Edit(ABC, Generic[W]):
+class RequestedChange(ABC, Generic[W]):
     """One requested change, and the client that is waiting for it."""
 
-    __slots__ = ("began_at", "client", "wish")
+    __slots__ = ("began_at", "client", "request")
 
-    def __init__(self, client: ClientPort, wish: W, now: int) -> None:
+    def __init__(self, client: ClientPort, request: W, now: int) -> None:
         self.client = client
-        self.wish = wish
+        self.request = request
         self.began_at = now
 
-    def is_made(self, topology: Topology) -> bool:
+    def is_applied(self, topology: Topology) -> bool:
         """Return whether the topology already contains the change. The default is False."""
         return False
 
     @abstractmethod
-    def made(self, topology: Topology, planner: int) -> Topology:
+    def apply(self, topology: Topology, planner: int) -> Topology:
         """Return the next topology, with the change applied. Raises ``BadRequest``."""
 
-    def decided(self, topology: Topology, planner: int) -> Topology:
+    def proposal(self, topology: Topology, planner: int) -> Topology:
         """Return the topology to propose to the voters. Raises ``BadRequest``."""
-        return self.made(topology, planner)
+        return self.apply(topology, planner)
 
-    def answer(self, topology: Topology) -> bytes:
+    def response(self, topology: Topology) -> bytes:
         """Return the response for the client, after the change has been chosen."""
-        return encode(MemberChanged(self.wish.request, topology.epoch))
+        return encode(MemberChanged(self.request.request, topology.epoch))
 
     def finish(self, answer: bytes | Refused) -> None:
         """Send the client its response, or the reason why the change was refused."""
         if isinstance(answer, Refused):
-            answer = refused(self.wish.request, answer)
+            answer = refused(self.request.request, answer)
         self.client.answer(answer)
 
 
@@ -79,7 +79,7 @@ def _checked(topology: Topology) -> Topology:
 
 def _check_host(topology: Topology, name: str, host: str) -> None:
     """Refuse a host at which the other members could not reach the member."""
-    if text := refusal(host, [each.host for each in topology.members if each.name != name]):
+    if text := refusal(host, [member.host for member in topology.members if member.name != name]):
         raise BadRequest(text)
 
 
@@ -91,13 +91,13 @@ def _unknown(topology: Topology, name: str) -> BadRequest:
     return BadRequest(f"there is no member {name!r}; the members are {_names(topology.members)}")
 
 
-def check_copies(topology: Topology, wish: MemberChange) -> None:
+def check_replica_count(topology: Topology, request: MemberChange) -> None:
     """Raise ``BadRequest`` if removing a member would leave fewer than ``n`` replicas.
 
     ``fewer_copies`` overrides the check. A lost member cannot be kept, so its removal is refused
     only if other members are leaving and could stay instead.
     """
-    own = topology.named(wish.name)
+    own = topology.named(request.name)
     others = [
         member
         for member in topology.members
@@ -105,15 +105,15 @@ def check_copies(topology: Topology, wish: MemberChange) -> None:
     ]
     staying = [member for member in others if not member.state]
     leaving = [member for member in others if member.state == "leaving"]
-    if wish.fewer_copies or not staying or len(staying) >= topology.n:
+    if request.fewer_copies or not staying or len(staying) >= topology.n:
         return
     text = (
         f"with only {_names(staying)} left, there would be fewer than n={topology.n} replicas of "
     )
-    if wish.action == "leave":
+    if request.action == "leave":
         text += "each key. Add another node first, or allow it with --fewer-copies"
         raise BadRequest(text)
-    if wish.action == "lose" and leaving and len(staying) < len(topology.staying):
+    if request.action == "lose" and leaving and len(staying) < len(topology.staying):
         last = leaving[-1].name
         raise BadRequest(
             f"{text}each key, because {_names(leaving)} would leave too. Keep {last} (kvorum "
@@ -121,46 +121,46 @@ def check_copies(topology: Topology, wish: MemberChange) -> None:
         )
 
 
-class Join(Edit[JoinQuery]):
+class JoinChange(RequestedChange[JoinQuery]):
     """Adds a new member."""
 
     __slots__ = ()
 
-    def is_made(self, topology: Topology) -> bool:
-        wish, member = self.wish, topology.named(self.wish.name)
+    def is_applied(self, topology: Topology) -> bool:
+        request, member = self.request, topology.named(self.request.name)
         return (
             member is not None
-            and (member.host, member.port) == (wish.host, wish.port)
+            and (member.host, member.port) == (request.host, request.port)
             and not member.state
         )
 
-    def made(self, topology: Topology, planner: int) -> Topology:
-        wish = self.wish
-        known = topology.named(wish.name)
+    def apply(self, topology: Topology, planner: int) -> Topology:
+        request = self.request
+        known = topology.named(request.name)
         if known is not None and known.state:
             raise BadRequest(
-                f"the member {wish.name} is {known.state}; wait until it has been removed"
+                f"the member {request.name} is {known.state}; wait until it has been removed"
             )
         if known is not None:
             raise BadRequest(
-                f"there is already a member {wish.name}, at {known.address}. Choose another "
+                f"there is already a member {request.name}, at {known.address}. Choose another "
                 "name, or use that address if this is the same node"
             )
-        _check_host(topology, wish.name, wish.host)
-        for each in topology.members:
-            if (each.host, each.port) == (wish.host, wish.port):
+        _check_host(topology, request.name, request.host)
+        for existing in topology.members:
+            if (existing.host, existing.port) == (request.host, request.port):
                 raise BadRequest(
-                    f"the member {each.name} already has the address {each.address}; give "
-                    f"{wish.name} another address"
+                    f"the member {existing.name} already has the address {existing.address}; give "
+                    f"{request.name} another address"
                 )
         member = Member(
             next_member_id(topology),
-            wish.name,
-            wish.host,
-            wish.port,
-            wish.zone,
-            wish.weight,
-            region=wish.region,
+            request.name,
+            request.host,
+            request.port,
+            request.zone,
+            request.weight,
+            region=request.region,
         )
         return _checked(
             succeed(
@@ -168,13 +168,13 @@ class Join(Edit[JoinQuery]):
             )
         )
 
-    def answer(self, topology: Topology) -> bytes:
-        member = topology.named(self.wish.name)
+    def response(self, topology: Topology) -> bytes:
+        member = topology.named(self.request.name)
         assert member is not None
-        return encode(JoinAnswer(self.wish.request, member.id, encode_topology(topology)))
+        return encode(JoinAnswer(self.request.request, member.id, encode_topology(topology)))
 
 
-class Change(Edit[MemberChange]):
+class MemberUpdate(RequestedChange[MemberChange]):
     """Changes one member: it leaves, cancels leaving, is declared lost, or gets new settings.
 
     Leaving and canceling can also apply to all members of a region.
@@ -182,59 +182,61 @@ class Change(Edit[MemberChange]):
 
     __slots__ = ()
 
-    def _meant(self, topology: Topology) -> list[Member]:
+    def _affected(self, topology: Topology) -> list[Member]:
         """Return the members that the change applies to."""
-        if self.wish.of_region:
-            region = region_from_text(self.wish.name)
+        if self.request.of_region:
+            region = region_from_text(self.request.name)
             return [member for member in topology.members if member.region == region]
-        member = topology.named(self.wish.name)
+        member = topology.named(self.request.name)
         return [] if member is None else [member]
 
-    def is_made(self, topology: Topology) -> bool:
-        meant = self._meant(topology)
-        if not meant:
-            return self.wish.action in ("leave", "lose")
-        return all(member == self._changed(member) for member in meant)
+    def is_applied(self, topology: Topology) -> bool:
+        affected = self._affected(topology)
+        if not affected:
+            return self.request.action in ("leave", "lose")
+        return all(member == self._changed(member) for member in affected)
 
     def _changed(self, member: Member) -> Member:
-        wish = self.wish
-        state = {"leave": "leaving", "lose": "lost", "stay": "", "set": member.state}[wish.action]
+        request = self.request
+        state = {"leave": "leaving", "lose": "lost", "stay": "", "set": member.state}[
+            request.action
+        ]
         return msgspec.structs.replace(
             member,
-            host=wish.host or member.host,
-            port=wish.port or member.port,
-            zone=member.zone if wish.zone is None else wish.zone,
-            weight=wish.weight or member.weight,
+            host=request.host or member.host,
+            port=request.port or member.port,
+            zone=member.zone if request.zone is None else request.zone,
+            weight=request.weight or member.weight,
             state=state,
         )
 
-    def made(self, topology: Topology, planner: int) -> Topology:
-        wish = self.wish
-        meant = self._meant(topology)
-        if not meant:
-            raise _unknown(topology, wish.name)
-        if any(member.state == "lost" for member in meant) and wish.action != "lose":
+    def apply(self, topology: Topology, planner: int) -> Topology:
+        request = self.request
+        affected = self._affected(topology)
+        if not affected:
+            raise _unknown(topology, request.name)
+        if any(member.state == "lost" for member in affected) and request.action != "lose":
             raise BadRequest(
-                f"{wish.name} was declared lost; it can only join again as a new node, under a "
+                f"{request.name} was declared lost; it can only join again as a new node, under a "
                 "new name"
             )
-        changed = {member.id: self._changed(member) for member in meant}
-        if changed[meant[0].id].host != meant[0].host:
-            _check_host(topology, wish.name, changed[meant[0].id].host)
-        members = tuple(changed.get(each.id, each) for each in topology.members)
-        if all(each.state for each in members):
-            kind = "region" if wish.of_region else "member"
+        changed = {member.id: self._changed(member) for member in affected}
+        if changed[affected[0].id].host != affected[0].host:
+            _check_host(topology, request.name, changed[affected[0].id].host)
+        members = tuple(changed.get(other.id, other) for other in topology.members)
+        if all(other.state for other in members):
+            kind = "region" if request.of_region else "member"
             raise BadRequest(
-                f"{wish.name} is the last {kind} of the cluster, so it cannot leave; stop it "
+                f"{request.name} is the last {kind} of the cluster, so it cannot leave; stop it "
                 "instead"
             )
-        if not wish.of_region:
-            check_copies(topology, wish)
+        if not request.of_region:
+            check_replica_count(topology, request)
         home = home_of(topology.members, topology.voters)
-        staying = [each.region for each in members if not each.state]
+        staying = [other.region for other in members if not other.state]
         if home not in staying:
             raise BadRequest(
-                f"without {wish.name}, no node would be left in the primary region "
+                f"without {request.name}, no node would be left in the primary region "
                 f"{region_name(home)}, which serves the atomic tables. Promote another region "
                 f"first: kvorum region promote {region_name(staying[0])}"
             )
@@ -256,8 +258,8 @@ def check_removal(
                 f"there is no region {name!r}; the regions are {regions_text(present)}"
             )
     # Members that are leaving count here, because they stay if all others are lost.
-    others = [each for each in topology.members if each.state != "lost"]
-    if len(present) == 1 and all(each.region in regions for each in others):
+    others = [other for other in topology.members if other.state != "lost"]
+    if len(present) == 1 and all(other.region in regions for other in others):
         raise BadRequest(f"{region_name(present[0])} is the last region, so it cannot be removed")
     own = next(member for member in topology.members if member.id == me)
     if own.region in regions:
@@ -265,13 +267,13 @@ def check_removal(
             f"the request went to {own.name}, which is itself in {region_name(own.region)}; use "
             "--nodes to send it to a node of the surviving region"
         )
-    living = [each for each in topology.members if each.id in answering or each.id == me]
-    there = [each.name for each in living if each.region in regions]
-    if there:
-        listed = ", ".join(there[:-1]) + (" and " if there[1:] else "") + there[-1]
-        region = next(each.region for each in living if each.name == there[0])
+    living = [other for other in topology.members if other.id in answering or other.id == me]
+    responding = [other.name for other in living if other.region in regions]
+    if responding:
+        listed = ", ".join(responding[:-1]) + (" and " if responding[1:] else "") + responding[-1]
+        region = next(other.region for other in living if other.name == responding[0])
         raise BadRequest(
-            f"{listed} of {regions_text(regions)} still respond{'' if there[1:] else 's'}, so "
+            f"{listed} of {regions_text(regions)} still respond{'' if responding[1:] else 's'}, so "
             "the region is not lost. To remove it without losing data, use kvorum leave "
             f"--region {region_name(region)}"
         )
@@ -286,24 +288,24 @@ def check_removal(
         )
 
 
-class NewHome(Edit[MemberChange]):
+class RegionPromotion(RequestedChange[MemberChange]):
     """Starts promoting another region to primary, or cancels a promotion that has not finished."""
 
     __slots__ = ()
 
-    def is_made(self, topology: Topology) -> bool:
-        return region_from_text(self.wish.name) == wanted_home(topology)
+    def is_applied(self, topology: Topology) -> bool:
+        return region_from_text(self.request.name) == target_primary_region(topology)
 
-    def made(self, topology: Topology, planner: int) -> Topology:
-        region = region_from_text(self.wish.name)
+    def apply(self, topology: Topology, planner: int) -> Topology:
+        region = region_from_text(self.request.name)
         if region not in topology.regions:
-            there = regions_text(topology.regions)
-            raise BadRequest(f"there is no region {self.wish.name!r}; the regions are {there}")
+            regions = regions_text(topology.regions)
+            raise BadRequest(f"there is no region {self.request.name!r}; the regions are {regions}")
         is_home = region == home_of(topology.members, topology.voters)
-        return with_next_home(topology, planner, None if is_home else region)
+        return start_promotion(topology, planner, None if is_home else region)
 
 
-class Recovery(Edit[RecoverQuery]):
+class Recovery(RequestedChange[RecoverQuery]):
     """Continues without a lost majority of the voters, or without whole regions.
 
     If enough voters remain, removing regions is an ordinary change that goes through Paxos.
@@ -311,13 +313,13 @@ class Recovery(Edit[RecoverQuery]):
 
     __slots__ = ()
 
-    def is_made(self, topology: Topology) -> bool:
+    def is_applied(self, topology: Topology) -> bool:
         """Return whether the regions have been declared lost, and no node has run in them since.
 
         A client retries if its connection closes before the response. In the meantime, a new node
         that has not started yet may have been added to such a region.
         """
-        regions = self.wish.regions
+        regions = self.request.regions
         there = {
             member.region: None
             for member in topology.members
@@ -329,19 +331,19 @@ class Recovery(Edit[RecoverQuery]):
 
     def is_lost(self, member: Member) -> bool:
         """Return whether the operator has declared this member lost."""
-        wish = self.wish
-        return member.name in wish.without or member.region in wish.regions
+        request = self.request
+        return member.name in request.without or member.region in request.regions
 
-    def decided(self, topology: Topology, planner: int) -> Topology:
+    def proposal(self, topology: Topology, planner: int) -> Topology:
         """Return the topology without the lost regions, to be proposed to the voters."""
         members = [
-            msgspec.structs.replace(each, state="lost") if self.is_lost(each) else each
-            for each in topology.members
+            msgspec.structs.replace(member, state="lost") if self.is_lost(member) else member
+            for member in topology.members
         ]
         return _checked(succeed(topology, planner, members=members))
 
-    def made(self, topology: Topology, planner: int) -> Topology:
-        for name in self.wish.without:
+    def apply(self, topology: Topology, planner: int) -> Topology:
+        for name in self.request.without:
             if topology.named(name) is None:
                 raise _unknown(topology, name)
         # If all surviving members were leaving, they stay, because no other node could take their
@@ -351,16 +353,16 @@ class Recovery(Edit[RecoverQuery]):
             # Clearing a member's disk id lets it vote with whatever disk it has now. That is not
             # needed when a region is lost, because the survivors' disks have not been replaced.
             msgspec.structs.replace(
-                each,
-                disk=each.disk if self.wish.regions else "",
+                other,
+                disk=other.disk if self.request.regions else "",
                 state="lost"
-                if self.is_lost(each) or each.state == "lost"
+                if self.is_lost(other) or other.state == "lost"
                 else ""
                 if stays
-                else each.state,
+                else other.state,
             )
-            for each in topology.members
+            for other in topology.members
         ]
-        if all(each.state for each in members):
+        if all(other.state for other in members):
             raise BadRequest("no member would be left in the cluster")
         return _checked(recovered(topology, planner, members))

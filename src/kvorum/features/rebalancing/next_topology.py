@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.features.rebalancing.primary_region_change import is_changing, next_step
+from kvorum.features.rebalancing.primary_region_change import is_promoting, next_step
 from kvorum.features.rebalancing.transitions import Steps, gone_members, succeed
 from kvorum.model.cluster.member_status import State
 from kvorum.model.cluster.regions import view_of
@@ -27,28 +27,30 @@ from kvorum.model.placement.validate import check_plan
 from kvorum.protocol.core import Core
 
 if TYPE_CHECKING:
-    from kvorum.features.rebalancing.controller import Planning
+    from kvorum.features.rebalancing.controller import RebalanceController
 
-CHANGES_LEAST: Final = 64  # Number of assignments that one epoch may change in a small cluster.
+CHANGES_PER_EPOCH_MIN: Final = (
+    64  # Number of assignments that one epoch may change in a small cluster.
+)
 # With many partitions, one epoch may change 1/64 of them, because each epoch has a higher fixed
 # cost.
 CHANGES_SHIFT: Final = 6
 VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
-SLICE_PAUSE: Final = 4_000  # Pause between two steps of a round.
+STEP_PAUSE_US: Final = 4_000  # Pause between two steps of a round.
 # Pause before the next round, after an epoch that could not hold all possible changes.
-NEXT_ROUND: Final = 50_000
+NEXT_ROUND_PAUSE_US: Final = 50_000
 
 
 class Targets:
     """The target owners of all partitions, for a given list of members and of dead members."""
 
-    __slots__ = ("made_for", "open", "placed", "refused")
+    __slots__ = ("inputs", "open", "placed", "refused")
 
     def __init__(self, topology: Topology, dead: tuple[int, ...]) -> None:
         """Compute the placement. This may run in any thread, because it only reads
         its arguments.
         """
-        self.made_for = (without_disks(topology), dead)
+        self.inputs = (without_disks(topology), dead)
         # If the computed placement violates a rule, the reason. The partitions then stay in place.
         self.refused = ""
         self.placed: list[Placed] = []
@@ -57,7 +59,7 @@ class Targets:
         self.open = [
             number
             for number, entry in enumerate(written_down(topology))
-            if not is_there(entry, self.placed[number])
+            if not is_at_target(entry, self.placed[number])
         ]
 
     def _place(self, topology: Topology, dead: tuple[int, ...]) -> list[Placed]:
@@ -74,7 +76,7 @@ class Targets:
         return present if refused else placed
 
 
-def is_there(entry: PartitionEntry, target: Placed) -> bool:
+def is_at_target(entry: PartitionEntry, target: Placed) -> bool:
     """Return whether a partition has reached its target and its move has completely finished."""
     return (
         entry.owners == target.owners
@@ -92,14 +94,20 @@ class Planner:
     """Computes and proposes the next topologies while this node is the planner."""
 
     __slots__ = (
-        "_changes_max", "_core", "_planning", "_queue", "_round", "_targets", "_wanted",
+        "_changes_max",
+        "_controller",
+        "_core",
+        "_queue",
+        "_round",
+        "_targets",
+        "_wanted",
         "_was_full",
     )  # fmt: skip
 
-    def __init__(self, core: Core, planning: "Planning") -> None:
+    def __init__(self, core: Core, planning: "RebalanceController") -> None:
         self._core = core
-        self._planning = planning
-        self._changes_max = max(CHANGES_LEAST, core.ring.partitions >> CHANGES_SHIFT)
+        self._controller = planning
+        self._changes_max = max(CHANGES_PER_EPOCH_MIN, core.ring.partitions >> CHANGES_SHIFT)
         self._targets: Targets | None = None
         # The members and dead members for which the targets were last requested.
         self._wanted: tuple[tuple[Member, ...], tuple[int, ...]] = ((), ())
@@ -113,8 +121,8 @@ class Planner:
     def is_done(self) -> bool:
         """Whether all partitions have reached their targets for the current members."""
         targets = self._targets
-        present = (without_disks(self._core.ring.topology), self._planning.find_dead())
-        return targets is not None and targets.made_for == present and not self._queue
+        present = (without_disks(self._core.ring.topology), self._controller.find_dead())
+        return targets is not None and targets.inputs == present and not self._queue
 
     def on_topology(self, changed: list[int]) -> None:
         """Abandon the current round, and queue the partitions whose assignment has changed."""
@@ -125,35 +133,39 @@ class Planner:
             # The index of each region's first assignment.
             firsts = range(0, total, ring.partitions)
             changed = [first + number for first in firsts for number in ring.affected]
-        for number in [each for each in queue if each >= total]:
+        for number in [queued for queued in queue if queued >= total]:
             del queue[number]  # The assignment belonged to a region that has been removed.
         queue.update(dict.fromkeys(changed))
         if self._was_full:
-            self._core.timers.at(self._core.env.now + NEXT_ROUND, self.on_timer)
+            self._core.timers.at(self._core.env.now + NEXT_ROUND_PAUSE_US, self.on_timer)
 
     def on_timer(self) -> None:
         if self._round is not None:
             next(self._round, None)
-        elif self._was_full and self._planning.may_plan():
+        elif self._was_full and self._controller.may_plan():
             self.plan()
 
     def plan(self) -> None:
         """Start a round, unless one is in progress or the targets are not ready yet."""
-        dead = self._planning.find_dead()
-        if self._round is None and is_changing(self._core.ring.topology) and self._change_home():
+        dead = self._controller.find_dead()
+        if (
+            self._round is None
+            and is_promoting(self._core.ring.topology)
+            and self._advance_promotion()
+        ):
             return
         if self._round is None and self._has_targets(self._core.ring.topology, dead):
             self._round = self._make_epoch(dead)
             next(self._round, None)
 
-    def _change_home(self) -> bool:
+    def _advance_promotion(self) -> bool:
         """Propose the next step of a region promotion. Return whether moves must wait for it."""
         core = self._core
         topology, members = core.ring.topology, core.members
-        doubted = [each.member for each in members.beliefs() if each.state == State.SUSPECT]
-        step = next_step(topology, core.me, self._planning.words, members.gone, doubted)
+        suspected = [status.member for status in members.beliefs() if status.state == State.SUSPECT]
+        step = next_step(topology, core.me, self._controller.reports, members.gone, suspected)
         if step is not None:
-            self._planning.decree.propose(step)
+            self._controller.paxos.propose(step)
         change = topology.home_change
         return step is not None or (change is not None and change.joint)
 
@@ -164,11 +176,11 @@ class Planner:
         wanted = (without_disks(topology), dead)
         if self._wanted != wanted:
             self._wanted = wanted
-            self._core.env.run_in_thread(partial(Targets, topology, dead), self._take_targets)
-        return self._targets is not None and self._targets.made_for == wanted
+            self._core.env.run_in_thread(partial(Targets, topology, dead), self._on_targets)
+        return self._targets is not None and self._targets.inputs == wanted
 
-    def _take_targets(self, targets: Targets) -> None:
-        if targets.made_for != self._wanted:
+    def _on_targets(self, targets: Targets) -> None:
+        if targets.inputs != self._wanted:
             return  # The membership has changed again during the computation.
         if targets.refused:
             self._core.env.report("plan_refused", reason=targets.refused)
@@ -180,12 +192,12 @@ class Planner:
         core, queue = self._core, self._queue
         topology = core.ring.topology
         lost = [member.id for member in topology.members if member.state == "lost"]
-        steps = Steps(self._planning.words, lost, core.members.gone, dead)
+        steps = Steps(self._controller.reports, lost, core.members.gone, dead)
         entries = list(written_down(topology))
         changes = 0
         for visited in range(len(queue)):
             if visited and visited % VISITS_MAX == 0:
-                core.timers.at(core.env.now + SLICE_PAUSE, self.on_timer)
+                core.timers.at(core.env.now + STEP_PAUSE_US, self.on_timer)
                 yield
             if changes >= self._changes_max:
                 break
@@ -193,11 +205,11 @@ class Planner:
             assert self._targets is not None
             number, _ = queue.popitem(last=False)
             entry, target = entries[number], self._targets.placed[number]
-            if is_there(entry, target):
+            if is_at_target(entry, target):
                 continue
             queue[number] = None
-            near = number % core.ring.partitions
-            entries[number] = steps.next_entry(near, entry, target, topology.epoch + 1)
+            partition = number % core.ring.partitions
+            entries[number] = steps.next_entry(partition, entry, target, topology.epoch + 1)
             changes += entries[number] is not entry
         self._round = None
         self._was_full = changes >= self._changes_max
@@ -205,15 +217,15 @@ class Planner:
             topology, core.me, self._with_disks(topology), tuple(entries), absent=dead
         )
         if changes or (successor.members, successor.voters) != (topology.members, topology.voters):
-            self._planning.decree.propose(successor)
+            self._controller.paxos.propose(successor)
 
     def _with_disks(self, topology: Topology) -> tuple[Member, ...]:
         """Return the members, each with the disk id from its latest report.
 
         A voter whose disk was replaced can vote again only after a topology names the new disk.
         """
-        disks = {member: word.disk for member, word in self._planning.words.items()}
+        disks = {member: report.disk for member, report in self._controller.reports.items()}
         return tuple(
-            msgspec.structs.replace(each, disk=disks.get(each.id, each.disk))
-            for each in topology.members
+            msgspec.structs.replace(node, disk=disks.get(node.id, node.disk))
+            for node in topology.members
         )

@@ -33,17 +33,19 @@ from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.wire.messages.gossip import TopologyChanged
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, Deciding, Prepare, Promise
 
-PATIENCE: Final = 1_000_000  # How long a proposer waits for one ballot to succeed.
+BALLOT_TIMEOUT_US: Final = 1_000_000  # How long a proposer waits for one ballot to succeed.
 # After a crash or on a new disk, how long a voter waits for all other members to confirm that they
 # know no newer topology.
-INQUIRY: Final = 10_000_000
-CALL: Final = 3_000_000  # The corresponding wait for a node that knows of no other members.
+STARTUP_WAIT_US: Final = 10_000_000
+STARTUP_WAIT_ALONE_US: Final = (
+    3_000_000  # The corresponding wait for a node that knows of no other members.
+)
 
 
 NO_BALLOT: Final = Ballot()
 
 
-class Vote(msgspec.Struct, array_like=True, gc=False):
+class AcceptorState(msgspec.Struct, array_like=True, gc=False):
     """A voter's durable Paxos state for the successor of one epoch."""
 
     epoch: int
@@ -53,13 +55,13 @@ class Vote(msgspec.Struct, array_like=True, gc=False):
 
 
 _encode_vote: Final = msgspec.msgpack.Encoder().encode
-_decode_vote: Final = msgspec.msgpack.Decoder(Vote).decode
+_decode_vote: Final = msgspec.msgpack.Decoder(AcceptorState).decode
 
 
 class _Attempt:
     """The proposer's state for one ballot."""
 
-    __slots__ = ("accepted_by", "ballot", "best", "is_chosen", "promised_by", "topology")
+    __slots__ = ("accepted_by", "ballot", "best", "is_in_phase_2", "promised_by", "topology")
 
     def __init__(self, ballot: Ballot, topology: Topology) -> None:
         self.ballot = ballot
@@ -68,12 +70,12 @@ class _Attempt:
         # The highest ballot under which any responding voter has accepted a topology.
         self.best = NO_BALLOT
         # Whether phase 2 has begun, so that ``topology`` can no longer change.
-        self.is_chosen = False
+        self.is_in_phase_2 = False
         self.promised_by: dict[int, None] = {}
         self.accepted_by: dict[int, None] = {}
 
 
-class Decree:
+class TopologyPaxos:
     """This node's proposer and acceptor for the successor of the current topology."""
 
     __slots__ = (
@@ -86,12 +88,12 @@ class Decree:
         self._attempt: _Attempt | None = None
         self._highest = 0  # The highest ballot number seen so far.
         store = core.store
-        kept = store.get(KEY_VOTE)
-        self._vote = _decode_vote(kept) if kept else Vote(0)
+        stored = store.get(KEY_VOTE)
+        self._vote = _decode_vote(stored) if stored else AcceptorState(0)
         # This disk may be new, or rolled back to before a vote, so the node hears from the others
         # before it votes. A node that knows of no other members gives them time to connect.
-        inquiry = INQUIRY if len(core.ring.member_ids) > 1 else CALL
-        self._votes_from = 0 if store.clean_start else core.env.now + inquiry
+        wait_us = STARTUP_WAIT_US if len(core.ring.member_ids) > 1 else STARTUP_WAIT_ALONE_US
+        self._votes_from = 0 if store.clean_start else core.env.now + wait_us
         self._hash = b""
         self._is_forked = False
         self.disk = (VOLATILE if store.volatile else "") + store.identity.data
@@ -106,13 +108,13 @@ class Decree:
         # Whether another member has a different topology with the same epoch.
         self._is_forked = False
         if self._vote.epoch != topology.epoch:
-            self._vote = Vote(topology.epoch)
+            self._vote = AcceptorState(topology.epoch)
 
-    def are_enough(self, votes: dict[int, None]) -> bool:
+    def is_quorum(self, votes: dict[int, None]) -> bool:
         """Return whether these voters form a quorum."""
         voters = self.voters
         ring = self._core.ring
-        if any((member := ring.member(each)) is None or not member.disk for each in voters):
+        if any((member := ring.member(voter)) is None or not member.disk for voter in voters):
             return len(votes) == len(voters)
         return 2 * len(votes) > len(voters)
 
@@ -131,11 +133,11 @@ class Decree:
         ballot = Ballot(self._highest, core.me, core.store.nonce)
         attempt = _Attempt(ballot, with_note(core.ring.topology, topology, core.env.wall))
         self._attempt = attempt
-        core.timers.at(core.env.now + PATIENCE, partial(self._give_up, attempt))
+        core.timers.at(core.env.now + BALLOT_TIMEOUT_US, partial(self._abandon, attempt))
         for voter in self.voters:
             self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
 
-    def _written(self, topology: Topology) -> TopologyChanged:
+    def _as_change(self, topology: Topology) -> TopologyChanged:
         """Encode a proposed topology as a difference from the current one."""
         present = self._core.ring.topology
         return make_change(present.epoch, present.members, topology)
@@ -143,7 +145,7 @@ class Decree:
     def _read(self, member: int, message: Accept | Promise) -> Topology:
         """Return the topology in a message. Raises ``TopologyInvalid``."""
         attempt = self._attempt
-        if member == self._core.me and attempt is not None and attempt.is_chosen:
+        if member == self._core.me and attempt is not None and attempt.is_in_phase_2:
             # This is the node's own proposal. Rebuilding it would delay clients.
             return attempt.topology
         if message.change is None:
@@ -158,7 +160,7 @@ class Decree:
         else:
             self.on_message(member, message)
 
-    def _give_up(self, attempt: _Attempt) -> None:
+    def _abandon(self, attempt: _Attempt) -> None:
         if self._attempt is attempt:
             self._attempt = None
 
@@ -216,8 +218,10 @@ class Decree:
         """Whether every other member has confirmed that it knows no newer topology."""
         core = self._core
         epochs, present = core.topology_sync.epochs, core.ring.epoch
-        others = [each for each in core.ring.member_ids if each != core.me]
-        return bool(others) and all(each in epochs and epochs[each] <= present for each in others)
+        others = [member for member in core.ring.member_ids if member != core.me]
+        return bool(others) and all(
+            member in epochs and epochs[member] <= present for member in others
+        )
 
     @property
     def _has_heard_regions(self) -> bool:
@@ -230,53 +234,53 @@ class Decree:
         epochs, present = core.topology_sync.epochs, core.ring.epoch
         return all(
             any(
-                epochs.get(each.id, present + 1) <= present
-                for each in core.ring.topology.members
-                if each.region == region
+                epochs.get(member.id, present + 1) <= present
+                for member in core.ring.topology.members
+                if member.region == region
             )
             for region in core.ring.topology.regions
             if region != core.ring.region
         )
 
-    def _on_prepare(self, member: int, asked: Prepare) -> None:
+    def _on_prepare(self, member: int, prepare: Prepare) -> None:
         if not self._may_vote:
             return
-        if asked.ballot > self._vote.promised:
-            self._vote.promised = asked.ballot
-        self._answer(member)
+        if prepare.ballot > self._vote.promised:
+            self._vote.promised = prepare.ballot
+        self._send_promise(member)
 
-    def _answer(self, member: int) -> None:
+    def _send_promise(self, member: int) -> None:
         """Send a proposer the ballots that this node has promised and accepted."""
         vote = self._vote
         promise = Promise(vote.epoch, self._hash, vote.promised, vote.accepted, b"")
         if vote.document:
-            promise.change = self._written(decode_topology(vote.document))
-        self._tell(member, promise)
+            promise.change = self._as_change(decode_topology(vote.document))
+        self._respond_when_durable(member, promise)
 
-    def _tell(self, member: int, message: Promise | Accepted) -> None:
+    def _respond_when_durable(self, member: int, message: Promise | Accepted) -> None:
         """Store the voter's state, and send the response once it is on disk."""
         core = self._core
         core.store.put(KEY_VOTE, _encode_vote(self._vote))
         core.when_durable.then(partial(self.send, member, message))
 
-    def _on_accept(self, member: int, asked: Accept) -> None:
+    def _on_accept(self, member: int, accept: Accept) -> None:
         if not self._may_vote:
             return
         vote = self._vote
-        if asked.ballot < vote.promised:
-            self._answer(member)
+        if accept.ballot < vote.promised:
+            self._send_promise(member)
             return
         try:
-            proposed = self._read(member, asked)
+            proposed = self._read(member, accept)
             reason = objection(self._core.ring.topology, proposed)
         except TopologyInvalid as error:
             reason = str(error)
         if reason:
             self._core.env.report("topology_refused", reason=reason, member=member)
             return
-        vote.promised = vote.accepted = asked.ballot
+        vote.promised = vote.accepted = accept.ballot
         vote.document = encode_topology(proposed)
-        self._tell(member, Accepted(vote.epoch, self._hash, asked.ballot))
+        self._respond_when_durable(member, Accepted(vote.epoch, self._hash, accept.ballot))
 
     def _on_promise(self, member: int, promise: Promise) -> None:
         attempt = self._attempt
@@ -285,7 +289,7 @@ class Decree:
         if promise.ballot > attempt.ballot:
             self._attempt = None  # Another proposer has a higher ballot.
             return
-        if promise.ballot != attempt.ballot or attempt.is_chosen:
+        if promise.ballot != attempt.ballot or attempt.is_in_phase_2:
             return
         if promise.accepted > attempt.best:
             try:
@@ -295,9 +299,9 @@ class Decree:
                 return
             attempt.best = promise.accepted
         attempt.promised_by[member] = None
-        if self.are_enough(attempt.promised_by):
-            attempt.is_chosen = True
-            epoch, change = self._core.ring.epoch, self._written(attempt.topology)
+        if self.is_quorum(attempt.promised_by):
+            attempt.is_in_phase_2 = True
+            epoch, change = self._core.ring.epoch, self._as_change(attempt.topology)
             for voter in self.voters:
                 self.send(voter, Accept(epoch, self._hash, attempt.ballot, b"", change))
 
@@ -306,6 +310,6 @@ class Decree:
         if attempt is None or accepted.ballot != attempt.ballot:
             return
         attempt.accepted_by[member] = None
-        if self.are_enough(attempt.accepted_by):
+        if self.is_quorum(attempt.accepted_by):
             self._attempt = None
             self._core.topology_sync.spread(attempt.topology, self._core.peer_ids)

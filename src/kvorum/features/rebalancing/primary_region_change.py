@@ -24,7 +24,7 @@ from kvorum.model.cluster.regions import entries_of, home_of
 from kvorum.model.cluster.topology import HomeChange, Topology, Word
 
 
-def with_next_home(topology: Topology, planner: int, region: str | None) -> Topology:
+def start_promotion(topology: Topology, planner: int, region: str | None) -> Topology:
     """Return the topology that starts promoting a region. None cancels the promotion."""
     return _step(topology, planner, HomeChange(topology.epoch + 1, region))
 
@@ -45,28 +45,32 @@ def next_step(
     if change is None or change.next is None:
         return None
     owners = [entry.owners for entry in entries_of(topology, change.next)]
-    there = [each for one in owners for each in one]
-    if change.joint and not _are_most(owners, there, (*gone, *doubted)):
+    all_owners = [member_id for group in owners for member_id in group]
+    if change.joint and not _are_majority_everywhere(owners, all_owners, (*gone, *doubted)):
         return _step(topology, planner, HomeChange(topology.epoch + 1, change.next))
-    ready = [member for member, word in words.items() if has_logs(topology, word)]
-    if any(entry.others for entry in topology.partitions) or not _are_most(owners, ready, gone):
+    ready = [member for member, report in words.items() if has_logs(topology, report)]
+    if any(entry.others for entry in topology.partitions) or not _are_majority_everywhere(
+        owners, ready, gone
+    ):
         return None
-    if any(each not in ready and each not in gone for one in owners for each in one):
+    if any(
+        member_id not in ready and member_id not in gone for group in owners for member_id in group
+    ):
         return None
     if not change.joint:
         return _step(topology, planner, HomeChange(topology.epoch + 1, change.next, True))
-    staying = [each.id for each in topology.staying if each.region == change.next]
-    first = [each for each in staying if each not in gone] or staying[:1]
+    staying = [member_id.id for member_id in topology.staying if member_id.region == change.next]
+    first = [member_id for member_id in staying if member_id not in gone] or staying[:1]
     after = _step(topology, planner, HomeChange(topology.epoch + 1))
     return msgspec.structs.replace(after, voters=choose_voters(after.members, first, gone))
 
 
-def is_changing(topology: Topology) -> bool:
+def is_promoting(topology: Topology) -> bool:
     """Return whether a promotion is in progress."""
     return topology.home_change is not None and topology.home_change.next is not None
 
 
-def wanted_home(topology: Topology) -> str:
+def target_primary_region(topology: Topology) -> str:
     """Return the region that is being promoted, or otherwise the current primary region."""
     change = topology.home_change
     if change is not None and change.next is not None:
@@ -79,12 +83,15 @@ def has_logs(topology: Topology, word: Word) -> bool:
     return word.epoch == topology.epoch and topology.ring_size in word.ready
 
 
-def _are_most(
+def _are_majority_everywhere(
     owners: Sequence[tuple[int, ...]], members: Collection[int], gone: Collection[int]
 ) -> bool:
     """Return whether the live ``members`` are a majority of the owners of every partition."""
-    there = dict.fromkeys([each for each in members if each not in gone])
-    return all(2 * sum(each in there for each in one) > len(one) for one in dict.fromkeys(owners))
+    alive = dict.fromkeys([member_id for member_id in members if member_id not in gone])
+    return all(
+        2 * sum(member_id in alive for member_id in group) > len(group)
+        for group in dict.fromkeys(owners)
+    )
 
 
 def _step(topology: Topology, planner: int, change: HomeChange) -> Topology:

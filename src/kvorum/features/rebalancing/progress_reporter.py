@@ -25,7 +25,7 @@ from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK
 
 if TYPE_CHECKING:
-    from kvorum.features.rebalancing.controller import Planning
+    from kvorum.features.rebalancing.controller import RebalanceController
 
 VISITS_MAX: Final = 64  # partitions in one turn
 SLICE_PAUSE: Final = 4_000  # between two such turns
@@ -64,7 +64,7 @@ class Reporter:
 
     __slots__ = ("_core", "_farewells", "_planning", "_putting", "_report")
 
-    def __init__(self, core: Core, planning: "Planning") -> None:
+    def __init__(self, core: Core, planning: "RebalanceController") -> None:
         self._core = core
         self._planning = planning
         self._report: Iterator[None] | None = None  # the present one, which takes many turns
@@ -103,7 +103,7 @@ class Reporter:
                 ready.append(number)
             elif len(lacking) == 1:
                 nearly.append((number, lacking[0]))
-        logs = self._planning.logs_coming()
+        logs = self._planning.incoming_logs()
         has_logs = bool(logs)
         for visited, number in enumerate(logs):
             if visited % VISITS_MAX == VISITS_MAX - 1:
@@ -115,8 +115,8 @@ class Reporter:
                 core.ring.partitions
             )  # stands for all of them (``primary_region_change.py``)
         self._report = None
-        word = Word(self._planning.stored, ready, nearly, self._planning.decree.disk)
-        core.when_durable.then(partial(self._planning.tell, planner, word))
+        word = Word(self._planning.stored, ready, nearly, self._planning.paxos.disk)
+        core.when_durable.then(partial(self._planning.send_report, planner, word))
 
     def lacking(self, number: int) -> list[int] | None:
         """Return the members with which this node has yet to exchange a partition.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.ops.control_requests import Ask
 from kvorum.errors import KvorumError
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.model.cluster.regions import region_from_text, region_name
 from kvorum.model.cluster.topology import decode_topology
@@ -167,7 +167,7 @@ def recover(world: "World") -> None:
         voter
         for voter in voters
         if voter.process is not None
-        and voter.process.node.feature(Moves).decree.disk == disks[voter.member]
+        and voter.process.node.feature(Rebalancing).paxos.disk == disks[voter.member]
     ]
     if not topology.voters or 2 * len(able) > len(topology.voters):
         return

@@ -8,7 +8,7 @@ import pytest
 from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing import next_topology, progress_reporter
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERED
 from kvorum.model.cluster.topology import Topology, Word, decode_topology
 from kvorum.model.quorum import FIRST_RESOLUTIONS, Resolution
@@ -89,7 +89,7 @@ def test_removed_member_stops_and_keeps_its_data_when_most_voters_reject_it(
     for refusing in (1, 2):
         assert not gone.env.stopped
         gone.node.on_reject(refusing, Reject("left", "you have left"))
-        gone.node.feature(Moves).planning.wake()
+        gone.node.feature(Rebalancing).controller.wake()
         gone.advance(SECOND)
     assert gone.env.stopped
     assert gone.store.get(gone.key()) == record
@@ -146,7 +146,7 @@ def test_whoever_is_told_that_a_member_has_joined_finds_it_at_every_other_one() 
 def test_a_large_cluster_moves_in_many_epochs_each_planned_over_many_turns(
     monkeypatch: pytest.MonkeyPatch, visits: int
 ) -> None:
-    monkeypatch.setattr(next_topology, "CHANGES_LEAST", 2)
+    monkeypatch.setattr(next_topology, "CHANGES_PER_EPOCH_MIN", 2)
     monkeypatch.setattr(next_topology, "VISITS_MAX", visits)
     monkeypatch.setattr(progress_reporter, "VISITS_MAX", 1)
     cluster = Cluster()
@@ -274,10 +274,10 @@ def test_while_a_member_runs_an_older_version_nothing_is_planned() -> None:
         one.node.peer_features.formats[1] = 1
     before = topology_at(cluster).epoch
     cluster[1].node.peer_features.formats[2] = 1
-    assert not cluster[1].node.feature(Moves).planning.may_plan()
-    cluster[1].node.feature(Moves).planning._planner.on_timer()
+    assert not cluster[1].node.feature(Rebalancing).controller.may_plan()
+    cluster[1].node.feature(Rebalancing).controller._planner.on_timer()
     cluster[2].env.sent.clear()
-    cluster[2].node.feature(Moves).planning.tell(1, Word(before))
+    cluster[2].node.feature(Rebalancing).controller.send_report(1, Word(before))
     assert cluster[2].env.sent == [], "it would not understand"
     cluster.settle()
     assert topology_at(cluster).epoch == before
@@ -290,7 +290,7 @@ def test_a_plan_that_its_judge_convicts_is_not_carried_out(monkeypatch: pytest.M
     targets = next_topology.Targets(present, ())
     assert [each.owners for each in targets.placed] == [each.owners for each in present.partitions]
     assert targets.open == []
-    one.node.feature(Moves).planning._planner.plan()
+    one.node.feature(Rebalancing).controller._planner.plan()
     assert ("plan_refused", {"reason": "it moves too much"}) in one.env.reported
 
 

@@ -3,7 +3,12 @@
 import pytest
 
 from kvorum.errors import BadRequest
-from kvorum.features.rebalancing.member_changes import Change, Edit, Join, Recovery
+from kvorum.features.rebalancing.member_changes import (
+    JoinChange,
+    MemberUpdate,
+    Recovery,
+    RequestedChange,
+)
 from kvorum.features.rebalancing.transitions import RECOVERED, objection
 from kvorum.model.cluster.topology import Topology, decode_topology
 from kvorum.wire.messages.membership_changes import (
@@ -20,26 +25,26 @@ FOUR = some_topology(4, partitions=1)
 THREE = some_topology(3, partitions=1)
 
 
-def join(name: str, port: int = 7500, host: str = "127.0.0.1") -> Edit:
-    return Join(RecordingPort(), JoinQuery(7, name, host, port), 0)
+def join(name: str, port: int = 7500, host: str = "127.0.0.1") -> RequestedChange:
+    return JoinChange(RecordingPort(), JoinQuery(7, name, host, port), 0)
 
 
 def change(
     name: str, action: str, fewer_copies: bool = False, port: int = 0, host: str = ""
-) -> Edit:
+) -> RequestedChange:
     wish = MemberChange(7, name, action, host, port, fewer_copies=fewer_copies)
-    return Change(RecordingPort(), wish, 0)
+    return MemberUpdate(RecordingPort(), wish, 0)
 
 
-def recover(*lost: str) -> Edit:
+def recover(*lost: str) -> RequestedChange:
     return Recovery(RecordingPort(), RecoverQuery(7, list(lost)), 0)
 
 
-def made(edit: Edit, topology: Topology) -> Topology:
+def made(edit: RequestedChange, topology: Topology) -> Topology:
     """The next epoch, which voters accept, and in which nothing is left to do."""
-    found = edit.made(topology, 1)
-    assert not edit.is_made(topology)
-    assert edit.is_made(found)
+    found = edit.apply(topology, 1)
+    assert not edit.is_applied(topology)
+    assert edit.is_applied(found)
     assert objection(topology, found) == ""
     return found
 
@@ -52,7 +57,7 @@ def test_a_new_member_is_told_its_id_and_the_topology_to_start_with() -> None:
     edit = join("z")
     topology = made(edit, THREE)
     edit.client.in_flight = 1
-    edit.finish(edit.answer(topology))
+    edit.finish(edit.response(topology))
     assert isinstance(edit.client, RecordingPort)
     answer = edit.client.message(JoinAnswer)
     assert (answer.request, answer.member) == (7, 4)
@@ -62,7 +67,7 @@ def test_a_new_member_is_told_its_id_and_the_topology_to_start_with() -> None:
 
 def test_a_member_that_asks_to_join_again_is_let_in_as_it_is() -> None:
     """Its first answer may have been lost, or its disk."""
-    assert join("z").is_made(made(join("z"), THREE))
+    assert join("z").is_applied(made(join("z"), THREE))
 
 
 def test_a_member_leaves_stays_after_all_moves_house_and_is_lost() -> None:
@@ -109,19 +114,21 @@ def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> 
         (recover("a", "b", "c"), THREE, "nobody would be left"),
     ],
 )
-def test_what_cannot_be_done_is_refused(edit: Edit, topology: Topology, told: str) -> None:
+def test_what_cannot_be_done_is_refused(
+    edit: RequestedChange, topology: Topology, told: str
+) -> None:
     with pytest.raises(BadRequest, match=told):
-        edit.made(topology, 1)
+        edit.apply(topology, 1)
 
 
 def test_a_recovered_cluster_goes_on_without_its_lost_voters() -> None:
     edit = recover("a", "b")
-    topology = edit.made(FOUR, 3)
-    assert not edit.is_made(topology), "it is made at once, or not at all"
+    topology = edit.apply(FOUR, 3)
+    assert not edit.is_applied(topology), "it is made at once, or not at all"
     assert states(topology) == {"a": "lost", "b": "lost", "c": "", "d": ""}
     assert topology.voters == (3,)
     assert topology.epoch == FOUR.epoch + RECOVERED + 3
-    edit.finish(edit.answer(topology))
+    edit.finish(edit.response(topology))
     assert isinstance(edit.client, RecordingPort)
     assert edit.client.message() == MemberChanged(7, topology.epoch)
 
@@ -129,14 +136,14 @@ def test_a_recovered_cluster_goes_on_without_its_lost_voters() -> None:
 def test_a_region_leaves_with_all_its_members_and_comes_back() -> None:
     topology = some_topology(6, partitions=1, regions=("", "us"))
 
-    def of_region(name: str, action: str) -> Edit:
-        return Change(RecordingPort(), MemberChange(7, name, action, of_region=True), 0)
+    def of_region(name: str, action: str) -> RequestedChange:
+        return MemberUpdate(RecordingPort(), MemberChange(7, name, action, of_region=True), 0)
 
     leaving = made(of_region("us", "leave"), topology)
     assert [name for name, state in states(leaving).items() if state] == ["b", "d", "f"]
     assert leaving.regions == ("",)
     assert made(of_region("us", "stay"), leaving).regions == ("", "us")
     with pytest.raises(BadRequest, match="home is the last region"):
-        of_region("home", "leave").made(leaving, 1)
+        of_region("home", "leave").apply(leaving, 1)
     with pytest.raises(BadRequest, match="with d, f alone there would be fewer than n=3"):
-        change("b", "leave").made(topology, 1)
+        change("b", "leave").apply(topology, 1)

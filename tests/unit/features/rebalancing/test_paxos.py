@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 from kvorum.features.rebalancing import paxos
-from kvorum.features.rebalancing.controller import Planning
-from kvorum.features.rebalancing.paxos import Decree
+from kvorum.features.rebalancing.controller import RebalanceController
+from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.transitions import succeed
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
@@ -77,7 +77,7 @@ class Decider:
         self.others: list[int] = []
         kept = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(kept) if kept else world.founding)
-        self.decree = Decree(self)
+        self.decree = TopologyPaxos(self)
 
     def _send(self, member: int, message: Deciding) -> None:
         self.world.messages.append((self.me, member, message))
@@ -216,7 +216,7 @@ def live(world: World, steps: int, mistake: Mistake) -> None:
         elif event < 0.40:
             world.members[member].store.sync()
         elif event < 0.42:
-            world.pass_time(random.randrange(paxos.PATIENCE))
+            world.pass_time(random.randrange(paxos.BALLOT_TIMEOUT_US))
         elif world.messages:
             at = random.randrange(len(world.messages))
             if event > 0.94:
@@ -350,13 +350,13 @@ def test_who_has_left_stops_when_most_voters_have_that_on_their_disks(refused: b
     node = SimpleNamespace(env=env, ring=SimpleNamespace(epoch=5), handshakes=handshakes)
     words = {1: Word(5), 2: Word(4)}
     planning: Any = SimpleNamespace(_core=node, words=words, voters=(1, 2, 3), wake=lambda: None)
-    Planning._say_farewell(planning)
+    RebalanceController._finish_leaving(planning)
     assert (left, asked) == ([], [1, 2, 3])
     if refused:  # It cannot ask a voter that takes no connection from a former member.
         handshakes.left_behind_by[2] = None
     else:
         words[2] = Word(5)
-    Planning._say_farewell(planning)
+    RebalanceController._finish_leaving(planning)
     assert len(left) == 1
 
 

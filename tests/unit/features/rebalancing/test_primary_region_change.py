@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from kvorum.features.rebalancing.primary_region_change import (
-    is_changing,
+    is_promoting,
     next_step,
-    wanted_home,
-    with_next_home,
+    start_promotion,
+    target_primary_region,
 )
 from kvorum.features.rebalancing.transitions import objection, recovered, succeed
 from kvorum.model.cluster.regions import home_of
@@ -31,7 +31,7 @@ def begun() -> Topology:
         for each in some_topology(6, 3, regions=("eu", "us")).members
     )
     founded = succeed(some_topology(6, 3, regions=("eu", "us")), 1, members=named)
-    return decided(founded, with_next_home(founded, 1, "us"))
+    return decided(founded, start_promotion(founded, 1, "us"))
 
 
 def said(topology: Topology, *members: int) -> dict[int, Word]:
@@ -49,12 +49,12 @@ def test_another_region_is_home_once_its_owners_have_all_logs_in_both_steps() ->
     step = next_step(copying, 1, said(copying, *US), ())
     assert step is not None
     joint = decided(copying, step)
-    assert (home(joint), wanted_home(joint)) == ("eu", "us")
+    assert (home(joint), target_primary_region(joint)) == ("eu", "us")
     assert next_step(joint, 1, said(copying, *US), ()) is None, "words of the epoch before"
     step = next_step(joint, 1, said(joint, *US), ())
     assert step is not None
     moved = decided(joint, step)
-    assert (home(moved), moved.voters, is_changing(moved)) == ("us", US, False)
+    assert (home(moved), moved.voters, is_promoting(moved)) == ("us", US, False)
 
 
 def test_one_dead_owner_there_does_not_hold_the_change_up_and_most_of_them_do() -> None:
@@ -82,8 +82,8 @@ def test_home_goes_on_alone_if_most_of_the_next_one_do_not_answer_in_the_last_st
 
 def test_a_change_can_be_taken_back() -> None:
     copying = begun()
-    back = decided(copying, with_next_home(copying, 1, None))
-    assert (home(back), wanted_home(back), is_changing(back)) == ("eu", "eu", False)
+    back = decided(copying, start_promotion(copying, 1, None))
+    assert (home(back), target_primary_region(back), is_promoting(back)) == ("eu", "eu", False)
 
 
 @pytest.mark.parametrize("region", ["us", "eu"])

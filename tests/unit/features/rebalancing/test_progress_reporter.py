@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.progress_reporter import Reporter
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.records.hint import Hint
@@ -28,7 +28,7 @@ class Keeping:
             cluster.sync()
         moved = with_entry(topology, self.number, owners=(1, 4, 5), fallbacks=(), keepers=(2, 3))
         self.follow(encode_topology(moved))
-        self.reporter = Reporter(cluster[2].node, cluster[2].node.feature(Moves).planning)
+        self.reporter = Reporter(cluster[2].node, cluster[2].node.feature(Rebalancing).controller)
 
     def follow(self, document: bytes) -> None:
         for one in self.cluster.nodes.values():

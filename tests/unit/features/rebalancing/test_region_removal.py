@@ -48,28 +48,28 @@ def recovery(*regions: str) -> Recovery:
 
 def test_voters_decide_it_where_they_can() -> None:
     edit = recovery("us")
-    after = edit.decided(TWO, 1)
-    assert not edit.is_made(TWO)
-    assert edit.is_made(after)
+    after = edit.proposal(TWO, 1)
+    assert not edit.is_applied(TWO)
+    assert edit.is_applied(after)
     assert objection(TWO, after) == ""
     assert (after.epoch, after.regions, after.removals) == (2, ("eu",), ("us",))
     assert decode_topology(encode_topology(after)) == after
-    assert objection(TWO, edit.made(TWO, 1)) == "it does not follow the present epoch"
+    assert objection(TWO, edit.apply(TWO, 1)) == "it does not follow the present epoch"
 
 
 def test_asking_twice_does_not_give_up_who_has_joined_meanwhile() -> None:
     edit = recovery("us")
     named = [replace(each, disk=f"{each.id:02}") for each in TWO.members]
-    topology = edit.decided(succeed(TWO, 1, named), 1)
-    assert edit.is_made(topology)
+    topology = edit.proposal(succeed(TWO, 1, named), 1)
+    assert edit.is_applied(topology)
     for disk, is_made in (("", True), ("7d", False)):
         joined = Member(7, "g", "10.0.0.7", 7401, region="us", disk=disk)
         after = succeed(topology, 1, members=(*topology.members, joined))
-        assert edit.is_made(after) == is_made
+        assert edit.is_applied(after) == is_made
 
 
 def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> None:
-    eu, us = recovery("us").decided(TWO, 1), recovery("eu").made(TWO, 2)
+    eu, us = recovery("us").proposal(TWO, 1), recovery("eu").apply(TWO, 2)
     assert (us.epoch, us.regions, us.removals) == (1 + RECOVERED + 2, ("us",), ("eu",))
     assert not is_newer(us, eu)
     assert not is_newer(eu, us)
@@ -82,19 +82,19 @@ def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> Non
 def test_a_region_whose_name_begins_with_anothers_is_another_one() -> None:
     assert not begins_with(("us-east",), ("us",))
     east = some_topology(4, partitions=1, regions=("eu", "us-east"))
-    gone = recovery("us-east").decided(east, 1)
-    assert not line_of(gone).startswith(line_of(recovery("us").decided(TWO, 1)))
+    gone = recovery("us-east").proposal(east, 1)
+    assert not line_of(gone).startswith(line_of(recovery("us").proposal(TWO, 1)))
 
 
 def test_the_list_stays_when_other_regions_come_and_go() -> None:
-    first = recovery("us").decided(THREE, 1)
-    second = recovery("asia").decided(first, 1)
+    first = recovery("us").proposal(THREE, 1)
+    second = recovery("asia").proposal(first, 1)
     assert second.removals == ("us", "asia")
     assert objection(first, second) == ""
 
 
 def test_people_are_told_when_that_was_and_by_whom() -> None:
-    after = with_note(TWO, recovery("us").decided(TWO, 1), WALL)
+    after = with_note(TWO, recovery("us").proposal(TWO, 1), WALL)
     assert [note.why for note in after.history] == ["the region us is given up as lost"]
     assert removal_text(after, "us") == "given up as lost by eu at 2023-11-14 22:13 UTC"
     assert removal_text(after, "asia") == "given up as lost by eu", "that was long ago"

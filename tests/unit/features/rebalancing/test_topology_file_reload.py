@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.features.rebalancing.feature import Moves
+from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.topology_file_reload import EditedFile, moved_members
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import KEY_FILE
@@ -58,10 +58,10 @@ def test_an_address_that_the_cluster_has_changed_later_wins_against_the_same_old
 def test_who_begins_with_an_empty_disk_and_a_new_address_tells_it() -> None:
     one = OneNode(topology=edited(OneNode().topology, 0))
     one.learn(next_epoch(edited(one.topology)))
-    assert not one.node.feature(Moves).edited_file.moved
+    assert not one.node.feature(Rebalancing).edited_file.moved
     other = OneNode(topology=edited(OneNode().topology, 0))
     other.learn(next_epoch(OneNode().topology))
-    moved = other.node.feature(Moves).edited_file.successor()
+    moved = other.node.feature(Rebalancing).edited_file.successor()
     assert moved.members[0].address == other.topology.members[0].address
 
 
@@ -94,8 +94,8 @@ def test_a_start_with_the_file_as_the_cluster_has_it_makes_the_next_edit_known()
 def test_nothing_is_proposed_before_the_moved_member_answers_there() -> None:
     one = OneNode()
     one.learn(next_epoch(one.topology))
-    one.node.feature(Moves).edited_file = EditedFile(one.node, edited(one.topology, 1))
+    one.node.feature(Rebalancing).edited_file = EditedFile(one.node, edited(one.topology, 1))
     one.env.sent.clear()
-    one.node.feature(Moves).planning._try_edits()
-    assert one.node.feature(Moves).edited_file.moved
+    one.node.feature(Rebalancing).controller._try_edits()
+    assert one.node.feature(Rebalancing).edited_file.moved
     assert one.env.sent == []

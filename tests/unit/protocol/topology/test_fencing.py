@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from kvorum.errors import QUORUM_NOT_MET, SettingsInvalid
-from kvorum.features.rebalancing.paxos import INQUIRY
+from kvorum.features.rebalancing.paxos import STARTUP_WAIT_US
 from kvorum.features.rebalancing.transitions import recovered, succeed
 from kvorum.model.cluster.topology import PartitionEntry, decode_topology
 from kvorum.model.keyspace import KEY_GIVEN_UP
@@ -44,7 +44,7 @@ def greet(one: OneNode, other: OneNode) -> bool:
 
 
 def give_up(one: OneNode, region: str) -> None:
-    one.advance(INQUIRY)  # Until then it does not vote: its disk may be an old one.
+    one.advance(STARTUP_WAIT_US)  # Until then it does not vote: its disk may be an old one.
     one.question(RecoverQuery(1, [], [region]))
     while not one.client.payloads:  # The voters may be there, and have to write it down.
         one.sync()

@@ -14,7 +14,7 @@ from kvorum.features.atomic.raft.append_entries import (
 from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.features.rebalancing.primary_region_change import with_next_home
+from kvorum.features.rebalancing.primary_region_change import start_promotion
 from kvorum.features.rebalancing.transitions import recovered
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import HomeChange, Topology
@@ -33,7 +33,7 @@ EU, US = (1, 3, 5), (2, 4, 6)
 
 def promoting_us(*, joint: bool = False) -> Topology:
     """Return a topology in which us is becoming the primary region."""
-    begun = with_next_home(next_epoch(INITIAL_TOPOLOGY, voters=EU, next_member=7), 1, "us")
+    begun = start_promotion(next_epoch(INITIAL_TOPOLOGY, voters=EU, next_member=7), 1, "us")
     change = HomeChange(begun.epoch, "us", joint)
     return msgspec.structs.replace(begun, home_change=change)
 
