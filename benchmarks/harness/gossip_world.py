@@ -95,7 +95,7 @@ class GossipNode(Environment):
     def on_heard(self, member: int, nonce: bytes) -> None:
         """Do nothing, because no two processes run as the same member in this simulation."""
 
-    def learn(self, member: int, asked_at: int, wall: int) -> None:
+    def on_response(self, member: int, sent_at: int, wall: int) -> None:
         """Do nothing, because all nodes share one clock."""
 
     def send(self, target: int, message: Message) -> bool:
