@@ -1,1 +1,1 @@
-"""Anti-entropy: owners find the records in which they differ, and exchange them."""
+"""Anti-entropy: owners compare Merkle trees and send each other the records that differ."""

@@ -1,19 +1,19 @@
-"""A request to anti-entropy: make sure that other nodes have all that this node has now."""
+"""A request for anti-entropy to verify that peers have all of this node's current records."""
 
 from collections.abc import Iterable
 
 
 class Comparison:
-    """The partitions that still have to be compared completely, each with one of its peers.
+    """The partitions that still need a complete comparison with one of their peers.
 
-    Only equal digests and descents that begin after the request count. Such a descent is thorough:
-    it does not put off leaves that are being written, so it also finishes under load.
+    Only equal digests and Merkle diffs that begin after the request count. Such a diff is thorough:
+    it does not postpone leaves that are being written, so it finishes even under load.
     """
 
     __slots__ = ("_peers",)
 
     def __init__(self, peers: dict[int, tuple[int, ...]]) -> None:
-        """``peers`` has, for each partition, the members of which any one will do."""
+        """``peers`` maps each partition to members. A comparison with any one of them is enough."""
         self._peers = peers
 
     def partitions_for(self, member: int) -> list[int]:
@@ -21,7 +21,7 @@ class Comparison:
         return [partition for partition, peers in self._peers.items() if member in peers]
 
     def note_compared(self, member: int, partitions: Iterable[int]) -> None:
-        """Note that ``member`` has everything that this node had of these partitions."""
+        """Record that ``member`` has all the records that this node had in these partitions."""
         for partition in partitions:
             if member in self._peers.get(partition, ()):
                 del self._peers[partition]

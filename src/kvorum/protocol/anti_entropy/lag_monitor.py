@@ -1,4 +1,4 @@
-"""The lag monitor of a region: probes all members, and tells them the region's watermarks."""
+"""A region's lag monitor, which probes all members and sends them the region's watermarks."""
 
 from collections.abc import Callable
 from itertools import count
@@ -18,8 +18,8 @@ PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000  # Limits the monitor's work in a la
 def monitor_of(topology: Topology, region: str) -> int:
     """Return the member that is the lag monitor of a region.
 
-    No other member takes over when the monitor is down, because the watermarks of a region stand
-    still while any of its members is down.
+    No other member takes over when the monitor is down, because a region's watermarks cannot
+    advance anyway while one of its members is down.
     """
     return min(
         member.id for member in topology.staying or topology.members if member.region == region
@@ -27,7 +27,7 @@ def monitor_of(topology: Topology, region: str) -> int:
 
 
 class LagMonitor:
-    """Keeps a ``Watermark`` from this node's region to each other region."""
+    """Maintains a ``Watermark`` from this node's region to each other region."""
 
     def __init__(
         self, shared: SharedState, probe_locally: Callable[[int, LagProbe], LagReport]
@@ -35,9 +35,9 @@ class LagMonitor:
         self._shared = shared
         self._probe_locally = probe_locally
         self._tasks = count(first_request_number(shared.env) + 1)
-        self._watermarks: dict[str, Watermark] = {}  # by target region
-        self._region_of: dict[int, str] = {}  # by member
-        # By member: its last report, and when that arrived.
+        self._watermarks: dict[str, Watermark] = {}  # Keyed by target region.
+        self._region_of: dict[int, str] = {}  # The region of each member.
+        # The last report of each member, with its arrival time.
         self._reports: dict[int, tuple[LagReport, int]] = {}
         self._is_stopped = False
         self.on_topology()
@@ -47,7 +47,7 @@ class LagMonitor:
         self._is_stopped = True
 
     def on_topology(self) -> None:
-        """Follow the regions and members of the topology in force."""
+        """Update the regions and members from the current topology."""
         ring = self._shared.ring
         topology = ring.topology
         before = self._region_of
@@ -63,7 +63,7 @@ class LagMonitor:
         for member, region in self._region_of.items():
             members[region][member] = None
         sources = members.pop(ring.region)
-        # A third region that is gone may have sent some writes only to this one.
+        # A region that was removed may have sent some writes to this region but not to the others.
         has_lost_region = any(region not in topology.regions for region in before.values())
         known, self._watermarks = self._watermarks, {}
         for region, targets in members.items():
@@ -89,7 +89,7 @@ class LagMonitor:
             elif shared.peer_features.reports_lag.get(member):
                 env.send(member, self._probe_for(member))
             elif member in env.on_demand and (link := env.link_to(member)) is not None:
-                link.call()  # The handshake will tell whether the member understands probes.
+                link.call()  # The handshake will show whether the member supports lag probes.
         self._schedule()
 
     def _probe_for(self, member: int) -> LagProbe:
@@ -110,7 +110,7 @@ class LagMonitor:
         return LagProbe(self._shared.env.now, ring.epoch, ring.region, nonce, reported_at, targets)
 
     def on_report(self, member: int, report: LagReport) -> None:
-        """Take a member's answer to a probe."""
+        """Handle a member's response to a probe."""
         now = self._shared.env.now
         last = self._reports.get(member)
         is_outdated = last is not None and report.probe_sent_at <= last[0].probe_sent_at
@@ -118,7 +118,8 @@ class LagMonitor:
             return
         self._reports[member] = report, now
         if report.epoch != self._shared.ring.epoch:
-            return  # The member may stream to other regions, or own other partitions.
+            # In another epoch, the member may stream to other regions or own other partitions.
+            return
         for progress in report.targets:
             watermark = self._watermarks.get(progress.region)
             if watermark is not None:

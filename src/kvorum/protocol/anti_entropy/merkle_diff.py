@@ -1,28 +1,31 @@
-"""Merkle tree descent: finds the records in which two owners differ, and makes them equal.
+"""The Merkle diff: finds the records in which two replicas differ, and repairs both sides.
 
-The asking node walks through all that both nodes own. It sends the hashes of some blocks of leaves,
-then the leaves of the blocks that differ, then the keys and hashes of the records in leaves that
-differ. From these each side sees what the other lacks, and sends it. Each query is bounded, and the
-next one waits for its answer.
+The initiating node walks through all partitions that it shares with the peer. It first sends the
+hashes of some blocks of leaves, then the leaves of the blocks that differ, and then the keys and
+hashes of the records in the leaves that differ. From these, each side works out which records the
+other lacks, and sends them. Every query has a bounded size, and only one query is outstanding at a
+time.
 
-**Busy leaves.** Under load two equal replicas differ at any moment, by the writes on their way
-between them. So a leaf that differs is compared a second time after ``SECOND_LOOK``. A leaf is an
-XOR of hashes, so if the difference between the two nodes' leaves is the same both times, the same
-records differ, and they are not on their way. If it has changed, the leaf is *busy* and is left for
-the next descent. After several descents a busy leaf is compared by keys all the same, since a key
-that is written all the time could hide a difference in others. To send a record that is on its way
-anyway does no harm.
+**Busy leaves.** Under load, two healthy replicas always differ by the writes in flight between
+them. A leaf that differs is therefore compared a second time after ``RECHECK_DELAY_US``. A leaf is
+the XOR of its records' hashes. So if the XOR of the two nodes' leaves is the same both times, the
+same records still differ, and they cannot be writes in flight. If the XOR has changed, the leaf is
+*busy* and is left for the next diff. After several diffs a busy leaf is compared key by key anyway,
+because a key that is written constantly could hide a difference in other keys. Sending a record
+that is already in flight is harmless.
 
-Each query waits for the answer to the last one. So the longer answers take, the more the next query
-asks for; otherwise the descent would take minutes on a slow path, or where nodes wait long for a
-processor. To another region all queries are as long as they may be.
+**Query size.** Queries grow with the round-trip time. Otherwise a diff would take minutes on a slow
+network or on overloaded machines, because each query waits for the previous response. Queries to
+another region always have the maximum size.
 
-A leaf can hold very many records, most of all if one partition key has them. Then whole
-**stretches** of them are compared by one hash each, and keys are listed only of those that differ.
+**Large leaves.** A leaf can hold very many records, especially if they share a partition key. Such
+a leaf is split into *subranges* of keys (``StretchesQuery``). Each subrange is compared by a single
+hash, and keys are listed only for the subranges that differ.
 
-A **thorough** descent, for catching up, does not wait for a second comparison. A partition that it
-could not compare completely is *uncertain*. The descent goes through the partitions in order, so
-each one is settled as soon as it is passed, even if the rest fails.
+**Thorough diffs.** A diff that is needed for catching up, or for verifying the replication lag,
+skips the second comparison. A partition that a diff could not compare completely is *uncertain*. A
+diff visits the partitions in order, so each one counts as synced as soon as the diff has passed it,
+even if the diff fails later.
 """
 
 from bisect import bisect_left
@@ -60,35 +63,44 @@ from kvorum.wire.messages.anti_entropy import (
     StretchesQuery,
 )
 
-BLOCK_SHIFT: Final = 6  # a block has 64 leaves, or a partition's if that has fewer
-BLOCKS_MAX: Final = 128  # in one query
+BLOCK_SHIFT: Final = 6  # A block has 64 leaves, or all leaves of a partition if that has fewer.
+# The maximum numbers of blocks, leaves and keys in one query of normal size.
+BLOCKS_MAX: Final = 128
 LEAVES_MAX: Final = 512
 KEYS_MAX: Final = 64
-# To a peer that takes runs of records.
-FILL_MAX: Final = 4096  # records in the answer to one query
-FILL_LEAVES: Final = 8192  # leaves in one query about keys that are answered ...
-FILL_ASKED: Final = 1024  # ... and asked about: more would take milliseconds to list
-# Such an answer takes what background work earns in this time, or in a round trip if that is more.
+# Limits for bulk transfers, in which the peer sends many records per batch entry.
+FILL_MAX: Final = 4096  # Maximum number of records that are sent in response to one query.
+FILL_LEAVES: Final = 8192  # Maximum number of leaves that the responder accepts in a key query.
+# Maximum number of leaves that the initiator puts into a key query. Listing more would take
+# milliseconds.
+FILL_ASKED: Final = 1024
+# A bulk response may use the background budget that accrues in this time, or in one round trip if
+# that is longer.
 FILL_TIME: Final = 20_000
-# Where answers take long, by the path or because a machine is busy, few long queries are better.
-LONGER_MAX: Final = 8  # so many times as long as above they may be
-ANSWER_TIME: Final = 20_000  # an answer that takes twice as long makes the next query twice as long
-STRETCHES_MAX: Final = 256  # in one query, each of ``KEYS_MAX`` records at most
-STRETCHES_COST: Final = 50_000  # units after which a query takes no further stretch
-SECOND_LOOK: Final = 400_000  # from the first comparison of a leaf to the second
-BUSY_ROUNDS_MAX: Final = 6  # descents after which a busy leaf is compared by keys
+# If responses are slow, because of the network or a busy machine, a few large queries are faster
+# than many small ones.
+LONGER_MAX: Final = 8  # Maximum factor by which the limits on leaves and keys are multiplied.
+ANSWER_TIME: Final = 20_000  # The size factor is the round-trip time divided by this value.
+# Maximum number of subranges in one query. Each has at most ``KEYS_MAX`` records.
+STRETCHES_MAX: Final = 256
+# No more subranges are added to a query once it has cost this many budget units.
+STRETCHES_COST: Final = 50_000
+SECOND_LOOK: Final = 400_000  # Delay between the first and the second comparison of a leaf.
+BUSY_ROUNDS_MAX: Final = 6  # Number of diffs after which a busy leaf is compared key by key anyway.
 QUESTION_COST: Final = 30
-READ_LEAST: Final = 100  # units that a query about keys may cost at least
+# A key query may always spend this many budget units on reading, however small the allowance is.
+READ_LEAST: Final = 100
 
 Row = tuple[bytes, bytes]
 Answer: TypeAlias = BlocksAnswer | LeavesAnswer | EntriesAnswer | StretchesAnswer
 A = TypeVar("A", BlocksAnswer, LeavesAnswer, EntriesAnswer, StretchesAnswer)
 R = TypeVar("R")
-Work: TypeAlias = Generator[int, None, R]  # done in steps; it yields the cost of each
+# Work that is done in steps. The generator yields the cost of each step.
+Work: TypeAlias = Generator[int, None, R]
 
 
 class Reading:
-    """Reads this node's leaves and records for exchange."""
+    """Gives anti-entropy access to this node's Merkle leaves and records."""
 
     __slots__ = (
         "_walk",
@@ -125,14 +137,14 @@ class Reading:
         return leaf >> self.shared.ring.shift
 
     def is_known(self, first: int, end: int) -> bool:
-        """Return whether a run of leaves in one partition can be compared now."""
+        """Return whether a range of leaves within one partition can be compared now."""
         trees = self.trees
         if trees.stale_count and trees.first_stale(first, end) >= 0:
             return False
         return self.partitions.synced[self.partition_of(first)] >= 0
 
     def tells(self, spans: list[tuple[int, int]]) -> bool:
-        """Return whether all partitions of some runs of leaves may be compared now."""
+        """Return whether all partitions that these leaf ranges touch can be compared now."""
         copied = self.partitions.synced
         return all(
             copied[partition] >= 0
@@ -141,7 +153,7 @@ class Reading:
         )
 
     def holds_nothing(self, first: int, end: int) -> bool:
-        """Return whether there are no records here in a run of leaves."""
+        """Return whether this node is known to have no records in a range of leaves."""
         return self.is_known(first, end) and not any(self.trees.leaves[first:end])
 
     def rows_of(
@@ -152,10 +164,10 @@ class Reading:
         allowance: int,
         rows_max: int = KEYS_MAX,
     ) -> tuple[list[Row], bytes, int]:
-        """Read records between ``start`` and ``end`` in some runs of leaves, as far as allowed.
+        """Read the records from key ``start`` to ``end`` in some leaf ranges, within the allowance.
 
-        Returns the records, the key up to which none is missing, and the cost. Raises
-        ``EngineFailed``.
+        Returns the records, the key up to which the result is complete, and the cost. Raises
+        ``EngineFailed`` if the storage engine cannot be read.
         """
         rows: list[Row] = []
         cost = 0
@@ -164,7 +176,9 @@ class Reading:
         leaves, all_known = self.trees.leaves, not self.trees.stale_count
         for first, last in spans:
             if all_known and last - first == 1 and not leaves[first]:
-                continue  # It is empty, and a look at it would cost more than one at ten records.
+                # Skip an empty leaf, because seeking to it would cost more than reading ten
+                # records.
+                continue
             lo = max(start, leaf_start(first))
             hi = min(end, leaf_start(last))
             if lo >= hi:
@@ -180,27 +194,29 @@ class Reading:
         return rows, end, cost
 
     def ship(self, shipment: Shipment, key: bytes, copy: bytes | None) -> int:
-        """Add one of this node's records to a shipment, if it may be sent; return the cost."""
+        """Add a local record to a repair batch if it may be sent, and return the cost."""
         partition = self.partition_of(leaf_of(key))
         if shipment.peer in self.shared.ring.keepers(partition):
-            return 1  # A keeper takes nothing more.
+            return 1  # A draining replica accepts no more records.
         generation = self.partitions.synced[partition]
         if generation < 0:
             shipment.failed += 1
         if generation < 0 or not copy:
-            return 1  # It was removed or damaged meanwhile.
+            # The partition cannot be synced now, or the record has since been removed or damaged.
+            return 1
         if self.shared.ring.far:
-            copy = self.records.drop_data(key, copy)  # The peer may have done so already.
+            # The peer may already have dropped the data of an expired record.
+            copy = self.records.drop_data(key, copy)
         self.records.track_for_reaping(
             key, copy
-        )  # Perhaps the peer lacks it because it was reaped there.
+        )  # The peer may lack the record because it has already reaped it.
         size = shipment.add(key, copy, generation)
         self.env.counters.exchange_sent += 1
         self.env.counters.exchange_bytes += size
         return (RUN_SENT if shipment.in_runs else RECORD_SENT) + (size >> BYTES_SHIFT)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return this node's entry for a key, None if the key's table has been dropped."""
+        """Return the stored record for a key, or None if there is none or its table was dropped."""
         return None if self.hides(key) else self.records.get(key)
 
     def hides(self, key: bytes) -> bool:
@@ -210,19 +226,23 @@ class Reading:
     def charge_received(
         self, records: int, most: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
     ) -> None:
-        """Charge the background budget for records that an exchange makes peers send here."""
-        # The number is a peer's, so it is bounded: it must not stop this node's background work.
+        """Charge the background budget for the records that a diff makes a peer
+        send to this node.
+        """
+        # The count comes from a peer. Cap it, so that a wrong value cannot stall this node's
+        # background work.
         self.background.charge(min(max(records, 0), most) * units)
 
 
 class Misled(Exception):
-    """A peer's answer does not belong to its query, or leads nowhere."""
+    """A peer's response does not match the query, or makes no progress."""
 
 
 class Descent:
-    """One descent through all that this node shares with a peer.
+    """One Merkle diff over the partitions that this node shares with a peer.
 
-    ``work_for`` does a part of it. After a query, ``waiting`` is true until the peer answers.
+    Each call of ``work_for`` runs one step. After a query is sent, ``waiting`` is true until the
+    peer responds.
     """
 
     __slots__ = (
@@ -243,9 +263,10 @@ class Descent:
         go_on: Callable[["Descent"], None],
         first: int = 0,
     ) -> None:
-        """``busy_leaves`` has the number of descents to this member in which each leaf was busy.
+        """Prepare a diff of the leaf ranges in ``spans``.
 
-        ``first`` is the partition to begin with; after the last one follow those before it.
+        ``busy_leaves`` counts, for each leaf, the diffs with this member in which the leaf was
+        busy. The diff starts at partition ``first`` and wraps around the ring.
         """
         self._reading = reading
         self.member = member
@@ -256,32 +277,36 @@ class Descent:
         self._first = first
         self._is_far = reading.shared.ring.is_far(member)
         self._work = self._compare(spans)
-        self._allowance = 0  # units for the present step
-        self._answer: Answer | None = None  # the last one
-        self._longer = 1  # queries may be so many times as long as usual
-        self._asked_at = 0  # when the last query was sent
-        self._round_trip = 0  # how long the last answer about blocks or leaves took
+        self._allowance = 0  # Budget units available for the current step.
+        self._answer: Answer | None = None  # The peer's latest response.
+        self._longer = 1  # Factor by which queries may exceed their normal size.
+        self._asked_at = 0  # When the last query was sent.
+        self._round_trip = 0  # Round-trip time of the last query about blocks or leaves.
         self.heard_at = reading.env.now
-        self.waiting = False  # for an answer of the peer, or for the end of a shipment
+        # Whether the diff is waiting for a response, or for a repair batch to be acknowledged.
+        self.waiting = False
         self.pause_until = 0
-        self.uncertain: dict[int, None] = {}  # partitions not compared completely
-        self.reached = 0  # all partitions whose ``place`` is below have been passed
-        self._sums = False  # the peer compares stretches
-        self._fills = False  # the peer answers a query about keys with runs of records
-        self._most = 0  # how many it may send for the last one
-        self.found = 0  # records delivered in either direction
+        # The partitions that could not be compared completely.
+        self.uncertain: dict[int, None] = {}
+        # The diff has passed all partitions whose ``position`` is below this value.
+        self.reached = 0
+        self._sums = False  # Whether the peer supports subrange queries.
+        self._fills = False  # Whether the peer can send records in bulk in response to a key query.
+        # Maximum number of records that the peer may send in bulk for the last query.
+        self._most = 0
+        self.found = 0  # Number of records delivered in either direction.
         self.undelivered = 0
         self.over = False
-        self.broken = False  # it ended by a failure
+        self.broken = False  # Whether the diff ended with a failure.
 
     def place(self, partition: int) -> int:
-        """Return how many partitions of the ring come before this one in this descent."""
+        """Return a partition's position in the order in which this diff visits the ring."""
         return (partition - self._first) % self._reading.partition_of(LEAVES)
 
     def settled(self, partitions: list[int], since: int = 0) -> list[int]:
-        """Return those of ``partitions`` in which this node now has all that the peer holds.
+        """Return those of ``partitions`` in which this node now has all of the peer's records.
 
-        Those whose ``place`` is below ``since`` are left out.
+        Partitions whose ``position`` is below ``since`` are omitted.
         """
         return [
             each
@@ -290,7 +315,7 @@ class Descent:
         ]
 
     def work_for(self, allowance: int) -> int:
-        """Do the next step; return its cost."""
+        """Run the next step and return its cost."""
         if self.over or self.waiting:
             return 1
         self._allowance = allowance
@@ -303,7 +328,7 @@ class Descent:
         return QUESTION_COST
 
     def on_answer(self, answer: "Answer") -> None:
-        """Take the peer's answer to the open query."""
+        """Handle the peer's response to the outstanding query."""
         self.waiting = False
         self._answer = answer
         self.heard_at = self._reading.env.now
@@ -315,18 +340,18 @@ class Descent:
             self._reading.charge_received(answer.sent)
 
     def _mark_uncertain(self, leaf: int) -> None:
-        """Note that the leaf's partition could not be compared completely."""
+        """Record that the leaf's partition could not be compared completely."""
         self.uncertain[self._reading.partition_of(leaf)] = None
 
     def _reach(self, leaf: int) -> None:
-        """Note that everything below this leaf has been compared and exchanged."""
+        """Record that all leaves before this one have been compared and repaired."""
         partition = self._reading.partition_of(leaf)
         self.reached = self.place(partition) if leaf < LEAVES else partition
 
     def _query(self, query: Message, kind: type[A], cost: int) -> Work[A]:
-        """Send a query, and return the peer's answer. Raises `Misled` if that is of another kind.
+        """Send a query that costs ``cost`` budget units, and return the peer's response.
 
-        ``cost`` is that of the query.
+        Raises ``InvalidDiffResponse`` if the response is not of type ``kind``.
         """
         env = self._reading.env
         self.waiting = True
@@ -339,10 +364,10 @@ class Descent:
         return self._answer
 
     def _compare(self, spans: list[tuple[int, int]]) -> Work[None]:
-        """Compare these leaves, block by block, and exchange the records that differ."""
+        """Compare these leaf ranges block by block, and repair the records that differ."""
         reading = self._reading
         shift = reading.block_shift
-        blocks = sorted(  # taken from the end
+        blocks = sorted(  # In reverse order, because blocks are popped from the end.
             [block for begin, end in spans for block in range(begin >> shift, end >> shift)],
             key=lambda block: (self.place(reading.partition_of(block << shift)), block),
             reverse=True,
@@ -379,12 +404,13 @@ class Descent:
         self._reach(LEAVES)
 
     def _find_leaves(self, blocks: list[int]) -> Work[list[int]]:
-        """Return those leaves of some blocks whose records are to be compared."""
+        """Return the leaves in these blocks whose records need to be compared."""
         reading = self._reading
         shift = reading.block_shift
         looked_at = self.heard_at
         leaves: list[int] = []
-        suspects: dict[int, int] = {}  # leaf -> XOR of both sides at the first comparison
+        # For each leaf that differs, the XOR of both nodes' values at the first comparison.
+        suspects: dict[int, int] = {}
         for first in [block << shift for block in blocks]:
             end = first + (1 << shift)
             if self._thorough and self._fills and reading.holds_nothing(first, end):
@@ -403,9 +429,9 @@ class Descent:
         ]
 
     def _look(self, leaves: list[int]) -> Work[dict[int, int]]:
-        """Return the XOR of both sides for each of these leaves; 0 if the peer does not know it.
+        """Return the XOR of both nodes' values for each leaf, or 0 if the peer cannot compare it.
 
-        Leaves that are unknown here are left out.
+        Leaves that this node cannot compare are omitted.
         """
         differences: dict[int, int] = {}
         most = LEAVES_MAX * self._longer
@@ -426,7 +452,11 @@ class Descent:
         return differences
 
     def _lasts(self, leaf: int, before: int, difference: int) -> bool:
-        """Return whether a leaf still differs, and is not busy or has been so for too long."""
+        """Return whether a leaf should be compared key by key.
+
+        That is the case if it still differs, and either is not busy or has been busy for too many
+        diffs.
+        """
         busy_leaves = self._busy_leaves
         if difference not in (0, before) and busy_leaves.get(leaf, 0) < BUSY_ROUNDS_MAX:
             busy_leaves[leaf] = busy_leaves.get(leaf, 0) + 1
@@ -436,11 +466,12 @@ class Descent:
         return difference != 0
 
     def _exchange(self, leaves: list[int]) -> Work[None]:
-        """Compare the records of these leaves, and exchange those that differ."""
+        """Compare the records in these leaves, and repair those that differ."""
         reading = self._reading
-        start = leaf_start(leaves[0])  # All before this key has been compared.
-        ranges = [(start, leaf_start(LEAVES))]  # of keys still to be compared; the next last
-        long_leaf = -1  # one with more records than a query can list
+        start = leaf_start(leaves[0])  # All keys before this one have been compared.
+        # Stack of the key ranges that remain to be compared.
+        ranges = [(start, leaf_start(LEAVES))]
+        long_leaf = -1  # A leaf with more records than one query can list, or -1.
         while True:
             while len(ranges) > 1 and start >= ranges[-1][1]:
                 ranges.pop()
@@ -481,18 +512,18 @@ class Descent:
                 for leaf in leaves[:FILL_LEAVES]:
                     self._mark_uncertain(leaf)
             if not start < answer.end <= end:
-                raise Misled  # Without progress the descent would never end.
+                raise Misled  # Without progress, the diff would never end.
             start = answer.end
             yield from self._send(answer)
 
     def _find_ranges(self, leaf: int, start: bytes) -> Work[list[tuple[bytes, bytes]]]:
-        """Compare a long leaf by stretches, from ``start`` on.
+        """Compare a large leaf by subranges, beginning at key ``start``.
 
-        Returns the ranges of keys that are still to be compared, the last one first.
+        Returns the key ranges that remain to be compared, in descending order.
         """
         end = leaf_start(leaf + 1)
         bounds = [start]
-        hashes: list[int] = []  # one for each stretch
+        hashes: list[int] = []  # One hash per subrange.
         spent = 0
         while bounds[-1] < end and spent < STRETCHES_COST and len(hashes) < STRETCHES_MAX:
             self.heard_at = self._reading.env.now
@@ -514,10 +545,10 @@ class Descent:
         ]
 
     def _send(self, answer: EntriesAnswer) -> Work[None]:
-        """Send the peer the records that it wants, and wait until it has answered for all.
+        """Send the records that the peer asked for, and wait for all acknowledgments.
 
-        The peer's own records have arrived by now. One that has replaced the record here does not
-        go back.
+        The peer's records have already been merged by now. A record that is now identical to the
+        peer's is not sent back.
         """
         reading = self._reading
         wanted = [key for key in answer.wanted[: 2 * KEYS_MAX * self._longer] if is_record_key(key)]
@@ -541,7 +572,7 @@ class Descent:
         self.undelivered += shipment.failed
 
     def _shipped(self) -> None:
-        """Go on: the peer has answered for all records that it was sent."""
+        """Resume the diff after the peer has responded to every record in the repair batch."""
         if not self.over:
             self.waiting = False
             self.heard_at = self._reading.env.now
@@ -549,7 +580,7 @@ class Descent:
 
 
 def is_record_key(key: bytes) -> bool:
-    """Return whether a key received from a peer can be that of a record."""
+    """Return whether a key received from a peer has the form of a record key."""
     return key[:1] == SPACE_RECORDS and len(key) >= SORT_KEY_OFFSET
 
 
@@ -562,10 +593,10 @@ def sum_of(rows: list[Row]) -> int:
 
 
 def packed(values: list[int]) -> bytes:
-    """Return hashes as they are sent: eight bytes each, little-endian."""
+    """Encode hashes for the wire, as eight little-endian bytes each."""
     return b"".join([value.to_bytes(8, "little") for value in values])
 
 
 def unpacked(encoded: bytes) -> list[int]:
-    """Return the hashes in ``encoded``, the reverse of ``packed``."""
+    """Decode hashes that were encoded by ``pack_hashes``."""
     return [int.from_bytes(encoded[at : at + 8], "little") for at in range(0, len(encoded) - 7, 8)]

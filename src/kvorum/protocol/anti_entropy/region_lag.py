@@ -1,15 +1,16 @@
-"""The replication lag between regions, as one node knows it.
+"""One node's view of the replication lag between regions.
 
 The lag from a source region to a target region is an upper bound: the target region has every
-write, of any kind of table, that the source region acknowledged longer ago than the lag.
+write, to any kind of table, that the source region acknowledged longer ago than the lag.
 
-One node of each region, its lag monitor (``lag_monitor.py``), probes all members of the cluster and
-computes a watermark for each target region (``watermark.py``). This module is every member's side.
-It answers the probes, carries out the steps of a verification, and remembers the watermarks that
-the probes bring. The lag is the age of a watermark, so it grows by itself when no probes arrive.
-Nodes of the target region learn the watermark too, and so can tell what a failover would lose.
+One node in each region, the lag monitor (``lag_monitor.py``), probes all members of the cluster and
+computes a watermark for each target region (``watermark.py``). This module runs on every member. It
+responds to the probes, carries out the steps of a verification, and stores the watermarks that the
+probes contain. The lag is the age of a watermark, so it keeps growing when no probes arrive. Nodes
+in the target region receive the watermark too, so they can report what a failover would lose.
 
-No wall clock is used. The monitor gives a watermark relative to the member's own last report.
+No wall clock is used. The monitor expresses a watermark relative to the time of the member's own
+last report.
 """
 
 from collections.abc import Callable
@@ -27,16 +28,16 @@ from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, 
 if TYPE_CHECKING:
     from kvorum.protocol.anti_entropy.sessions import Exchange
 
-CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is taken to deliver all writes.
+CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is assumed to deliver all writes.
 
-Route = tuple[str, str]  # a source region and a target region
+Route = tuple[str, str]  # A source region and a target region.
 
 
 class _Known(NamedTuple):
-    """A watermark on this node's clock."""
+    """A watermark, converted to this node's clock."""
 
     watermark: int
-    heard_at: int  # when the source region's monitor last sent a probe
+    heard_at: int  # When the last probe from the source region's monitor arrived.
 
 
 class _Task(NamedTuple):
@@ -48,7 +49,7 @@ class _Task(NamedTuple):
 
 
 class Lag:
-    """This node's part in measuring the replication lag."""
+    """This node's share of the work of measuring the replication lag."""
 
     __slots__ = (
         "_anti_entropy",
@@ -75,14 +76,14 @@ class Lag:
         self._partitions = partitions
         self._catch_up = catch_up
         self._hints = hints
-        self._streams: dict[str, RegionStream] = {}  # by target region
+        self._streams: dict[str, RegionStream] = {}  # Keyed by target region.
         self._known: dict[Route, _Known] = {}
         self._tasks: dict[Route, _Task] = {}
         self._monitor: LagMonitor | None = None
         self.on_topology()
 
     def on_topology(self) -> None:
-        """Follow the topology in force. Monitors restart their verifications under it."""
+        """Adapt to the current topology. Running verifications are restarted by their monitors."""
         shared, ring = self._shared, self._shared.ring
         regions = ring.topology.regions
         self._streams = {
@@ -105,7 +106,7 @@ class Lag:
         elif is_monitor:
             self._monitor = LagMonitor(shared, self.on_probe)
 
-    # The lag. All results are microseconds, or None if the lag is unknown.
+    # Reading the lag. All results are in microseconds, or None if the lag is unknown.
 
     def between(self, source: str, target: str) -> int | None:
         """Return the lag from ``source`` to ``target``, one of which is this node's region."""
@@ -113,7 +114,9 @@ class Lag:
         return None if known is None else self._shared.env.now - known.watermark
 
     def last_heard(self, source: str) -> int | None:
-        """Return what the lag from ``source`` to this region was when ``source`` last reported."""
+        """Return the lag from ``source`` to this region at the time of the last probe from
+        ``source``.
+        """
         known = self._known.get((source, self._shared.ring.region))
         return None if known is None else known.heard_at - known.watermark
 
@@ -124,7 +127,7 @@ class Lag:
         owner = self._shared.ring.member(member)
         stream = None if owner is None else self._streams.get(owner.region)
         if stream is None:
-            self.note_unsent()  # The write goes to an owner of an earlier topology.
+            self.note_unsent()  # The write is addressed to an owner from an earlier topology.
             return RegionStream()
         return stream
 
@@ -139,7 +142,7 @@ class Lag:
         return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
 
     def note_unsent(self) -> None:
-        """Note that a write may be acknowledged without being streamed to the other regions."""
+        """Record that a write may be acknowledged without being streamed to the other regions."""
         for stream in self._streams.values():
             stream.missed += 1
 
@@ -150,7 +153,9 @@ class Lag:
             self._monitor.on_report(member, report)
 
     def on_probe(self, member: int, probe: LagProbe) -> LagReport:
-        """Learn the watermarks in a monitor's probe, work on its steps, and return the report."""
+        """Store the watermarks in a monitor's probe, work on the requested steps, and return a
+        report.
+        """
         shared, store = self._shared, self._shared.store
         progress: list[TargetProgress] = []
         if probe.epoch == shared.ring.epoch:
@@ -214,10 +219,12 @@ class Lag:
             return self._compare(target.task, self._local_owners())
         elif target.step == Step.COMPARE:
             return self._compare(target.task, self._remote_owners(target.region))
-        return _Task(target.task, lambda: False)  # The step is for other members.
+        return _Task(target.task, lambda: False)  # This step is carried out by other members.
 
     def _drain(self, number: int) -> _Task:
-        """Wait until the writes that this node keeps as hints or in logs are stored as records."""
+        """Return a task that ends once the writes in this node's hints and Raft logs are stored as
+        records.
+        """
         hints = self._hints
         pending = [part.drain_writes() for part in self._shared.features]
         pending.append(lambda: hints.loaded and hints.count == 0)

@@ -1,8 +1,11 @@
-"""Tracks the writes that this node streams to another region (``protocol/requests/cross_region_write.py``)."""
+"""Tracks the writes that this node streams to another region.
+
+The writes themselves are sent by ``protocol/requests/cross_region_write.py``.
+"""
 
 from typing import Final
 
-# A write that is unconfirmed for this long counts as missed, so that anti-entropy takes it over.
+# A write that is unconfirmed for this long counts as missed, and is left to anti-entropy.
 CONFIRMATION_TIMEOUT_US: Final = 10_000_000
 
 
@@ -12,16 +15,16 @@ class RegionStream:
     __slots__ = ("_in_flight", "missed")
 
     def __init__(self) -> None:
-        # The number of unconfirmed writes by the time at which they were sent, oldest first.
+        # Maps a send time to the number of unconfirmed writes that were sent then, oldest first.
         self._in_flight: dict[int, int] = {}
         self.missed = 0
 
     def begin(self, now: int) -> None:
-        """Note that a write is being sent."""
+        """Record that a write is being sent."""
         self._in_flight[now] = self._in_flight.get(now, 0) + 1
 
     def end(self, began_at: int, is_delivered: bool) -> None:
-        """Note the outcome of a write, unless the write has timed out already."""
+        """Record the outcome of a write, unless the write has already timed out."""
         count = self._in_flight.get(began_at, 0)
         if count == 0:
             return

@@ -1,7 +1,7 @@
-"""A shipment: several records sent to one peer by exchange, until each has its answer.
+"""Sends a batch of repair records to one peer, and tracks their acknowledgments.
 
-A peer that lacks much takes **runs**: many records of one partition in one entry of a batch, which
-it stores without a look at each key.
+A peer that lacks many records receives them in bulk, as **runs**. A run packs many records of one
+partition into a single batch entry, so that the peer can store them without looking up each key.
 """
 
 from collections.abc import Callable
@@ -14,11 +14,11 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import OK, STALE_GENERATION, ReplyHandler
 from kvorum.wire.record_runs import pack_run
 
-RUN_BYTES: Final = 32 << 10  # a run takes no further record beyond this
+RUN_BYTES: Final = 32 << 10  # A run is sent as soon as it reaches this size.
 
 
 class Shipment:
-    """The records sent to one peer."""
+    """The records that anti-entropy sends to one peer for one query."""
 
     __slots__ = (
         "_done",
@@ -47,12 +47,12 @@ class Shipment:
         self._run_bytes = 0
         self._run_partition = 0
         self._run_generation = 0
-        self.left = 0  # records without an answer
-        self.sent = 0  # records delivered
-        self.failed = 0  # records refused or lost
+        self.left = 0  # Number of records that have no response yet.
+        self.sent = 0  # Number of records that were delivered.
+        self.failed = 0  # Number of records that were refused or lost.
 
     def add(self, key: bytes, copy: bytes, generation: int) -> int:
-        """Send one record, perhaps in one message with the next ones; return its size."""
+        """Send a record, or buffer it for the current run. Returns its size in bytes."""
         self.left += 1
         copy = with_own(copy, NO_OWN)
         size = len(key) + len(copy)
@@ -83,14 +83,14 @@ class Shipment:
                 self.finish(False, len(rows))
 
     def seal(self, done: Callable[[], None]) -> None:
-        """End the shipment: no record will be added. Calls ``done`` when each has its answer."""
+        """Close the batch to new records, and call ``done`` once every record has a response."""
         self._send_run()
         self._done = done
         if not self.left:
             done()
 
     def finish(self, taken: bool, count: int = 1) -> None:
-        """Count the answer for one record, or for the ``count`` of a run."""
+        """Count the outcome of one record, or of a run of ``count`` records."""
         self.left -= count
         if taken:
             self.sent += count
@@ -101,7 +101,7 @@ class Shipment:
 
 
 class _RecordDelivery(RecordSender):
-    """One record of a shipment."""
+    """Sends one record of a repair batch."""
 
     __slots__ = ("_shipment",)
 
@@ -116,7 +116,7 @@ class _RecordDelivery(RecordSender):
 
 
 class _RunDelivery(ReplyHandler):
-    """A run of records of a shipment. What is refused is found, and sent, by the next descent."""
+    """Handles the response to a run of records. The next diff finds and resends refused records."""
 
     __slots__ = ("_count", "_key", "_shipment")
 
@@ -134,7 +134,7 @@ class _RunDelivery(ReplyHandler):
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            # This enters the higher one.
+            # Called only for its side effect: this node learns the peer's higher reap generation.
             self._shipment.generations.read_again(self._key, payload, hinted=False)
         self._shipment.finish(False, self._count)
 

@@ -1,9 +1,9 @@
-"""The answering side of exchange.
+"""The responding side of a Merkle diff.
 
-It works as a background task, so answers wait for the budget. Each peer has one open query; a new
-one replaces it, since the peer has given up the old one. If a query about keys shows that the peer
-lacks records, they are sent first, as the budget allows, and the answer follows when the peer has
-them.
+The responder runs as a background task, so its responses wait for the background budget. Each peer
+has at most one outstanding query. A new query replaces the old one, which the peer must have
+abandoned. If a key query shows that the peer lacks records, the responder first sends those records
+as the budget allows, and responds only after the peer has acknowledged them.
 """
 
 from functools import partial
@@ -41,39 +41,45 @@ from kvorum.wire.messages.anti_entropy import (
 )
 
 Question = BlocksQuery | LeavesQuery | EntriesQuery | StretchesQuery
-READ_SHARE: Final = 3  # the part of a step's units that goes into reading, the rest into sending
-REPLY_TIME: Final = 1_000_000  # after which a reply covers what has been compared until then
-SERVED_LATELY: Final = 2_000_000  # for so long after a query the peer's descent counts as running
+# One part in this many of a step's budget is spent on reading, and the rest on sending.
+READ_SHARE: Final = 3
+# After this time, the responder stops and responds with what it has compared so far.
+REPLY_TIME: Final = 1_000_000
+# A peer's diff counts as running for this long after its last query.
+SERVED_LATELY: Final = 2_000_000
 
 
 class Answerer:
-    """Answers the queries of all peers."""
+    """Responds to the Merkle diff queries of all peers."""
 
     __slots__ = ("_allowance", "_asked_at", "_member", "_open", "_waiting", "_work", "reading")
 
     def __init__(self, reading: Reading) -> None:
         self.reading = reading
-        self._open: dict[int, Question] = {}  # by member: what it waits for
-        self._waiting: dict[int, None] = {}  # members whose query is not begun, the oldest first
-        self._member = 0  # whose query is worked on
-        self._work: Work[None] | None = None  # what is left of that work
-        self._allowance = 0  # units for the present step
-        self._asked_at: dict[int, int] = {}  # member -> when its last query was worked on
+        self._open: dict[int, Question] = {}  # The outstanding query of each member.
+        # The members whose query has not been started yet, oldest first.
+        self._waiting: dict[int, None] = {}
+        self._member = 0  # The member whose query is being processed.
+        # The remaining steps for the query that is being processed.
+        self._work: Work[None] | None = None
+        self._allowance = 0  # Budget units available for the current step.
+        # For each member, when its query was last received or worked on.
+        self._asked_at: dict[int, int] = {}
 
     def queue_query(self, member: int, question: Question) -> None:
-        """Queue a query, in place of the member's last one."""
+        """Queue a member's query, replacing its previous one."""
         self._give_up(member)
         self._open[member] = question
         self._waiting[member] = None
         self._asked_at[member] = self.reading.env.now
 
     def is_asked_by(self, member: int) -> bool:
-        """Return whether this peer has a descent under way with this node."""
+        """Return whether this peer is currently running a diff against this node."""
         asked_at = self._asked_at.get(member)
         return asked_at is not None and self.reading.env.now - asked_at < SERVED_LATELY
 
     def forget(self, member: int) -> None:
-        """Forget a peer's query: its connection has ended."""
+        """Discard a peer's query, for example because its connection has closed."""
         self._give_up(member)
         self._open.pop(member, None)
         self._waiting.pop(member, None)
@@ -84,9 +90,9 @@ class Answerer:
             self._work = None
 
     def work_for(self, allowance: int) -> int:
-        """Send some records, or answer one query.
+        """Run one step: send some records, or respond to one query.
 
-        Return the cost, or 0 if there is nothing to do.
+        Returns the cost, or 0 if there is nothing to do.
         """
         self._allowance = allowance
         while self._work is not None or self._waiting:
@@ -100,11 +106,11 @@ class Answerer:
                 self._work = None
             except EngineFailed:
                 self._work = None
-                return QUESTION_COST  # The peer gets no answer, and gives up after a while.
+                return QUESTION_COST  # The peer gets no response, and its diff will time out.
         return 0
 
     def _answer(self, question: Question) -> Work[None]:
-        """Answer a query; yield the cost of each step."""
+        """Process a query, yielding the cost of each step."""
         if isinstance(question, BlocksQuery):
             yield self._answer_blocks(question)
         elif isinstance(question, LeavesQuery):
@@ -142,7 +148,7 @@ class Answerer:
 
     def _answer_leaves(self, question: LeavesQuery) -> int:
         reading = self.reading
-        differing: dict[int, int] = {}  # leaf -> its value here
+        differing: dict[int, int] = {}  # This node's value for each leaf that differs.
         unknown: list[int] = []
         leaves = question.leaves[: LEAVES_MAX * LONGER_MAX]
         for leaf, there in zip(leaves, unpacked(question.values), strict=False):
@@ -157,7 +163,7 @@ class Answerer:
         return QUESTION_COST + len(leaves) // 4
 
     def _compare_stretches(self, question: StretchesQuery) -> Work[list[int]]:
-        """Return the places of the stretches that differ here."""
+        """Return the indexes of the subranges whose hashes differ on this node."""
         reading, bounds = self.reading, question.bounds
         hashes = unpacked(question.hashes)[: max(0, min(STRETCHES_MAX, len(bounds) - 1))]
         leaves = [(question.leaf, question.leaf + 1)]
@@ -165,11 +171,14 @@ class Answerer:
         for place, hash_there in enumerate(hashes):
             at, end = bounds[place], bounds[place + 1]
             total = count = 0
-            # One with more records than the peer can have counted is not read to its end.
+            # Stop reading once the subrange has more records than the peer can have hashed, because
+            # it must differ.
             while at < end and count <= KEYS_MAX:
                 self._asked_at[self._member] = reading.env.now
                 if not (0 <= question.leaf < LEAVES and reading.tells(leaves)):
-                    # What is set aside is not compared: the query about its keys will say so.
+                    # The replica cannot be compared now, for example because it was set aside.
+                    # Report every subrange as different, so that the key query that follows reports
+                    # the failure.
                     return [*range(len(hashes))]
                 rows, at, cost = reading.rows_of(leaves, at, end, self._allowance)
                 total ^= sum_of(rows)
@@ -180,7 +189,7 @@ class Answerer:
         return differing
 
     def _compare_keys(self, member: int, question: EntriesQuery) -> Work[None]:
-        """Compare the records of some leaves, and send those that the peer lacks; then answer."""
+        """Compare the records in some leaves, send those that the peer lacks, and then respond."""
         reading = self.reading
         began = reading.env.now
         asked = question.leaves[: FILL_LEAVES if question.most else KEYS_MAX]
@@ -189,11 +198,14 @@ class Answerer:
         theirs = dict(
             zip(question.keys[: KEYS_MAX * LONGER_MAX], unpacked(question.hashes), strict=False)
         )
-        left = min(max(question.most, KEYS_MAX), FILL_MAX)  # records still to be compared
-        wanted: list[bytes] = []  # keys of records that this node lacks
-        hashes: list[int] = []  # of what it holds in their place
+        # Number of records that may still be compared.
+        left = min(max(question.most, KEYS_MAX), FILL_MAX)
+        # Keys of the records that this node lacks or has in a different version.
+        wanted: list[bytes] = []
+        # Hashes of this node's versions, for the keys in ``wanted`` that it has.
+        hashes: list[int] = []
         shipment = Shipment(reading.shared, reading.generations, member, in_runs=question.most > 0)
-        end = question.start  # the key up to which both sides have been compared
+        end = question.start  # The key up to which both replicas have been compared.
         cost = 0
         while True:
             self._asked_at[member] = reading.env.now
@@ -215,19 +227,22 @@ class Answerer:
         wanted += [key for key in theirs if key < end and self._lacks(key, leaves)]
         reading.charge_received(len(wanted))
         if not reading.tells(spans):
-            shipment.failed += 1  # What is set aside is not compared.
+            # The replica cannot be compared now, for example because it was set aside.
+            shipment.failed += 1
         answer = EntriesAnswer(question.number, end, wanted, 0, 0, packed(hashes))
         shipment.seal(partial(self._finish, member, question, answer, shipment))
         yield cost or 1
 
     def _lacks(self, key: bytes, leaves: set[int]) -> bool:
-        """Return whether a key that only the peer has is one that this node should hold."""
+        """Return whether this node should request a key that only the peer has."""
         return is_record_key(key) and leaf_of(key) in leaves and not self.reading.hides(key)
 
     def _finish(
         self, member: int, question: EntriesQuery, answer: EntriesAnswer, shipment: Shipment
     ) -> None:
-        """Answer a query about keys, after the last record has been delivered."""
+        """Respond to a key query once every record sent for it has been
+        acknowledged or has failed.
+        """
         if self._open.get(member) is question:
             del self._open[member]
             self._asked_at[member] = self.reading.env.now

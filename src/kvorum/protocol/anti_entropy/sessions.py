@@ -1,20 +1,23 @@
-"""Anti-entropy: compares this node's records with those of other owners, all the time.
+"""Schedules anti-entropy, which continuously compares this node's records with other replicas.
 
-The two nodes of a pair take turns in sending one hash over everything that both own. If it is
-equal, the round ends with that one small message. If not, the receiver starts a descent through the
-hash trees (``merkle_diff.py``), which finds the records that differ. Each side sends the other what it
-lacks, as ordinary puts, which merge. Exchange never deletes anything. (Dynamo paper, section 4.7.)
+The two nodes of a pair take turns sending a digest, a single hash over all partitions that they
+share. If the digests are equal, the round ends with that one small message. Otherwise the receiver
+starts a Merkle diff (``merkle_diff.py``) to find the records that differ. Each side sends the
+records that the other lacks as ordinary puts, which are merged. Anti-entropy never deletes
+anything. See section 4.7 of the Dynamo paper.
 
-Regions compare their copies in pairs by place: the first owner here with the first one there, the
-second with the second. What a cut has kept apart should cross once, and then be passed on here. So
-a pair first makes equal what both own first, and the rest only when that is done.
+Between regions, owners are paired by their position in the preference list: the first owner here
+with the first owner there, the second with the second, and so on. After a network partition, each
+missing record should cross between the regions only once and then spread locally. A pair therefore
+begins with the partitions in which both nodes are the first owner, and compares the others
+afterwards.
 
-A round follows soon after a connection is made and after a difference was found, otherwise every
-``exchange_interval_ms``. If a peer fails during a descent, the next round starts a new one, with
-less left to do. Everything but the comparison of two hashes is background work.
+A round starts soon after a connection is established or a difference is found, and otherwise every
+``exchange_interval_ms``. If a peer fails during a diff, the next round starts a new diff, which has
+less left to repair. Everything except the comparison of two digests is background work.
 
-To verify the replication lag (``region_lag.py``), a node can request a ``Comparison``. Rounds then follow
-each other quickly until the requested partitions have been compared completely.
+To verify the replication lag (``region_lag.py``), a node can request a ``Comparison``. Rounds then
+run in quick succession until the requested partitions have been compared completely.
 """
 
 from collections import deque
@@ -46,18 +49,22 @@ from kvorum.wire.messages.anti_entropy import (
     WholeCopies,
 )
 
-SOON: Final = 100_000  # from a new connection to the next round
-CHECK: Final = 500_000  # from the end of a descent to the round that verifies its result
-STEP_PATIENCE: Final = 10_000_000  # for an answer; without one a descent is given up
-PATIENCE_DOUBLINGS: Final = 3  # after as many failures in a row: the peer may just be slow
-FEW: Final = 100  # records that a descent finds under load, though no cut has kept copies apart
-# Descents of either side after which two regions compare everything, however many records differ.
+SOON: Final = 100_000  # Delay of a round that should run soon, for example after a new connection.
+CHECK: Final = 500_000  # Delay between the end of a diff and the round that verifies its result.
+STEP_PATIENCE: Final = 10_000_000  # A diff is abandoned if it makes no progress for this long.
+# The timeout doubles after each consecutive failure, up to this many times, because the peer may
+# just be slow.
+PATIENCE_DOUBLINGS: Final = 3
+# Under load, a diff can repair up to this many records even if there was no network partition.
+FEW: Final = 100
+# After this many diffs by either side, two regions compare all partitions, however many records
+# still differ.
 FIRSTS_DESCENTS_MAX: Final = 4
 NO_COPIES: Final = WholeCopies(b"", b"")
 
 
 class Session:
-    """The exchange with one peer. It outlives connections."""
+    """The anti-entropy state for one peer. It persists across connections."""
 
     __slots__ = (
         "_due",
@@ -85,27 +92,36 @@ class Session:
     def __init__(self, exchange: "Exchange", member: int, is_far: bool = False) -> None:
         self._exchange = exchange
         self.member = member
-        self.is_far = is_far  # in another region
-        self.firsts = is_far  # the next descent compares only what both own first
-        self.firsts_descents = 0  # descents of either side since ``firsts`` was set
-        self.has_deferred = False  # The last descent was skipped (``Exchange._defers``).
-        self.peer_descent = -1  # the number of the member's latest descent
-        self.compared: list[int] = []  # partitions that the present descent compares
-        self.comparisons: list[Comparison] = []  # the requests that the present descent serves
-        self.told = NO_COPIES  # how complete the member's copies are
-        self.shared: dict[int, None] = {}  # partitions; changed by ``share``
-        self._partitions: list[int] = []  # the same in order; empty until it is needed
-        self._spans: list[tuple[int, int]] = []  # their leaves; the same
+        self.is_far = is_far  # Whether the peer is in another region.
+        # Whether the next diff is limited to the partitions in which both nodes are the first
+        # owner.
+        self.firsts = is_far
+        # Number of diffs by either side since ``first_owned_only`` was set.
+        self.firsts_descents = 0
+        # Whether the last diff was skipped (see ``AntiEntropy._defers``).
+        self.has_deferred = False
+        self.peer_descent = -1  # The sequence number of the peer's latest diff.
+        self.compared: list[int] = []  # The partitions that the current diff compares.
+        # The comparison requests that the current diff serves.
+        self.comparisons: list[Comparison] = []
+        self.told = NO_COPIES  # The peer's latest report of which of its replicas are complete.
+        # The partitions that both nodes hold. Change them only through ``share``.
+        self.shared: dict[int, None] = {}
+        self._partitions: list[int] = []  # Cache for ``partitions``, or empty.
+        self._spans: list[tuple[int, int]] = []  # Cache for ``spans``, or empty.
         self.descent: Descent | None = None
-        self.busy_leaves: dict[int, int] = {}  # leaf -> descents in which it was busy
-        self.losses = 0  # ``CatchUp.losses`` when the descent began
-        self.epoch = 0  # the topology epoch when it began
-        self.equal_since = NOT_COMPARED  # first of the latest equal rounds; or UNEQUAL
-        self.failures = 0  # descents in a row that failed
-        self._due = -1  # time of the next round; -1: none is planned
+        # For each leaf, the number of diffs in which it was busy.
+        self.busy_leaves: dict[int, int] = {}
+        self.losses = 0  # The value of ``CatchUp.losses`` when the current diff began.
+        self.epoch = 0  # The topology epoch when the current diff began.
+        # The time since which all rounds have found equal digests, or ``UNEQUAL`` or
+        # ``NOT_COMPARED``.
+        self.equal_since = NOT_COMPARED
+        self.failures = 0  # Number of consecutive diffs that failed.
+        self._due = -1  # Time of the next round, or -1 if none is scheduled.
 
     def share(self, partition: int, is_shared: bool) -> None:
-        """Note whether both nodes hold a partition now."""
+        """Add a partition to the shared partitions, or remove it."""
         if is_shared:
             self.shared[partition] = None
         else:
@@ -116,52 +132,53 @@ class Session:
 
     @property
     def partitions(self) -> list[int]:
-        """All partitions that both nodes hold, in the order of the ring."""
+        """All partitions that both nodes hold, in ring order."""
         if not self._partitions:
             self._partitions = sorted(self.shared)
         return self._partitions
 
     @property
     def spans(self) -> list[tuple[int, int]]:
-        """The leaves of these partitions, in as few runs as possible."""
+        """The leaves of the shared partitions, merged into as few ranges as possible."""
         if not self._spans:
             self._spans = spans_of(self.partitions, self._exchange.shift)
         return self._spans
 
     @property
     def equal_for(self) -> int:
-        """For how many microseconds all shared records have been equal; or why that is unknown.
+        """The number of microseconds for which all shared records have been equal.
 
-        In the latter case ``UNEQUAL`` or ``NOT_COMPARED``.
+        The value is ``UNEQUAL`` if the records differ, and ``NOT_COMPARED`` if they have not been
+        compared.
         """
         since = self.equal_since
         return self._exchange.env.now - since if since >= 0 else since
 
     def count_descent(self) -> None:
-        """Count a descent of either side, so that a steady load cannot keep ``firsts`` set."""
+        """Count a diff by either side, so that steady load cannot keep ``first_owned_only`` set."""
         self.firsts_descents += 1
         if self.firsts_descents >= FIRSTS_DESCENTS_MAX:
             self.firsts = False
 
     def due(self, time: int) -> None:
-        """Plan the next round for ``time``."""
+        """Schedule the next round for ``time``."""
         self._due = time
         self._exchange.timers.at(time, self.on_timer)
 
     def sooner(self, time: int) -> None:
-        """Plan the next round for ``time``, unless one comes earlier."""
+        """Schedule the next round for ``time``, unless it is already scheduled earlier."""
         if self._due < 0 or time < self._due:
             self.due(time)
 
     def on_timer(self) -> None:
-        """Begin the next round, unless it was put off."""
+        """Start the next round, unless it has been rescheduled."""
         if 0 <= self._due <= self._exchange.env.now:
             self._due = -1
             self._exchange.on_due(self)
 
 
 class Exchange(Task):
-    """This node's exchange sessions with all other owners of its partitions."""
+    """Runs this node's anti-entropy sessions with the other replicas of its partitions."""
 
     __slots__ = (
         "_answerer",
@@ -200,21 +217,22 @@ class Exchange(Task):
         self._reading = Reading(shared, records, partitions, generations, background)
         self._interval = shared.config.exchange_interval_ms * 1000
         self._number = first_request_number(shared.env)
-        self._ready: deque[Descent] = deque()  # descents with a step to do
+        self._ready: deque[Descent] = deque()  # The diffs that are ready to run their next step.
         self._answerer = Answerer(self._reading)
         self.sessions: dict[int, Session] = {}
         self.lag = Lag(shared, partitions, catch_up, hints, self)
-        self._sharers: dict[int, tuple[int, ...]] = {}  # by partition: with whom it is compared
+        # For each partition, the members with which this node compares it.
+        self._sharers: dict[int, tuple[int, ...]] = {}
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
 
     def on_topology(self, changed: Sequence[int]) -> None:
-        """Share with each member what the topology says, after a change of these partitions.
+        """Update the sessions after the assignments of the ``changed`` partitions have changed.
 
-        Descents under way go on.
+        Running diffs continue.
         """
         sessions, known = self.sessions, self._sharers
-        added: dict[int, list[int]] = {}  # by member
+        added: dict[int, list[int]] = {}  # The newly shared partitions, by member.
         for partition in changed:
             before, now = known.get(partition, ()), self._find_sharers(partition)
             if now == before:
@@ -243,9 +261,10 @@ class Exchange(Task):
                 session.sooner(self.env.now + self._spread(SOON))
 
     def _find_sharers(self, partition: int) -> tuple[int, ...]:
-        """Return the members with which this node compares its copy of a partition, if any.
+        """Return the members with which this node compares its replica of a partition.
 
-        Takers do so with each other and with keepers.
+        Replicas that receive writes compare with each other and with draining replicas. Owners also
+        compare with their counterparts in other regions.
         """
         shared = self._shared
         part = self._partitions.role_in(partition)
@@ -259,9 +278,11 @@ class Exchange(Task):
         return tuple([each for each in members if each != shared.me])
 
     def counterparts(self, partition: int) -> tuple[int, ...]:
-        """Return the owners in other regions that have this node's place there.
+        """Return the owners in other regions that have the same preference list position as this
+        node.
 
-        Where one side has fewer owners, each of them has several places.
+        If one region has fewer owners, each of them is paired with several owners of the other
+        region.
         """
         shared = self._shared
         near = shared.ring.owners(partition)
@@ -274,7 +295,9 @@ class Exchange(Task):
         return tuple(found)
 
     def _is_first(self, partition: int, member: int) -> bool:
-        """Return whether this node and a member of another region own the partition first."""
+        """Return whether this node and a remote member are each the partition's first owner in
+        their region.
+        """
         ring = self._shared.ring
         return ring.owners(partition)[0] == self._shared.me and any(
             entries[partition].owners[0] == member for entries in ring.far
@@ -286,13 +309,15 @@ class Exchange(Task):
     # Requested comparisons.
 
     def hasten(self, comparison: Comparison) -> None:
-        """Begin a round soon with each peer that a new comparison needs."""
+        """Schedule an early round with each peer that a new comparison needs."""
         for session in self.sessions.values():
             if comparison.partitions_for(session.member):
                 session.sooner(self.env.now + self._spread(SOON))
 
     def _requested(self, session: Session) -> list[int]:
-        """Return the partitions that should be compared completely with a peer, in order."""
+        """Return the sorted partitions for which a complete comparison with a peer
+        was requested.
+        """
         return sorted(
             {
                 partition
@@ -304,17 +329,20 @@ class Exchange(Task):
     # Rounds.
 
     def on_open(self, member: int) -> None:
-        """Begin a round soon: a connection is new, so either side may have missed writes."""
+        """Schedule an early round after a new connection, because either side may have missed
+        writes.
+        """
         session = self.sessions.get(member)
         if session is not None:
             session.failures = 0
             session.sooner(self.env.now + self._spread(SOON))
 
     def on_new_path(self, member: int) -> None:
-        """Give up a descent, and begin a round soon: a control connection with a member is new.
+        """Abandon the running diff and schedule an early round, because a control connection is
+        new.
 
-        Queries go on the connection to the member, and answers come on the one from it. So the last
-        query, or its answer, may have been lost.
+        Queries and responses travel on different control connections, one in each direction. If
+        either was replaced, the last query or its response may have been lost.
         """
         session = self.sessions.get(member)
         if session is not None and session.descent is not None:
@@ -322,7 +350,7 @@ class Exchange(Task):
             session.due(self.env.now + self._spread(SOON))
 
     def on_lost(self, member: int) -> None:
-        """Give up what was under way with a member whose connection has ended."""
+        """Abandon all anti-entropy work with a member whose connection has closed."""
         session = self.sessions.get(member)
         if session is not None:
             session.equal_since = NOT_COMPARED
@@ -333,10 +361,10 @@ class Exchange(Task):
             self._answerer.forget(member)
 
     def on_due(self, session: Session) -> None:
-        """Begin a round, or give up a descent that has had no answer for too long."""
+        """Start a round, unless a diff is running. A diff that has timed out is abandoned first."""
         env = self.env
         if self.sessions.get(session.member) is not session:
-            return  # Nothing is shared with the member any more.
+            return  # This node no longer shares any partition with the member.
         descent = session.descent
         if descent is not None:
             patience = STEP_PATIENCE << min(session.failures, PATIENCE_DOUBLINGS)
@@ -352,21 +380,23 @@ class Exchange(Task):
         message = ExchangeDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
-        # Normally the peer begins the next round, after half of this time.
-        # It is not compared either as long as one of the two has an older topology.
+        # Normally the peer starts the next round after one interval, so this node waits for two.
+        # Retry sooner if this node needs the result and the round may not provide it. For example,
+        # digests are not compared while one node has an older topology.
         again = is_requested or (
             waits and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
         session.due(env.now + self._spread(CHECK if again else 2 * self._interval))
 
     def _spread(self, time: int) -> int:
-        """Return ``time`` varied by an eighth, so that the rounds of many pairs do not coincide."""
+        """Add up to 12.5% of jitter to ``time``, so that the rounds of different pairs do not
+        coincide.
+        """
         return time - time // 8 + self.env.random.randrange(time // 4 + 1)
 
     def _digest(self, session: Session) -> int | None:
-        """Return the hash over all that this node shares with the peer.
-
-        None while it is unknown.
+        """Return the hash over all partitions shared with the peer, or None if it
+        is not known yet.
         """
         trees = self._reading.trees
         if trees.stale_count and any(
@@ -379,7 +409,7 @@ class Exchange(Task):
         return trees.digest(session.spans)
 
     def on_message(self, member: int, message: Exchanging) -> None:
-        """Take a message of exchange."""
+        """Handle an anti-entropy message from a member."""
         session = self.sessions.get(member)
         if session is None:
             return
@@ -403,9 +433,9 @@ class Exchange(Task):
                     self.go_on(descent)
 
     def _yield_to(self, session: Session) -> None:
-        """Give up a descent that began while the peer's first query was on its way here.
+        """Abandon this node's diff if it began while the peer's first query was still in flight.
 
-        Both would send the same records over the sea.
+        Otherwise both diffs would send the same records between the regions.
         """
         descent, waits = session.descent, self._catch_up.waits_for(session.member)
         if descent is not None and not (descent.found or waits or session.comparisons):
@@ -414,14 +444,18 @@ class Exchange(Task):
     def _on_digest(self, session: Session, theirs: ExchangeDigest) -> None:
         env, epoch = self.env, self._shared.ring.epoch
         if theirs.epoch != epoch:
-            return  # The two may share other partitions now; gossip spreads the newer topology.
+            # The nodes may disagree on which partitions they share. Gossip will spread the newer
+            # topology.
+            return
         digest = self._digest(session)
         if theirs.asks:
             if self._shared.ring.far:
                 env.send(session.member, self._whole_copies(session))
             env.send(session.member, ExchangeDigest(epoch, digest or 0, digest is not None))
         if theirs.known and theirs.digest == digest:
-            session.descent = None  # Its answer may have been lost with a connection of the peer.
+            # A running diff is no longer needed. It may be waiting for a response that was lost
+            # with the peer's connection.
+            session.descent = None
             env.counters.exchange_equal += 1
             if session.equal_since < 0:
                 session.equal_since = env.now
@@ -437,11 +471,11 @@ class Exchange(Task):
             return
         if theirs.known and digest is not None:
             session.equal_since = UNEQUAL
-        if not theirs.asks:  # A peer that asks starts the descent itself.
+        if not theirs.asks:  # A peer that asks for this node's digest starts the diff itself.
             self._begin_descent(session)
 
     def _whole_copies(self, session: Session) -> WholeCopies:
-        """Return how complete this node's copies are."""
+        """Return a report of which of this node's replicas are complete."""
         partitions = self._partitions
         taken = [each for each in session.partitions if partitions.writable[each] >= 0]
         return WholeCopies(
@@ -449,10 +483,10 @@ class Exchange(Task):
             partitions.bitmap(each for each in taken if partitions.waits_only_for_remote(each)),
         )
 
-    # Descents.
+    # Merkle diffs.
 
     def _begin_descent(self, session: Session) -> None:
-        """Start a descent, unless the peer has one under way, or it can wait for a later round."""
+        """Start a diff, unless the peer is already running one or it can wait for a later round."""
         env = self.env
         waits = self._catch_up.waits_for(session.member)
         requested = [] if session.firsts else self._requested(session)
@@ -488,26 +522,26 @@ class Exchange(Task):
         self.go_on(descent)
 
     def _defers(self, session: Session) -> bool:
-        """Decide whether to skip this descent with a peer in another region.
+        """Decide whether to skip this diff with a peer in another region.
 
-        Under load the digests of two regions always differ by the writes in flight, and a descent
-        sends many hashes to find nothing. So while streaming works, every second descent is
-        skipped. The others still find lasting differences, such as damaged records.
+        Under load, the digests of two regions always differ by the writes in flight, and a diff
+        would send many hashes only to find nothing. So while streaming works, every second diff is
+        skipped. The remaining diffs still find lasting differences, such as damaged records.
         """
         may_defer = not session.has_deferred and not session.firsts
         session.has_deferred = may_defer and self.lag.is_streaming_to(session.member)
         return session.has_deferred
 
     def _first_partition(self, session: Session) -> int:
-        """Return where to begin with a peer that may have what this node lacks.
+        """Return the partition at which to start a diff while this node is catching up.
 
-        It is another place for each peer, so that no two of them send the same records.
+        Each peer gets a different starting point, so that no two peers send the same records.
         """
         place = list(self.sessions).index(session.member)
         return session.partitions[len(session.partitions) * place // len(self.sessions)]
 
     def go_on(self, descent: Descent) -> None:
-        """Queue the next step of a descent, after its pause if it has one."""
+        """Queue the next step of a diff, after its pause if it has one."""
         session = self.sessions.get(descent.member)
         if session is None or session.descent is not descent:
             return
@@ -566,9 +600,11 @@ class Exchange(Task):
             self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
 
     def _find_whole(self, session: Session, partitions: list[int]) -> dict[int, None]:
-        """Return those of which the member's copy was complete, so that this one is now, too.
+        """Return the partitions that are now complete here, because the peer's replica was
+        complete.
 
-        If two regions have nothing but new copies, nobody can have more than both together.
+        In a cluster of two regions, a partition is also complete if both replicas were waiting only
+        for the other region, because no other node can have more records than the two together.
         """
         told, copies, ring = session.told, self._partitions, self._shared.ring
         if told is NO_COPIES:

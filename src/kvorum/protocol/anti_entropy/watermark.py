@@ -1,23 +1,23 @@
-"""Computes the watermark of one source region and one target region from their members' reports.
+"""Computes the watermark from one source region to one target region, using members' reports.
 
 The **watermark** is a time such that the target region has every write that the source region
 acknowledged before it. It advances in two ways.
 
-**By streaming.** A node streams each write before it acknowledges the write. While no write is
+**By streaming.** A node streams each write before it acknowledges the write. As long as no write is
 missed, the watermark follows the oldest unconfirmed write of any source node. A source node that
-does not report holds the watermark back, because it may have acknowledged writes that nobody else
-knows of.
+does not report holds the watermark back, because it may have acknowledged writes that no other node
+knows about.
 
-**By verification.** A **gap** is anything after which streaming proves nothing about earlier
-writes: a missed write, a node that restarted, lost records or left, or a monitor or region that is
-new. The watermark then stands still until all members have gone through the steps of ``Step``.
-These move each acknowledged write to an owner, from there to the target region, and onto a disk.
-The watermark then jumps to the time at which the verification began.
+**By verification.** A **gap** is any event after which streaming proves nothing about earlier
+writes: a missed write; a node that restarted, lost records or left; or a new monitor or region. The
+watermark then stops until all members have completed the steps listed in ``Step``. These steps move
+each acknowledged write to an owner, from there to the target region, and onto a disk. The watermark
+then jumps to the time at which the verification began.
 
 If the target region may have lost data, the watermark is revoked and the lag is unknown.
 
-All times are on the monitor's clock. A report counts as of the time at which its probe was sent,
-so a delay in the network can only make the lag look larger.
+All times are on the monitor's clock. A report is dated to the time at which its probe was sent, so
+network delays can only make the lag look larger.
 """
 
 from collections.abc import Collection, Iterator
@@ -57,7 +57,7 @@ class Watermark:
         self._joining: set[int] = set()
         self._has_gap = True
         self._verifying_since = 0
-        self._has_newer_gap = False  # The running verification began before the latest gap.
+        self._has_newer_gap = False  # Whether the running verification began before the latest gap.
         self.time: int | None = None
         self.is_revoked = False
         self.step = Step.NONE
@@ -73,14 +73,16 @@ class Watermark:
                     self._joining.discard(member)
                     self.note_gap()
         self._sources, self._targets = sources, targets
-        self._begin(Step.NONE)  # Records may move to a node that has finished its step.
+        # Restart the verification, because records may move to a node that has already finished its
+        # step.
+        self._begin(Step.NONE)
 
     def note_gap(self) -> None:
         """Stop the watermark until a verification that begins after now has finished."""
         self._has_gap = self._has_newer_gap = True
 
     def on_report(self, member: int, report: LagReport, progress: TargetProgress) -> None:
-        """Take a report that a member has made under the monitor's topology."""
+        """Handle a report that a member made in the monitor's topology epoch."""
         before = self._reported.get(member)
         self._reported[member] = _Reported(report, progress)
         is_target = member in self._targets
@@ -93,7 +95,9 @@ class Watermark:
                 self.note_gap()
         elif (before.report.nonce, before.report.losses) != (report.nonce, report.losses):
             self.note_gap()
-            self._begin(Step.NONE)  # The member may have lost what earlier steps gave it.
+            # Restart the verification, because the member may have lost the records that it
+            # received in earlier steps.
+            self._begin(Step.NONE)
             if is_target and report.is_new_store and before.report.nonce != report.nonce:
                 self._revoke()
         elif before.progress.missed != progress.missed:
@@ -123,9 +127,10 @@ class Watermark:
             self._follow_streams()
 
     def _can_verify(self) -> bool:
-        """Return whether all members have reported, and the target region has been filled.
+        """Return whether all members have reported, and the target region's replicas are complete.
 
-        A region that is being filled fetches the records itself, and they should travel only once.
+        A new region fetches the existing records itself, and a verification would send them a
+        second time.
         """
         reported = self._reported
         return all(member in reported for member in self._sources) and all(
@@ -145,8 +150,8 @@ class Watermark:
         if any(member not in reported for member in self._sources):
             return
         streamed_until = min(reported[member].streamed_until for member in self._sources)
-        # A region that does not answer may have lost its data, or know of members that the monitor
-        # does not.
+        # Do not advance past the target region's latest report. A region that does not respond may
+        # have lost its data, or may have members that the monitor does not know about.
         answered_at = [
             reported[member].report.probe_sent_at for member in self._targets if member in reported
         ]

@@ -1,1 +1,1 @@
-"""What is said on a connection, whatever carries its bytes."""
+"""The protocol spoken on client and peer connections, independent of the transport."""
