@@ -21,7 +21,7 @@ from kvorum.model.records.record import first_record, pack_value
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.simulator.plans.plan import Plan as WorldPlan
 from kvorum.simulator.plans.plan import TablePlan
@@ -88,7 +88,7 @@ class Meter:
 
     def __enter__(self) -> "Meter":
         for name in ("on_due", "on_message", "work_for"):
-            self._replace(Exchange, name, self._timed)
+            self._replace(AntiEntropy, name, self._timed)
         self._replace(RecordSender, "send", self._counting_records)
         self._replace(SimulatedEnvironment, "send", self._counting)
         return self
@@ -193,7 +193,7 @@ class Cluster:
             for process in self.processes()
             for session in process.node.anti_entropy.sessions.values()
         ]
-        return all(session.equal_since >= 0 and session.descent is None for session in sessions)
+        return all(session.equal_since >= 0 and session.diff is None for session in sessions)
 
     def run_until_at_rest(self) -> None:
         end = self.world.schedule.now + TIMEOUT

@@ -6,16 +6,21 @@ from typing import Final
 import pytest
 
 from kvorum.model.quorum import Durability
-from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, QUESTION_COST, READ_LEAST, Reading
-from kvorum.protocol.anti_entropy.repair_batch import Shipment
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.merkle_diff import (
+    LEAVES_MAX,
+    QUERY_COST,
+    READ_ALLOWANCE_MIN,
+    ReplicaReader,
+)
+from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED, BackgroundScheduler
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 
 RECORDS: Final = 300
-EXCESS: Final = max(QUESTION_COST + LEAVES_MAX // 4, QUESTION_COST + READ_LEAST + 100)
+EXCESS: Final = max(QUERY_COST + LEAVES_MAX // 4, QUERY_COST + READ_ALLOWANCE_MIN + 100)
 
 
 def written_without(lacking: int, seed: int = 5) -> World:
@@ -58,19 +63,19 @@ def test_steps_cost_what_they_may_whoever_sends(
     world = written_without(1, seed)
     excess: list[int] = []
     sent = {True: 0, False: 0}  # records in answers to queries, and those that answers ask for
-    real_step, real_ship = Exchange.work_for, Reading.ship
+    real_step, real_ship = AntiEntropy.work_for, ReplicaReader.add_to_batch
 
-    def work_for(self: Exchange, allowance: int) -> int:
+    def work_for(self: AntiEntropy, allowance: int) -> int:
         cost = real_step(self, allowance)
         excess.append(cost - allowance)
         return cost
 
-    def ship(self: Reading, shipment: Shipment, key: bytes, copy: bytes | None) -> int:
+    def ship(self: ReplicaReader, shipment: RepairBatch, key: bytes, copy: bytes | None) -> int:
         sent[shipment.in_runs] += 1
         return real_ship(self, shipment, key, copy)
 
-    monkeypatch.setattr(Exchange, "work_for", work_for)
-    monkeypatch.setattr(Reading, "ship", ship)
+    monkeypatch.setattr(AntiEntropy, "work_for", work_for)
+    monkeypatch.setattr(ReplicaReader, "add_to_batch", ship)
     world.machines[1].start()
     until_equal(world)
     assert sent[answers] > RECORDS // 2

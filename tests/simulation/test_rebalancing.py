@@ -135,8 +135,8 @@ def exchanged_too_early(stage: Stage) -> None:
     stage.play("pass 38ms", "stop a")
     stage.play(*(f"put b x{number}=1" for number in range(9)), "start a 1ms")
     for _ in range(STEPS):
-        descent = mover.process(1).node.anti_entropy.sessions[2].descent
-        if descent and descent.waiting and descent.reached == descent.place(mover.partition):
+        descent = mover.process(1).node.anti_entropy.sessions[2].diff
+        if descent and descent.waiting and descent.reached == descent.position(mover.partition):
             break
         stage.play("pass 1ms")
     stage.play("cut b > a", "pass 3ms", "put b k=1", "pass 20ms")

@@ -27,8 +27,8 @@ from kvorum.model.records import merge as siblings
 from kvorum.model.records.record import EXPIRES, Value, split_values
 from kvorum.model.records.stored_record import NO_OWN, own_dot, with_own
 from kvorum.model.records.version_vector import make_actor
-from kvorum.protocol.anti_entropy.merkle_diff import Descent, Work
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, Work
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.durability_queue import AwaitsDisk, DurabilityQueue
 from kvorum.protocol.hints.eviction import Eviction
@@ -372,19 +372,19 @@ def never_mends(patch: Patch) -> None:
 
 @convicted_of("unhealed")
 def never_exchanges(patch: Patch) -> None:
-    patch.setattr(Exchange, "on_due", lambda exchange, session: None)
+    patch.setattr(AntiEntropy, "on_due", lambda exchange, session: None)
 
 
 @convicted_of("reaped unproven")
 def exchange_deletes(patch: Patch) -> None:
     """What the other one lacks must have been deleted there."""
 
-    def send(self: Descent, answer: EntriesAnswer) -> Work[None]:
+    def send(self: MerkleDiff, answer: EntriesAnswer) -> Work[None]:
         for key in answer.wanted:
-            self._reading.records.forget(key, self._reading.get(key))
+            self._reader.records.forget(key, self._reader.get(key))
         yield 1
 
-    patch.setattr(Descent, "_send", send)
+    patch.setattr(MerkleDiff, "_send", send)
 
 
 @convicted_of("unhealed")

@@ -3,8 +3,8 @@
 from typing import Any
 
 from kvorum.features.atomic.raft.log_drain import LogDrain
-from kvorum.protocol.anti_entropy.merkle_diff import Descent
-from kvorum.protocol.anti_entropy.region_lag import Lag, _Task
+from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff
+from kvorum.protocol.anti_entropy.region_lag import ReplicationLag, _Task
 from kvorum.protocol.anti_entropy.region_stream import RegionStream
 from kvorum.protocol.anti_entropy.watermark import Watermark
 from kvorum.protocol.requests.cross_region_write import CrossRegionWrite
@@ -61,9 +61,11 @@ def does_not_wait_for_raft_logs(patch: Patch) -> None:
 
 
 def does_not_compare(patch: Patch) -> None:
-    patch.setattr(Lag, "_compare", lambda self, number, peers: _Task(number, lambda: True))
+    patch.setattr(
+        ReplicationLag, "_compare", lambda self, number, peers: _Task(number, lambda: True)
+    )
 
 
 def waits_for_equal_digests(patch: Patch) -> None:
     """Only a moment without any difference counts as a comparison, and load leaves none."""
-    patch.setattr(Descent, "settled", lambda self, partitions, since=0: [])
+    patch.setattr(MerkleDiff, "synced_partitions", lambda self, partitions, since=0: [])

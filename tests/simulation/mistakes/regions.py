@@ -13,7 +13,7 @@ from kvorum.features.tombstones.reap_rounds import Reaping
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.core import Core
 from kvorum.protocol.members import handshake
@@ -125,7 +125,7 @@ def reaps_without_a_region_that_is_away(patch: Patch) -> None:
 
 
 def never_compares_regions(patch: Patch) -> None:
-    patch.setattr(Exchange, "counterparts", lambda self, partition: ())
+    patch.setattr(AntiEntropy, "counterparts", lambda self, partition: ())
 
 
 def replaces_whom_a_cut_hides(patch: Patch) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.protocol.anti_entropy.sessions import Exchange, Session
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy, AntiEntropySession
 from kvorum.protocol.members.handshake import Handshakes
 from kvorum.simulator.checks.lag import NORMAL_LAG
 from kvorum.simulator.faults.membership_changes import let_in
@@ -68,7 +68,7 @@ def write_is_never_sent(stage: Stage) -> None:
     """Node c reaches no remote owner, while the monitor a reaches everybody."""
     begin(stage, SIX)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Exchange, "_begin_descent", lambda self, session: None)
+        patch.setattr(AntiEntropy, "_begin_diff", lambda self, session: None)
         stage.play("cut c b d f", "pass 2s", "put c k=1", "pass 4s")
     stage.play("heal")
 
@@ -84,7 +84,7 @@ def node_restarts(stage: Stage) -> None:
     """Node c restarts before it has reported a write that it could not stream."""
     begin(stage, SIX)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Exchange, "_begin_descent", lambda self, session: None)
+        patch.setattr(AntiEntropy, "_begin_diff", lambda self, session: None)
         stage.play("cut c b d f", "pass 2s", "put c k=1", "pass 20ms", "kill c")
         stage.play("heal", "start c", "pass 4s")
 
@@ -208,7 +208,7 @@ def test_lag_is_unknown_while_a_wiped_region_is_filled(monkeypatch: Patch) -> No
     begin(stage, TWO)
     stage.play("put a k=1", "pass 1s")
     with monkeypatch.context() as patch:
-        patch.setattr(Exchange, "_begin_descent", lambda self, session: None)
+        patch.setattr(AntiEntropy, "_begin_diff", lambda self, session: None)
         stage.play("wipe b", "start b", "pass 3s")
         assert region_seen_by(stage, "a").behind == LAG_UNKNOWN
         assert region_seen_by(stage, "b").incoming_lag == LAG_UNKNOWN
@@ -242,15 +242,15 @@ def test_every_second_descent_is_skipped_while_streaming_works(monkeypatch: Patc
     begin(stage, TWO)
     for sender, receiver in ((1, 2), (2, 1)):  # Some write is always in flight.
         stage.world.network.path(sender, receiver).distance = 70_000
-    load, honest, skipped = steady_load(stage), Exchange._defers, []
+    load, honest, skipped = steady_load(stage), AntiEntropy._defers, []
 
-    def defers(self: Exchange, session: Session) -> bool:
+    def defers(self: AntiEntropy, session: AntiEntropySession) -> bool:
         is_skipped = honest(self, session)
         if session.member == 2:
             skipped.append(is_skipped)
         return is_skipped
 
-    monkeypatch.setattr(Exchange, "_defers", defers)
+    monkeypatch.setattr(AntiEntropy, "_defers", defers)
     for _ in range(500):
         load()
         stage.play("pass 100ms")

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 import pytest
 import structlog
 
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.hints.handoff import Handoff
 from kvorum.protocol.node import Node
@@ -28,7 +28,7 @@ NAMES: Final = "KVORUM_TEST_BREAKS"
 
 def never_fills_up() -> None:
     """Neither exchange nor fallbacks bring a store what it has missed."""
-    Exchange.on_due = lambda *_: None
+    AntiEntropy.on_due = lambda *_: None
     Handoff._step = lambda *_: 0
 
 

@@ -20,7 +20,7 @@ class Comparison:
         """Return the remaining partitions that can be compared with ``member``."""
         return [partition for partition, peers in self._peers.items() if member in peers]
 
-    def note_compared(self, member: int, partitions: Iterable[int]) -> None:
+    def mark_compared(self, member: int, partitions: Iterable[int]) -> None:
         """Record that ``member`` has all the records that this node had in these partitions."""
         for partition in partitions:
             if member in self._peers.get(partition, ()):

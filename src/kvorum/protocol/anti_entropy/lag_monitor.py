@@ -65,12 +65,12 @@ class LagMonitor:
         sources = members.pop(ring.region)
         # A region that was removed may have sent some writes to this region but not to the others.
         has_lost_region = any(region not in topology.regions for region in before.values())
-        known, self._watermarks = self._watermarks, {}
+        previous, self._watermarks = self._watermarks, {}
         for region, targets in members.items():
-            watermark = known.get(region) or Watermark(sources, targets, self._tasks)
+            watermark = previous.get(region) or Watermark(sources, targets, self._tasks)
             watermark.on_topology(sources, targets)
             if has_lost_region:
-                watermark.note_gap()
+                watermark.record_gap()
             self._watermarks[region] = watermark
 
     def _schedule(self) -> None:

@@ -34,7 +34,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, Trees, entry_hash, leaf_of, leaf_start, spans_of
-from kvorum.protocol.anti_entropy.repair_batch import Shipment
+from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
     FULL_SHARE,
@@ -69,41 +69,43 @@ BLOCKS_MAX: Final = 128
 LEAVES_MAX: Final = 512
 KEYS_MAX: Final = 64
 # Limits for bulk transfers, in which the peer sends many records per batch entry.
-FILL_MAX: Final = 4096  # Maximum number of records that are sent in response to one query.
-FILL_LEAVES: Final = 8192  # Maximum number of leaves that the responder accepts in a key query.
+BULK_RECORDS_MAX: Final = 4096  # Maximum number of records that are sent in response to one query.
+BULK_LEAVES_ACCEPTED_MAX: Final = (
+    8192  # Maximum number of leaves that the responder accepts in a key query.
+)
 # Maximum number of leaves that the initiator puts into a key query. Listing more would take
 # milliseconds.
-FILL_ASKED: Final = 1024
+BULK_LEAVES_SENT_MAX: Final = 1024
 # A bulk response may use the background budget that accrues in this time, or in one round trip if
 # that is longer.
-FILL_TIME: Final = 20_000
+BULK_BUDGET_US: Final = 20_000
 # If responses are slow, because of the network or a busy machine, a few large queries are faster
 # than many small ones.
-LONGER_MAX: Final = 8  # Maximum factor by which the limits on leaves and keys are multiplied.
-ANSWER_TIME: Final = 20_000  # The size factor is the round-trip time divided by this value.
+SIZE_FACTOR_MAX: Final = 8  # Maximum factor by which the limits on leaves and keys are multiplied.
+BASE_ROUND_TRIP_US: Final = 20_000  # The size factor is the round-trip time divided by this value.
 # Maximum number of subranges in one query. Each has at most ``KEYS_MAX`` records.
-STRETCHES_MAX: Final = 256
+SUBRANGES_MAX: Final = 256
 # No more subranges are added to a query once it has cost this many budget units.
-STRETCHES_COST: Final = 50_000
-SECOND_LOOK: Final = 400_000  # Delay between the first and the second comparison of a leaf.
+SUBRANGES_COST_MAX: Final = 50_000
+RECHECK_DELAY_US: Final = 400_000  # Delay between the first and the second comparison of a leaf.
 BUSY_ROUNDS_MAX: Final = 6  # Number of diffs after which a busy leaf is compared key by key anyway.
-QUESTION_COST: Final = 30
+QUERY_COST: Final = 30
 # A key query may always spend this many budget units on reading, however small the allowance is.
-READ_LEAST: Final = 100
+READ_ALLOWANCE_MIN: Final = 100
 
 Row = tuple[bytes, bytes]
-Answer: TypeAlias = BlocksAnswer | LeavesAnswer | EntriesAnswer | StretchesAnswer
+DiffResponse: TypeAlias = BlocksAnswer | LeavesAnswer | EntriesAnswer | StretchesAnswer
 A = TypeVar("A", BlocksAnswer, LeavesAnswer, EntriesAnswer, StretchesAnswer)
 R = TypeVar("R")
 # Work that is done in steps. The generator yields the cost of each step.
 Work: TypeAlias = Generator[int, None, R]
 
 
-class Reading:
+class ReplicaReader:
     """Gives anti-entropy access to this node's Merkle leaves and records."""
 
     __slots__ = (
-        "_walk",
+        "_scanner",
         "background",
         "block_shift",
         "env",
@@ -128,7 +130,7 @@ class Reading:
         self.generations = generations
         self.background = background
         self.env = shared.env
-        self._walk = Scanner(shared.store)
+        self._scanner = Scanner(shared.store)
         self.trees: Trees = records.trees
         self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)
 
@@ -143,20 +145,20 @@ class Reading:
             return False
         return self.partitions.synced[self.partition_of(first)] >= 0
 
-    def tells(self, spans: list[tuple[int, int]]) -> bool:
+    def can_compare(self, spans: list[tuple[int, int]]) -> bool:
         """Return whether all partitions that these leaf ranges touch can be compared now."""
-        copied = self.partitions.synced
+        synced = self.partitions.synced
         return all(
-            copied[partition] >= 0
+            synced[partition] >= 0
             for first, end in spans
             for partition in range(self.partition_of(first), self.partition_of(end - 1) + 1)
         )
 
-    def holds_nothing(self, first: int, end: int) -> bool:
+    def is_empty(self, first: int, end: int) -> bool:
         """Return whether this node is known to have no records in a range of leaves."""
         return self.is_known(first, end) and not any(self.trees.leaves[first:end])
 
-    def rows_of(
+    def read_records(
         self,
         spans: list[tuple[int, int]],
         start: bytes,
@@ -171,8 +173,8 @@ class Reading:
         """
         rows: list[Row] = []
         cost = 0
-        most = max(allowance, READ_LEAST)
-        walk = self._walk
+        cost_max = max(allowance, READ_ALLOWANCE_MIN)
+        scanner = self._scanner
         leaves, all_known = self.trees.leaves, not self.trees.stale_count
         for first, last in spans:
             if all_known and last - first == 1 and not leaves[first]:
@@ -183,62 +185,62 @@ class Reading:
             hi = min(end, leaf_start(last))
             if lo >= hi:
                 continue
-            if cost >= most or len(rows) >= rows_max:
+            if cost >= cost_max or len(rows) >= rows_max:
                 return rows, lo, cost
-            limit = min(rows_max - len(rows), (most - cost) // RECORD_READ + 1)
-            walk.begin(lo, hi)
-            rows += [row for row in walk.read(limit) if not self.hides(row[0])]
-            cost += walk.cost
-            if not walk.done:
-                return rows, walk.at, cost
+            limit = min(rows_max - len(rows), (cost_max - cost) // RECORD_READ + 1)
+            scanner.begin(lo, hi)
+            rows += [row for row in scanner.read(limit) if not self.is_dropped(row[0])]
+            cost += scanner.cost
+            if not scanner.done:
+                return rows, scanner.at, cost
         return rows, end, cost
 
-    def ship(self, shipment: Shipment, key: bytes, copy: bytes | None) -> int:
+    def add_to_batch(self, batch: RepairBatch, key: bytes, stored: bytes | None) -> int:
         """Add a local record to a repair batch if it may be sent, and return the cost."""
         partition = self.partition_of(leaf_of(key))
-        if shipment.peer in self.shared.ring.keepers(partition):
+        if batch.peer in self.shared.ring.keepers(partition):
             return 1  # A draining replica accepts no more records.
         generation = self.partitions.synced[partition]
         if generation < 0:
-            shipment.failed += 1
-        if generation < 0 or not copy:
+            batch.failed += 1
+        if generation < 0 or not stored:
             # The partition cannot be synced now, or the record has since been removed or damaged.
             return 1
         if self.shared.ring.far:
             # The peer may already have dropped the data of an expired record.
-            copy = self.records.drop_data(key, copy)
+            stored = self.records.drop_data(key, stored)
         self.records.track_for_reaping(
-            key, copy
+            key, stored
         )  # The peer may lack the record because it has already reaped it.
-        size = shipment.add(key, copy, generation)
+        size = batch.add(key, stored, generation)
         self.env.counters.exchange_sent += 1
         self.env.counters.exchange_bytes += size
-        return (RUN_SENT if shipment.in_runs else RECORD_SENT) + (size >> BYTES_SHIFT)
+        return (RUN_SENT if batch.in_runs else RECORD_SENT) + (size >> BYTES_SHIFT)
 
     def get(self, key: bytes) -> bytes | None:
         """Return the stored record for a key, or None if there is none or its table was dropped."""
-        return None if self.hides(key) else self.records.get(key)
+        return None if self.is_dropped(key) else self.records.get(key)
 
-    def hides(self, key: bytes) -> bool:
+    def is_dropped(self, key: bytes) -> bool:
         """Return whether the key's table has been dropped."""
         return table_id_of(key) in self.shared.registry.dropped_ids
 
     def charge_received(
-        self, records: int, most: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
+        self, records: int, records_max: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
     ) -> None:
         """Charge the background budget for the records that a diff makes a peer
         send to this node.
         """
         # The count comes from a peer. Cap it, so that a wrong value cannot stall this node's
         # background work.
-        self.background.charge(min(max(records, 0), most) * units)
+        self.background.charge(min(max(records, 0), records_max) * units)
 
 
-class Misled(Exception):
+class InvalidDiffResponse(Exception):
     """A peer's response does not match the query, or makes no progress."""
 
 
-class Descent:
+class MerkleDiff:
     """One Merkle diff over the partitions that this node shares with a peer.
 
     Each call of ``work_for`` runs one step. After a query is sent, ``waiting`` is true until the
@@ -246,21 +248,43 @@ class Descent:
     """
 
     __slots__ = (
-        "_allowance", "_answer", "_asked_at", "_busy_leaves", "_fills", "_first", "_go_on",
-        "_is_far", "_longer", "_most", "_reading", "_round_trip", "_sums", "_thorough", "_work",
-        "broken", "found", "heard_at", "member", "number", "over", "pause_until", "reached",
-        "uncertain", "undelivered", "waiting",
+        "_allowance",
+        "_bulk_records_max",
+        "_busy_leaves",
+        "_first",
+        "_is_remote",
+        "_queried_at",
+        "_reader",
+        "_response",
+        "_resume",
+        "_round_trip_us",
+        "_size_factor",
+        "_supports_bulk",
+        "_supports_subranges",
+        "_thorough",
+        "_work",
+        "failed",
+        "finished",
+        "member",
+        "number",
+        "pause_until",
+        "progress_at",
+        "reached",
+        "repaired",
+        "uncertain",
+        "undelivered",
+        "waiting",
     )  # fmt: skip
 
     def __init__(
         self,
-        reading: Reading,
+        reader: ReplicaReader,
         member: int,
         busy_leaves: dict[int, int],
         number: int,
         spans: list[tuple[int, int]],
         thorough: bool,
-        go_on: Callable[["Descent"], None],
+        resume: Callable[["MerkleDiff"], None],
         first: int = 0,
     ) -> None:
         """Prepare a diff of the leaf ranges in ``spans``.
@@ -268,21 +292,21 @@ class Descent:
         ``busy_leaves`` counts, for each leaf, the diffs with this member in which the leaf was
         busy. The diff starts at partition ``first`` and wraps around the ring.
         """
-        self._reading = reading
+        self._reader = reader
         self.member = member
         self._busy_leaves = busy_leaves
         self.number = number
         self._thorough = thorough
-        self._go_on = go_on
+        self._resume = resume
         self._first = first
-        self._is_far = reading.shared.ring.is_far(member)
+        self._is_remote = reader.shared.ring.is_far(member)
         self._work = self._compare(spans)
         self._allowance = 0  # Budget units available for the current step.
-        self._answer: Answer | None = None  # The peer's latest response.
-        self._longer = 1  # Factor by which queries may exceed their normal size.
-        self._asked_at = 0  # When the last query was sent.
-        self._round_trip = 0  # Round-trip time of the last query about blocks or leaves.
-        self.heard_at = reading.env.now
+        self._response: DiffResponse | None = None  # The peer's latest response.
+        self._size_factor = 1  # Factor by which queries may exceed their normal size.
+        self._queried_at = 0  # When the last query was sent.
+        self._round_trip_us = 0  # Round-trip time of the last query about blocks or leaves.
+        self.progress_at = reader.env.now
         # Whether the diff is waiting for a response, or for a repair batch to be acknowledged.
         self.waiting = False
         self.pause_until = 0
@@ -290,168 +314,174 @@ class Descent:
         self.uncertain: dict[int, None] = {}
         # The diff has passed all partitions whose ``position`` is below this value.
         self.reached = 0
-        self._sums = False  # Whether the peer supports subrange queries.
-        self._fills = False  # Whether the peer can send records in bulk in response to a key query.
+        self._supports_subranges = False  # Whether the peer supports subrange queries.
+        self._supports_bulk = (
+            False  # Whether the peer can send records in bulk in response to a key query.
+        )
         # Maximum number of records that the peer may send in bulk for the last query.
-        self._most = 0
-        self.found = 0  # Number of records delivered in either direction.
+        self._bulk_records_max = 0
+        self.repaired = 0  # Number of records delivered in either direction.
         self.undelivered = 0
-        self.over = False
-        self.broken = False  # Whether the diff ended with a failure.
+        self.finished = False
+        self.failed = False  # Whether the diff ended with a failure.
 
-    def place(self, partition: int) -> int:
+    def position(self, partition: int) -> int:
         """Return a partition's position in the order in which this diff visits the ring."""
-        return (partition - self._first) % self._reading.partition_of(LEAVES)
+        return (partition - self._first) % self._reader.partition_of(LEAVES)
 
-    def settled(self, partitions: list[int], since: int = 0) -> list[int]:
+    def synced_partitions(self, partitions: list[int], since: int = 0) -> list[int]:
         """Return those of ``partitions`` in which this node now has all of the peer's records.
 
         Partitions whose ``position`` is below ``since`` are omitted.
         """
         return [
-            each
-            for each in partitions
-            if since <= self.place(each) < self.reached and each not in self.uncertain
+            partition
+            for partition in partitions
+            if since <= self.position(partition) < self.reached and partition not in self.uncertain
         ]
 
     def work_for(self, allowance: int) -> int:
         """Run the next step and return its cost."""
-        if self.over or self.waiting:
+        if self.finished or self.waiting:
             return 1
         self._allowance = allowance
         try:
             return next(self._work)
         except StopIteration:
-            self.over = True
-        except (EngineFailed, Misled):
-            self.over = self.broken = True
-        return QUESTION_COST
+            self.finished = True
+        except (EngineFailed, InvalidDiffResponse):
+            self.finished = self.failed = True
+        return QUERY_COST
 
-    def on_answer(self, answer: "Answer") -> None:
+    def on_response(self, response: "DiffResponse") -> None:
         """Handle the peer's response to the outstanding query."""
         self.waiting = False
-        self._answer = answer
-        self.heard_at = self._reading.env.now
-        if isinstance(answer, BlocksAnswer | LeavesAnswer):
-            self._round_trip = self.heard_at - self._asked_at
-        elif isinstance(answer, EntriesAnswer) and self._fills:
-            self._reading.charge_received(answer.sent, self._most, RUN_RECEIVED)
-        elif isinstance(answer, EntriesAnswer):
-            self._reading.charge_received(answer.sent)
+        self._response = response
+        self.progress_at = self._reader.env.now
+        if isinstance(response, BlocksAnswer | LeavesAnswer):
+            self._round_trip_us = self.progress_at - self._queried_at
+        elif isinstance(response, EntriesAnswer) and self._supports_bulk:
+            self._reader.charge_received(response.sent, self._bulk_records_max, RUN_RECEIVED)
+        elif isinstance(response, EntriesAnswer):
+            self._reader.charge_received(response.sent)
 
     def _mark_uncertain(self, leaf: int) -> None:
         """Record that the leaf's partition could not be compared completely."""
-        self.uncertain[self._reading.partition_of(leaf)] = None
+        self.uncertain[self._reader.partition_of(leaf)] = None
 
     def _reach(self, leaf: int) -> None:
         """Record that all leaves before this one have been compared and repaired."""
-        partition = self._reading.partition_of(leaf)
-        self.reached = self.place(partition) if leaf < LEAVES else partition
+        partition = self._reader.partition_of(leaf)
+        self.reached = self.position(partition) if leaf < LEAVES else partition
 
     def _query(self, query: Message, kind: type[A], cost: int) -> Work[A]:
         """Send a query that costs ``cost`` budget units, and return the peer's response.
 
         Raises ``InvalidDiffResponse`` if the response is not of type ``kind``.
         """
-        env = self._reading.env
+        env = self._reader.env
         self.waiting = True
-        self.heard_at = self._asked_at = env.now
+        self.progress_at = self._queried_at = env.now
         if not env.faults.hit("exchange.question_lost") and not env.send(self.member, query):
-            self.over = self.broken = True
+            self.finished = self.failed = True
         yield cost
-        if not isinstance(self._answer, kind):
-            raise Misled
-        return self._answer
+        if not isinstance(self._response, kind):
+            raise InvalidDiffResponse
+        return self._response
 
     def _compare(self, spans: list[tuple[int, int]]) -> Work[None]:
         """Compare these leaf ranges block by block, and repair the records that differ."""
-        reading = self._reading
-        shift = reading.block_shift
+        reader = self._reader
+        shift = reader.block_shift
         blocks = sorted(  # In reverse order, because blocks are popped from the end.
             [block for begin, end in spans for block in range(begin >> shift, end >> shift)],
-            key=lambda block: (self.place(reading.partition_of(block << shift)), block),
+            key=lambda block: (self.position(reader.partition_of(block << shift)), block),
             reverse=True,
         )
         while blocks:
             self._reach(blocks[-1] << shift)
-            asked: list[int] = []
+            queried: list[int] = []
             hashes: list[int] = []
             last = -1
-            while blocks and len(asked) < BLOCKS_MAX and blocks[-1] > last:
+            while blocks and len(queried) < BLOCKS_MAX and blocks[-1] > last:
                 last = block = blocks.pop()
                 first = block << shift
-                if reading.is_known(first, first + (1 << shift)):
-                    asked.append(block)
-                    hashes.append(reading.trees.hash_of(first, first + (1 << shift)))
+                if reader.is_known(first, first + (1 << shift)):
+                    queried.append(block)
+                    hashes.append(reader.trees.hash_of(first, first + (1 << shift)))
                 else:
                     self._mark_uncertain(first)
-            if not asked:
+            if not queried:
                 continue
-            query = BlocksQuery(self.number, asked, packed(hashes))
-            answer = yield from self._query(query, BlocksAnswer, QUESTION_COST + BLOCKS_MAX // 2)
-            wanted = LONGER_MAX if self._is_far else self._round_trip // ANSWER_TIME
-            times = min(wanted, answer.longer, LONGER_MAX)
-            self._longer = max(times, 1)
-            self._fills, self._sums = answer.fills, answer.sums
-            for block in answer.unknown:
+            query = BlocksQuery(self.number, queried, pack_hashes(hashes))
+            response = yield from self._query(query, BlocksAnswer, QUERY_COST + BLOCKS_MAX // 2)
+            wanted_factor = (
+                SIZE_FACTOR_MAX if self._is_remote else self._round_trip_us // BASE_ROUND_TRIP_US
+            )
+            factor = min(wanted_factor, response.longer, SIZE_FACTOR_MAX)
+            self._size_factor = max(factor, 1)
+            self._supports_bulk, self._supports_subranges = response.fills, response.sums
+            for block in response.unknown:
                 if 0 <= block << shift < LEAVES:
                     self._mark_uncertain(block << shift)
-            differing = sorted(b for b in answer.differing if 0 <= b << shift < LEAVES)
+            differing = sorted(b for b in response.differing if 0 <= b << shift < LEAVES)
             leaves = yield from self._find_leaves(differing)
-            reading.env.counters.exchange_leaves += len(leaves)
+            reader.env.counters.exchange_leaves += len(leaves)
             if leaves:
-                yield from self._exchange(sorted(leaves))
+                yield from self._repair_leaves(sorted(leaves))
         self._reach(LEAVES)
 
     def _find_leaves(self, blocks: list[int]) -> Work[list[int]]:
         """Return the leaves in these blocks whose records need to be compared."""
-        reading = self._reading
-        shift = reading.block_shift
-        looked_at = self.heard_at
+        reader = self._reader
+        shift = reader.block_shift
+        compared_at = self.progress_at
         leaves: list[int] = []
         # For each leaf that differs, the XOR of both nodes' values at the first comparison.
         suspects: dict[int, int] = {}
         for first in [block << shift for block in blocks]:
             end = first + (1 << shift)
-            if self._thorough and self._fills and reading.holds_nothing(first, end):
+            if self._thorough and self._supports_bulk and reader.is_empty(first, end):
                 suspects.update(dict.fromkeys(range(first, end), 0))
             else:
                 leaves += range(first, end)
-        differences = yield from self._look(leaves)
-        suspects |= {leaf: each for leaf, each in differences.items() if each}
+        differences = yield from self._compare_leaves(leaves)
+        suspects |= {leaf: difference for leaf, difference in differences.items() if difference}
         if self._thorough or not suspects:
             return list(suspects)
-        self.pause_until = looked_at + SECOND_LOOK
+        self.pause_until = compared_at + RECHECK_DELAY_US
         yield 1
-        differences = yield from self._look(sorted(suspects))
+        differences = yield from self._compare_leaves(sorted(suspects))
         return [
-            leaf for leaf, each in differences.items() if self._lasts(leaf, suspects[leaf], each)
+            leaf
+            for leaf, difference in differences.items()
+            if self._needs_key_comparison(leaf, suspects[leaf], difference)
         ]
 
-    def _look(self, leaves: list[int]) -> Work[dict[int, int]]:
+    def _compare_leaves(self, leaves: list[int]) -> Work[dict[int, int]]:
         """Return the XOR of both nodes' values for each leaf, or 0 if the peer cannot compare it.
 
         Leaves that this node cannot compare are omitted.
         """
         differences: dict[int, int] = {}
-        most = LEAVES_MAX * self._longer
-        for begin in range(0, len(leaves), most):
+        leaves_max = LEAVES_MAX * self._size_factor
+        for begin in range(0, len(leaves), leaves_max):
             mine: dict[int, int] = {}
-            for leaf in leaves[begin : begin + most]:
-                if self._reading.is_known(leaf, leaf + 1):
-                    mine[leaf] = self._reading.trees.leaves[leaf]
+            for leaf in leaves[begin : begin + leaves_max]:
+                if self._reader.is_known(leaf, leaf + 1):
+                    mine[leaf] = self._reader.trees.leaves[leaf]
                 else:
                     self._mark_uncertain(leaf)
-            query = LeavesQuery(self.number, [*mine], packed([*mine.values()]))
-            answer = yield from self._query(query, LeavesAnswer, QUESTION_COST + len(mine) // 4)
-            for leaf in answer.unknown:
+            query = LeavesQuery(self.number, [*mine], pack_hashes([*mine.values()]))
+            response = yield from self._query(query, LeavesAnswer, QUERY_COST + len(mine) // 4)
+            for leaf in response.unknown:
                 if leaf in mine:
                     self._mark_uncertain(leaf)
-            theirs = dict(zip(answer.differing, unpacked(answer.values), strict=False))
+            theirs = dict(zip(response.differing, unpack_hashes(response.values), strict=False))
             differences |= {leaf: value ^ theirs.get(leaf, value) for leaf, value in mine.items()}
         return differences
 
-    def _lasts(self, leaf: int, before: int, difference: int) -> bool:
+    def _needs_key_comparison(self, leaf: int, before: int, difference: int) -> bool:
         """Return whether a leaf should be compared key by key.
 
         That is the case if it still differs, and either is not busy or has been busy for too many
@@ -465,13 +495,13 @@ class Descent:
         busy_leaves.pop(leaf, None)
         return difference != 0
 
-    def _exchange(self, leaves: list[int]) -> Work[None]:
+    def _repair_leaves(self, leaves: list[int]) -> Work[None]:
         """Compare the records in these leaves, and repair those that differ."""
-        reading = self._reading
+        reader = self._reader
         start = leaf_start(leaves[0])  # All keys before this one have been compared.
         # Stack of the key ranges that remain to be compared.
         ranges = [(start, leaf_start(LEAVES))]
-        long_leaf = -1  # A leaf with more records than one query can list, or -1.
+        large_leaf = -1  # A leaf with more records than one query can list, or -1.
         while True:
             while len(ranges) > 1 and start >= ranges[-1][1]:
                 ranges.pop()
@@ -482,39 +512,45 @@ class Descent:
             if not leaves:
                 return
             self._reach(leaves[0])
-            if self._sums and leaves[0] == long_leaf and len(ranges) == 1:
-                ranges = yield from self._find_ranges(long_leaf, start)
+            if self._supports_subranges and leaves[0] == large_leaf and len(ranges) == 1:
+                ranges = yield from self._find_ranges(large_leaf, start)
                 continue
-            some = leaves[: FILL_ASKED if self._fills else KEYS_MAX]
-            spans, most = spans_of(some, 0), KEYS_MAX * self._longer
-            limit = min(leaf_start(some[-1] + 1), ranges[-1][1])
-            rows, end, cost = reading.rows_of(spans, start, limit, self._allowance, most)
-            while self._is_far and end < limit and len(rows) < most:
-                self.heard_at = reading.env.now
+            queried = leaves[: BULK_LEAVES_SENT_MAX if self._supports_bulk else KEYS_MAX]
+            spans, keys_max = spans_of(queried, 0), KEYS_MAX * self._size_factor
+            limit = min(leaf_start(queried[-1] + 1), ranges[-1][1])
+            rows, end, cost = reader.read_records(spans, start, limit, self._allowance, keys_max)
+            while self._is_remote and end < limit and len(rows) < keys_max:
+                self.progress_at = reader.env.now
                 yield cost
-                more, end, cost = reading.rows_of(
-                    spans, end, limit, self._allowance, most - len(rows)
+                more, end, cost = reader.read_records(
+                    spans, end, limit, self._allowance, keys_max - len(rows)
                 )
                 rows += more
             if end < leaf_start(leaves[0] + 1) and start > leaf_start(leaves[0]):
-                long_leaf = leaves[0]
-            if end < leaf_start(some[-1]):
-                del some[bisect_left(some, leaf_of(end) + (end > leaf_start(leaf_of(end)))) :]
-            hashes = [entry_hash(key, copy) for key, copy in rows]
+                large_leaf = leaves[0]
+            if end < leaf_start(queried[-1]):
+                del queried[bisect_left(queried, leaf_of(end) + (end > leaf_start(leaf_of(end)))) :]
+            hashes = [entry_hash(key, stored) for key, stored in rows]
             keys = [key for key, _ in rows]
-            earned = reading.background.share * max(self._round_trip, FILL_TIME) // FULL_SHARE
-            self._most = max(earned // RUN_RECEIVED, KEYS_MAX) if self._fills else 0
-            query = EntriesQuery(self.number, some, start, end, keys, packed(hashes), self._most)
-            answer = yield from self._query(query, EntriesAnswer, QUESTION_COST + cost)
-            self.found += answer.sent
-            reading.env.counters.exchange_received += answer.sent
-            if answer.failed:
-                for leaf in leaves[:FILL_LEAVES]:
+            budget = (
+                reader.background.share * max(self._round_trip_us, BULK_BUDGET_US) // FULL_SHARE
+            )
+            self._bulk_records_max = (
+                max(budget // RUN_RECEIVED, KEYS_MAX) if self._supports_bulk else 0
+            )
+            query = EntriesQuery(
+                self.number, queried, start, end, keys, pack_hashes(hashes), self._bulk_records_max
+            )
+            response = yield from self._query(query, EntriesAnswer, QUERY_COST + cost)
+            self.repaired += response.sent
+            reader.env.counters.exchange_received += response.sent
+            if response.failed:
+                for leaf in leaves[:BULK_LEAVES_ACCEPTED_MAX]:
                     self._mark_uncertain(leaf)
-            if not start < answer.end <= end:
-                raise Misled  # Without progress, the diff would never end.
-            start = answer.end
-            yield from self._send(answer)
+            if not start < response.end <= end:
+                raise InvalidDiffResponse  # Without progress, the diff would never end.
+            start = response.end
+            yield from self._send(response)
 
     def _find_ranges(self, leaf: int, start: bytes) -> Work[list[tuple[bytes, bytes]]]:
         """Compare a large leaf by subranges, beginning at key ``start``.
@@ -525,58 +561,60 @@ class Descent:
         bounds = [start]
         hashes: list[int] = []  # One hash per subrange.
         spent = 0
-        while bounds[-1] < end and spent < STRETCHES_COST and len(hashes) < STRETCHES_MAX:
-            self.heard_at = self._reading.env.now
-            rows, reached, cost = self._reading.rows_of(
+        while bounds[-1] < end and spent < SUBRANGES_COST_MAX and len(hashes) < SUBRANGES_MAX:
+            self.progress_at = self._reader.env.now
+            rows, reached, cost = self._reader.read_records(
                 [(leaf, leaf + 1)], bounds[-1], end, self._allowance
             )
             bounds.append(reached)
-            hashes.append(sum_of(rows))
+            hashes.append(xor_of_hashes(rows))
             spent += cost
             yield cost
-        query = StretchesQuery(self.number, leaf, bounds, packed(hashes))
-        answer = yield from self._query(query, StretchesAnswer, QUESTION_COST)
+        query = StretchesQuery(self.number, leaf, bounds, pack_hashes(hashes))
+        response = yield from self._query(query, StretchesAnswer, QUERY_COST)
         differing = sorted(
-            (each for each in answer.differing if 0 <= each < len(hashes)), reverse=True
+            (index for index in response.differing if 0 <= index < len(hashes)), reverse=True
         )
         return [
             (bounds[-1], leaf_start(LEAVES)),
             *[(bounds[place], bounds[place + 1]) for place in differing],
         ]
 
-    def _send(self, answer: EntriesAnswer) -> Work[None]:
+    def _send(self, response: EntriesAnswer) -> Work[None]:
         """Send the records that the peer asked for, and wait for all acknowledgments.
 
         The peer's records have already been merged by now. A record that is now identical to the
         peer's is not sent back.
         """
-        reading = self._reading
-        wanted = [key for key in answer.wanted[: 2 * KEYS_MAX * self._longer] if is_record_key(key)]
-        theirs = dict(zip(answer.wanted, unpacked(answer.hashes), strict=False))
-        shipment = Shipment(reading.shared, reading.generations, self.member)
+        reader = self._reader
+        wanted = [
+            key for key in response.wanted[: 2 * KEYS_MAX * self._size_factor] if is_record_key(key)
+        ]
+        theirs = dict(zip(response.wanted, unpack_hashes(response.hashes), strict=False))
+        batch = RepairBatch(reader.shared, reader.generations, self.member)
         while wanted:
             cost = sent = 0
             while sent < len(wanted) and (not sent or cost < self._allowance):
                 key = wanted[sent]
-                copy = reading.get(key)
-                is_there = copy and key in theirs and entry_hash(key, copy) == theirs[key]
-                cost += RECORD_READ if is_there else reading.ship(shipment, key, copy)
+                stored = reader.get(key)
+                peer_has_it = stored and key in theirs and entry_hash(key, stored) == theirs[key]
+                cost += RECORD_READ if peer_has_it else reader.add_to_batch(batch, key, stored)
                 sent += 1
             del wanted[:sent]
-            self.heard_at = reading.env.now
+            self.progress_at = reader.env.now
             if not wanted:
                 self.waiting = True
-                shipment.seal(self._shipped)
+                batch.seal(self._on_batch_done)
             yield cost
-        self.found += shipment.sent
-        self.undelivered += shipment.failed
+        self.repaired += batch.sent
+        self.undelivered += batch.failed
 
-    def _shipped(self) -> None:
+    def _on_batch_done(self) -> None:
         """Resume the diff after the peer has responded to every record in the repair batch."""
-        if not self.over:
+        if not self.finished:
             self.waiting = False
-            self.heard_at = self._reading.env.now
-            self._go_on(self)
+            self.progress_at = self._reader.env.now
+            self._resume(self)
 
 
 def is_record_key(key: bytes) -> bool:
@@ -584,19 +622,19 @@ def is_record_key(key: bytes) -> bool:
     return key[:1] == SPACE_RECORDS and len(key) >= SORT_KEY_OFFSET
 
 
-def sum_of(rows: list[Row]) -> int:
+def xor_of_hashes(rows: list[Row]) -> int:
     """Return the XOR of the hashes of some records."""
     total = 0
-    for key, copy in rows:
-        total ^= entry_hash(key, copy)
+    for key, stored in rows:
+        total ^= entry_hash(key, stored)
     return total
 
 
-def packed(values: list[int]) -> bytes:
+def pack_hashes(values: list[int]) -> bytes:
     """Encode hashes for the wire, as eight little-endian bytes each."""
     return b"".join([value.to_bytes(8, "little") for value in values])
 
 
-def unpacked(encoded: bytes) -> list[int]:
+def unpack_hashes(encoded: bytes) -> list[int]:
     """Decode hashes that were encoded by ``pack_hashes``."""
     return [int.from_bytes(encoded[at : at + 8], "little") for at in range(0, len(encoded) - 7, 8)]

@@ -26,14 +26,14 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
 
 if TYPE_CHECKING:
-    from kvorum.protocol.anti_entropy.sessions import Exchange
+    from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 
 CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is assumed to deliver all writes.
 
 Route = tuple[str, str]  # A source region and a target region.
 
 
-class _Known(NamedTuple):
+class _LocalWatermark(NamedTuple):
     """A watermark, converted to this node's clock."""
 
     watermark: int
@@ -48,19 +48,19 @@ class _Task(NamedTuple):
     comparison: Comparison | None = None
 
 
-class Lag:
+class ReplicationLag:
     """This node's share of the work of measuring the replication lag."""
 
     __slots__ = (
         "_anti_entropy",
         "_catch_up",
         "_hints",
-        "_known",
         "_monitor",
         "_partitions",
         "_shared",
         "_streams",
         "_tasks",
+        "_watermarks",
     )
 
     def __init__(
@@ -69,7 +69,7 @@ class Lag:
         partitions: Partitions,
         catch_up: CatchUp,
         hints: Hints,
-        anti_entropy: "Exchange",
+        anti_entropy: "AntiEntropy",
     ) -> None:
         self._shared = shared
         self._anti_entropy = anti_entropy
@@ -77,7 +77,7 @@ class Lag:
         self._catch_up = catch_up
         self._hints = hints
         self._streams: dict[str, RegionStream] = {}  # Keyed by target region.
-        self._known: dict[Route, _Known] = {}
+        self._watermarks: dict[Route, _LocalWatermark] = {}
         self._tasks: dict[Route, _Task] = {}
         self._monitor: LagMonitor | None = None
         self.on_topology()
@@ -91,9 +91,9 @@ class Lag:
             for region in regions
             if region != ring.region
         }
-        self._known = {
+        self._watermarks = {
             (source, target): known
-            for (source, target), known in self._known.items()
+            for (source, target), known in self._watermarks.items()
             if source in regions and target in regions
         }
         self._tasks.clear()
@@ -110,14 +110,14 @@ class Lag:
 
     def between(self, source: str, target: str) -> int | None:
         """Return the lag from ``source`` to ``target``, one of which is this node's region."""
-        known = self._known.get((source, target))
+        known = self._watermarks.get((source, target))
         return None if known is None else self._shared.env.now - known.watermark
 
     def last_heard(self, source: str) -> int | None:
         """Return the lag from ``source`` to this region at the time of the last probe from
         ``source``.
         """
-        known = self._known.get((source, self._shared.ring.region))
+        known = self._watermarks.get((source, self._shared.ring.region))
         return None if known is None else known.heard_at - known.watermark
 
     # Streamed writes.
@@ -127,7 +127,7 @@ class Lag:
         owner = self._shared.ring.member(member)
         stream = None if owner is None else self._streams.get(owner.region)
         if stream is None:
-            self.note_unsent()  # The write is addressed to an owner from an earlier topology.
+            self.record_unsent()  # The write is addressed to an owner from an earlier topology.
             return RegionStream()
         return stream
 
@@ -141,7 +141,7 @@ class Lag:
         lags = self.between(ring.region, peer.region), self.between(peer.region, ring.region)
         return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
 
-    def note_unsent(self) -> None:
+    def record_unsent(self) -> None:
         """Record that a write may be acknowledged without being streamed to the other regions."""
         for stream in self._streams.values():
             stream.missed += 1
@@ -181,14 +181,14 @@ class Lag:
 
     def _learn(self, probe: LagProbe, target: TargetState) -> None:
         route, now = (probe.source, target.region), self._shared.env.now
-        known = self._known.pop(route, None)
+        known = self._watermarks.pop(route, None)
         if target.revoked:
             return
         watermarks = [] if known is None else [known.watermark]
         if target.lag is not None and probe.nonce == self._shared.store.nonce:
             watermarks.append(min(probe.reported_at - target.lag, now))
         if watermarks:
-            self._known[route] = _Known(max(watermarks), now)
+            self._watermarks[route] = _LocalWatermark(max(watermarks), now)
 
     def _progress(self, source: str, target: TargetState) -> TargetProgress:
         route, now = (source, target.region), self._shared.env.now
@@ -226,7 +226,7 @@ class Lag:
         records.
         """
         hints = self._hints
-        pending = [part.drain_writes() for part in self._shared.features]
+        pending = [feature.drain_writes() for feature in self._shared.features]
         pending.append(lambda: hints.loaded and hints.count == 0)
 
         def is_done() -> bool:
@@ -246,17 +246,21 @@ class Lag:
     def _remote_owners(self, region: str) -> dict[int, tuple[int, ...]]:
         """Return, for each partition that this node owns, its anti-entropy peers in a region."""
         shared = self._shared
-        there = {member.id for member in shared.ring.topology.members if member.region == region}
+        region_members = {
+            member.id for member in shared.ring.topology.members if member.region == region
+        }
         return {
             partition: tuple(
-                peer for peer in self._anti_entropy.counterparts(partition) if peer in there
+                peer
+                for peer in self._anti_entropy.counterparts(partition)
+                if peer in region_members
             )
             for partition in shared.ring.partitions_of(shared.me)
         }
 
     def _compare(self, number: int, peers: dict[int, tuple[int, ...]]) -> _Task:
         comparison = Comparison(peers)
-        self._anti_entropy.hasten(comparison)
+        self._anti_entropy.expedite(comparison)
         return _Task(number, comparison.is_done, comparison)
 
     def _sync(self, number: int) -> _Task:

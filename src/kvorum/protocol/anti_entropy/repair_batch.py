@@ -17,7 +17,7 @@ from kvorum.wire.record_runs import pack_run
 RUN_BYTES: Final = 32 << 10  # A run is sent as soon as it reaches this size.
 
 
-class Shipment:
+class RepairBatch:
     """The records that anti-entropy sends to one peer for one query."""
 
     __slots__ = (
@@ -29,8 +29,8 @@ class Shipment:
         "failed",
         "generations",
         "in_runs",
-        "left",
         "peer",
+        "pending",
         "sent",
         "shared",
     )
@@ -47,15 +47,15 @@ class Shipment:
         self._run_bytes = 0
         self._run_partition = 0
         self._run_generation = 0
-        self.left = 0  # Number of records that have no response yet.
+        self.pending = 0  # Number of records that have no response yet.
         self.sent = 0  # Number of records that were delivered.
         self.failed = 0  # Number of records that were refused or lost.
 
-    def add(self, key: bytes, copy: bytes, generation: int) -> int:
+    def add(self, key: bytes, stored: bytes, generation: int) -> int:
         """Send a record, or buffer it for the current run. Returns its size in bytes."""
-        self.left += 1
-        copy = with_own(copy, NO_OWN)
-        size = len(key) + len(copy)
+        self.pending += 1
+        stored = with_own(stored, NO_OWN)
+        size = len(key) + len(stored)
         if self.shared.env.faults.hit("exchange.record_lost"):
             self.finish(False)
         elif self.in_runs and size < RUN_BYTES:
@@ -63,11 +63,11 @@ class Shipment:
             if partition != self._run_partition or generation != self._run_generation:
                 self._send_run()
                 self._run_partition, self._run_generation = partition, generation
-            self._run.append((key, copy))
+            self._run.append((key, stored))
             self._run_bytes += size
             if self._run_bytes >= RUN_BYTES:
                 self._send_run()
-        elif not _RecordDelivery(self, key).send(copy, generation):
+        elif not _RecordDelivery(self, key).send(stored, generation):
             self.finish(False)
         return size
 
@@ -86,57 +86,57 @@ class Shipment:
         """Close the batch to new records, and call ``done`` once every record has a response."""
         self._send_run()
         self._done = done
-        if not self.left:
+        if not self.pending:
             done()
 
-    def finish(self, taken: bool, count: int = 1) -> None:
+    def finish(self, delivered: bool, count: int = 1) -> None:
         """Count the outcome of one record, or of a run of ``count`` records."""
-        self.left -= count
-        if taken:
+        self.pending -= count
+        if delivered:
             self.sent += count
         else:
             self.failed += count
-        if self._done is not None and not self.left:
+        if self._done is not None and not self.pending:
             self._done()
 
 
 class _RecordDelivery(RecordSender):
     """Sends one record of a repair batch."""
 
-    __slots__ = ("_shipment",)
+    __slots__ = ("_batch",)
 
-    def __init__(self, shipment: Shipment, key: bytes) -> None:
-        shared = shipment.shared
-        epoch = shared.ring.epoch_for(shipment.peer, shared.ring.partition_of_engine_key(key))
-        super().__init__(shared, shipment.generations, shipment.peer, key, epoch)
-        self._shipment = shipment
+    def __init__(self, batch: RepairBatch, key: bytes) -> None:
+        shared = batch.shared
+        epoch = shared.ring.epoch_for(batch.peer, shared.ring.partition_of_engine_key(key))
+        super().__init__(shared, batch.generations, batch.peer, key, epoch)
+        self._batch = batch
 
     def on_end(self, status: int) -> None:
-        self._shipment.finish(status == OK)
+        self._batch.finish(status == OK)
 
 
 class _RunDelivery(ReplyHandler):
     """Handles the response to a run of records. The next diff finds and resends refused records."""
 
-    __slots__ = ("_count", "_key", "_shipment")
+    __slots__ = ("_batch", "_count", "_key")
 
-    def __init__(self, shipment: Shipment, key: bytes, count: int) -> None:
+    def __init__(self, batch: RepairBatch, key: bytes, count: int) -> None:
         self.wants_disk = False
-        self._shipment = shipment
+        self._batch = batch
         self._key = key
         self._count = count
 
     def on_ok(self, peer: int) -> None:
-        self._shipment.finish(True, self._count)
+        self._batch.finish(True, self._count)
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        self._shipment.finish(False, self._count)
+        self._batch.finish(False, self._count)
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
             # Called only for its side effect: this node learns the peer's higher reap generation.
-            self._shipment.generations.read_again(self._key, payload, hinted=False)
-        self._shipment.finish(False, self._count)
+            self._batch.generations.read_again(self._key, payload, hinted=False)
+        self._batch.finish(False, self._count)
 
     def on_lost(self, peer: int) -> None:
-        self._shipment.finish(False, self._count)
+        self._batch.finish(False, self._count)

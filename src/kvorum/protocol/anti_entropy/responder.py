@@ -12,21 +12,21 @@ from typing import Final
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, spans_of
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BLOCKS_MAX,
-    FILL_LEAVES,
-    FILL_MAX,
+    BULK_LEAVES_ACCEPTED_MAX,
+    BULK_RECORDS_MAX,
     KEYS_MAX,
     LEAVES_MAX,
-    LONGER_MAX,
-    QUESTION_COST,
-    STRETCHES_MAX,
-    Reading,
+    QUERY_COST,
+    SIZE_FACTOR_MAX,
+    SUBRANGES_MAX,
+    ReplicaReader,
     Work,
     is_record_key,
-    packed,
-    sum_of,
-    unpacked,
+    pack_hashes,
+    unpack_hashes,
+    xor_of_hashes,
 )
-from kvorum.protocol.anti_entropy.repair_batch import Shipment
+from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
@@ -40,23 +40,23 @@ from kvorum.wire.messages.anti_entropy import (
     StretchesQuery,
 )
 
-Question = BlocksQuery | LeavesQuery | EntriesQuery | StretchesQuery
+DiffQuery = BlocksQuery | LeavesQuery | EntriesQuery | StretchesQuery
 # One part in this many of a step's budget is spent on reading, and the rest on sending.
 READ_SHARE: Final = 3
 # After this time, the responder stops and responds with what it has compared so far.
-REPLY_TIME: Final = 1_000_000
+RESPONSE_DEADLINE_US: Final = 1_000_000
 # A peer's diff counts as running for this long after its last query.
-SERVED_LATELY: Final = 2_000_000
+PEER_DIFF_ACTIVE_US: Final = 2_000_000
 
 
-class Answerer:
+class AntiEntropyResponder:
     """Responds to the Merkle diff queries of all peers."""
 
-    __slots__ = ("_allowance", "_asked_at", "_member", "_open", "_waiting", "_work", "reading")
+    __slots__ = ("_active_at", "_allowance", "_member", "_open", "_waiting", "_work", "reader")
 
-    def __init__(self, reading: Reading) -> None:
-        self.reading = reading
-        self._open: dict[int, Question] = {}  # The outstanding query of each member.
+    def __init__(self, reader: ReplicaReader) -> None:
+        self.reader = reader
+        self._open: dict[int, DiffQuery] = {}  # The outstanding query of each member.
         # The members whose query has not been started yet, oldest first.
         self._waiting: dict[int, None] = {}
         self._member = 0  # The member whose query is being processed.
@@ -64,28 +64,28 @@ class Answerer:
         self._work: Work[None] | None = None
         self._allowance = 0  # Budget units available for the current step.
         # For each member, when its query was last received or worked on.
-        self._asked_at: dict[int, int] = {}
+        self._active_at: dict[int, int] = {}
 
-    def queue_query(self, member: int, question: Question) -> None:
+    def queue_query(self, member: int, query: DiffQuery) -> None:
         """Queue a member's query, replacing its previous one."""
-        self._give_up(member)
-        self._open[member] = question
+        self._abandon_work(member)
+        self._open[member] = query
         self._waiting[member] = None
-        self._asked_at[member] = self.reading.env.now
+        self._active_at[member] = self.reader.env.now
 
-    def is_asked_by(self, member: int) -> bool:
+    def is_serving(self, member: int) -> bool:
         """Return whether this peer is currently running a diff against this node."""
-        asked_at = self._asked_at.get(member)
-        return asked_at is not None and self.reading.env.now - asked_at < SERVED_LATELY
+        asked_at = self._active_at.get(member)
+        return asked_at is not None and self.reader.env.now - asked_at < PEER_DIFF_ACTIVE_US
 
     def forget(self, member: int) -> None:
         """Discard a peer's query, for example because its connection has closed."""
-        self._give_up(member)
+        self._abandon_work(member)
         self._open.pop(member, None)
         self._waiting.pop(member, None)
-        self._asked_at.pop(member, None)
+        self._active_at.pop(member, None)
 
-    def _give_up(self, member: int) -> None:
+    def _abandon_work(self, member: int) -> None:
         if member == self._member:
             self._work = None
 
@@ -99,152 +99,152 @@ class Answerer:
             if self._work is None:
                 self._member = next(iter(self._waiting))
                 del self._waiting[self._member]
-                self._work = self._answer(self._open[self._member])
+                self._work = self._process(self._open[self._member])
             try:
                 return next(self._work)
             except StopIteration:
                 self._work = None
             except EngineFailed:
                 self._work = None
-                return QUESTION_COST  # The peer gets no response, and its diff will time out.
+                return QUERY_COST  # The peer gets no response, and its diff will time out.
         return 0
 
-    def _answer(self, question: Question) -> Work[None]:
+    def _process(self, query: DiffQuery) -> Work[None]:
         """Process a query, yielding the cost of each step."""
-        if isinstance(question, BlocksQuery):
-            yield self._answer_blocks(question)
-        elif isinstance(question, LeavesQuery):
-            yield self._answer_leaves(question)
-        elif isinstance(question, StretchesQuery):
-            yield QUESTION_COST
-            differing = yield from self._compare_stretches(question)
-            self._send(StretchesAnswer(question.number, differing))
-            yield QUESTION_COST
+        if isinstance(query, BlocksQuery):
+            yield self._compare_blocks(query)
+        elif isinstance(query, LeavesQuery):
+            yield self._compare_leaves(query)
+        elif isinstance(query, StretchesQuery):
+            yield QUERY_COST
+            differing = yield from self._compare_subranges(query)
+            self._send(StretchesAnswer(query.number, differing))
+            yield QUERY_COST
         else:
-            yield QUESTION_COST
-            yield from self._compare_keys(self._member, question)
+            yield QUERY_COST
+            yield from self._compare_keys(self._member, query)
 
-    def _send(self, answer: Message) -> None:
+    def _send(self, response: Message) -> None:
         del self._open[self._member]
-        self.reading.env.send(self._member, answer)
+        self.reader.env.send(self._member, response)
 
-    def _answer_blocks(self, question: BlocksQuery) -> int:
-        reading = self.reading
-        shift = reading.block_shift
+    def _compare_blocks(self, query: BlocksQuery) -> int:
+        reader = self.reader
+        shift = reader.block_shift
         differing: list[int] = []
         unknown: list[int] = []
-        blocks = question.blocks[:BLOCKS_MAX]
-        for block, hash_there in zip(blocks, unpacked(question.hashes), strict=False):
+        blocks = query.blocks[:BLOCKS_MAX]
+        for block, peer_hash in zip(blocks, unpack_hashes(query.hashes), strict=False):
             first = block << shift
             if not 0 <= first < LEAVES:
                 continue
             end = first + (1 << shift)
-            if not reading.is_known(first, end):
+            if not reader.is_known(first, end):
                 unknown.append(block)
-            elif reading.trees.hash_of(first, end) != hash_there:
+            elif reader.trees.hash_of(first, end) != peer_hash:
                 differing.append(block)
-        self._send(BlocksAnswer(question.number, differing, unknown, True, True, LONGER_MAX))
-        return QUESTION_COST + len(blocks) // 2
+        self._send(BlocksAnswer(query.number, differing, unknown, True, True, SIZE_FACTOR_MAX))
+        return QUERY_COST + len(blocks) // 2
 
-    def _answer_leaves(self, question: LeavesQuery) -> int:
-        reading = self.reading
+    def _compare_leaves(self, query: LeavesQuery) -> int:
+        reader = self.reader
         differing: dict[int, int] = {}  # This node's value for each leaf that differs.
         unknown: list[int] = []
-        leaves = question.leaves[: LEAVES_MAX * LONGER_MAX]
-        for leaf, there in zip(leaves, unpacked(question.values), strict=False):
+        leaves = query.leaves[: LEAVES_MAX * SIZE_FACTOR_MAX]
+        for leaf, peer_value in zip(leaves, unpack_hashes(query.values), strict=False):
             if not 0 <= leaf < LEAVES:
                 continue
-            if not reading.is_known(leaf, leaf + 1):
+            if not reader.is_known(leaf, leaf + 1):
                 unknown.append(leaf)
-            elif reading.trees.leaves[leaf] != there:
-                differing[leaf] = reading.trees.leaves[leaf]
-        values = packed([*differing.values()])
-        self._send(LeavesAnswer(question.number, [*differing], values, unknown))
-        return QUESTION_COST + len(leaves) // 4
+            elif reader.trees.leaves[leaf] != peer_value:
+                differing[leaf] = reader.trees.leaves[leaf]
+        values = pack_hashes([*differing.values()])
+        self._send(LeavesAnswer(query.number, [*differing], values, unknown))
+        return QUERY_COST + len(leaves) // 4
 
-    def _compare_stretches(self, question: StretchesQuery) -> Work[list[int]]:
+    def _compare_subranges(self, query: StretchesQuery) -> Work[list[int]]:
         """Return the indexes of the subranges whose hashes differ on this node."""
-        reading, bounds = self.reading, question.bounds
-        hashes = unpacked(question.hashes)[: max(0, min(STRETCHES_MAX, len(bounds) - 1))]
-        leaves = [(question.leaf, question.leaf + 1)]
+        reader, bounds = self.reader, query.bounds
+        hashes = unpack_hashes(query.hashes)[: max(0, min(SUBRANGES_MAX, len(bounds) - 1))]
+        leaves = [(query.leaf, query.leaf + 1)]
         differing: list[int] = []
-        for place, hash_there in enumerate(hashes):
-            at, end = bounds[place], bounds[place + 1]
+        for index, peer_hash in enumerate(hashes):
+            at, end = bounds[index], bounds[index + 1]
             total = count = 0
             # Stop reading once the subrange has more records than the peer can have hashed, because
             # it must differ.
             while at < end and count <= KEYS_MAX:
-                self._asked_at[self._member] = reading.env.now
-                if not (0 <= question.leaf < LEAVES and reading.tells(leaves)):
+                self._active_at[self._member] = reader.env.now
+                if not (0 <= query.leaf < LEAVES and reader.can_compare(leaves)):
                     # The replica cannot be compared now, for example because it was set aside.
                     # Report every subrange as different, so that the key query that follows reports
                     # the failure.
                     return [*range(len(hashes))]
-                rows, at, cost = reading.rows_of(leaves, at, end, self._allowance)
-                total ^= sum_of(rows)
+                rows, at, cost = reader.read_records(leaves, at, end, self._allowance)
+                total ^= xor_of_hashes(rows)
                 count += len(rows)
                 yield cost or 1
-            if at < end or total != hash_there:
-                differing.append(place)
+            if at < end or total != peer_hash:
+                differing.append(index)
         return differing
 
-    def _compare_keys(self, member: int, question: EntriesQuery) -> Work[None]:
+    def _compare_keys(self, member: int, query: EntriesQuery) -> Work[None]:
         """Compare the records in some leaves, send those that the peer lacks, and then respond."""
-        reading = self.reading
-        began = reading.env.now
-        asked = question.leaves[: FILL_LEAVES if question.most else KEYS_MAX]
-        leaves = {leaf for leaf in asked if 0 <= leaf < LEAVES}
+        reader = self.reader
+        began = reader.env.now
+        queried = query.leaves[: BULK_LEAVES_ACCEPTED_MAX if query.most else KEYS_MAX]
+        leaves = {leaf for leaf in queried if 0 <= leaf < LEAVES}
         spans = spans_of(sorted(leaves), 0)
         theirs = dict(
-            zip(question.keys[: KEYS_MAX * LONGER_MAX], unpacked(question.hashes), strict=False)
+            zip(query.keys[: KEYS_MAX * SIZE_FACTOR_MAX], unpack_hashes(query.hashes), strict=False)
         )
         # Number of records that may still be compared.
-        left = min(max(question.most, KEYS_MAX), FILL_MAX)
+        remaining = min(max(query.most, KEYS_MAX), BULK_RECORDS_MAX)
         # Keys of the records that this node lacks or has in a different version.
         wanted: list[bytes] = []
         # Hashes of this node's versions, for the keys in ``wanted`` that it has.
         hashes: list[int] = []
-        shipment = Shipment(reading.shared, reading.generations, member, in_runs=question.most > 0)
-        end = question.start  # The key up to which both replicas have been compared.
+        batch = RepairBatch(reader.shared, reader.generations, member, in_runs=query.most > 0)
+        end = query.start  # The key up to which both replicas have been compared.
         cost = 0
         while True:
-            self._asked_at[member] = reading.env.now
-            rows, end, cost = reading.rows_of(
-                spans, end, question.end, self._allowance // READ_SHARE, left
+            self._active_at[member] = reader.env.now
+            rows, end, cost = reader.read_records(
+                spans, end, query.end, self._allowance // READ_SHARE, remaining
             )
-            for key, copy in rows:
-                hash_here, hash_there = entry_hash(key, copy), theirs.pop(key, None)
-                if hash_there == hash_here:
+            for key, stored in rows:
+                local_hash, peer_hash = entry_hash(key, stored), theirs.pop(key, None)
+                if peer_hash == local_hash:
                     continue
-                if hash_there is not None:
+                if peer_hash is not None:
                     wanted.append(key)
-                    hashes.append(hash_here)
-                cost += reading.ship(shipment, key, copy)
-            left -= len(rows)
-            if end >= question.end or left <= 0 or reading.env.now - began > REPLY_TIME:
+                    hashes.append(local_hash)
+                cost += reader.add_to_batch(batch, key, stored)
+            remaining -= len(rows)
+            if end >= query.end or remaining <= 0 or reader.env.now - began > RESPONSE_DEADLINE_US:
                 break
             yield cost or 1
         wanted += [key for key in theirs if key < end and self._lacks(key, leaves)]
-        reading.charge_received(len(wanted))
-        if not reading.tells(spans):
+        reader.charge_received(len(wanted))
+        if not reader.can_compare(spans):
             # The replica cannot be compared now, for example because it was set aside.
-            shipment.failed += 1
-        answer = EntriesAnswer(question.number, end, wanted, 0, 0, packed(hashes))
-        shipment.seal(partial(self._finish, member, question, answer, shipment))
+            batch.failed += 1
+        response = EntriesAnswer(query.number, end, wanted, 0, 0, pack_hashes(hashes))
+        batch.seal(partial(self._finish, member, query, response, batch))
         yield cost or 1
 
     def _lacks(self, key: bytes, leaves: set[int]) -> bool:
         """Return whether this node should request a key that only the peer has."""
-        return is_record_key(key) and leaf_of(key) in leaves and not self.reading.hides(key)
+        return is_record_key(key) and leaf_of(key) in leaves and not self.reader.is_dropped(key)
 
     def _finish(
-        self, member: int, question: EntriesQuery, answer: EntriesAnswer, shipment: Shipment
+        self, member: int, query: EntriesQuery, response: EntriesAnswer, batch: RepairBatch
     ) -> None:
         """Respond to a key query once every record sent for it has been
         acknowledged or has failed.
         """
-        if self._open.get(member) is question:
+        if self._open.get(member) is query:
             del self._open[member]
-            self._asked_at[member] = self.reading.env.now
-            answer.sent, answer.failed = shipment.sent, shipment.failed
-            self.reading.env.send(member, answer)
+            self._active_at[member] = self.reader.env.now
+            response.sent, response.failed = batch.sent, batch.failed
+            self.reader.env.send(member, response)

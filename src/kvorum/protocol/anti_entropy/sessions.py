@@ -27,9 +27,9 @@ from typing import Final
 
 from kvorum.model.merkle import spans_of
 from kvorum.protocol.anti_entropy.comparison import Comparison
-from kvorum.protocol.anti_entropy.merkle_diff import Descent, Reading
-from kvorum.protocol.anti_entropy.region_lag import Lag
-from kvorum.protocol.anti_entropy.responder import Answerer
+from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
+from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
+from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder
 from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
 from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.hints.hint_store import Hints
@@ -49,67 +49,71 @@ from kvorum.wire.messages.anti_entropy import (
     WholeCopies,
 )
 
-SOON: Final = 100_000  # Delay of a round that should run soon, for example after a new connection.
-CHECK: Final = 500_000  # Delay between the end of a diff and the round that verifies its result.
-STEP_PATIENCE: Final = 10_000_000  # A diff is abandoned if it makes no progress for this long.
+EARLY_ROUND_DELAY_US: Final = (
+    100_000  # Delay of a round that should run soon, for example after a new connection.
+)
+VERIFY_DELAY_US: Final = (
+    500_000  # Delay between the end of a diff and the round that verifies its result.
+)
+DIFF_TIMEOUT_US: Final = 10_000_000  # A diff is abandoned if it makes no progress for this long.
 # The timeout doubles after each consecutive failure, up to this many times, because the peer may
 # just be slow.
-PATIENCE_DOUBLINGS: Final = 3
+TIMEOUT_DOUBLINGS_MAX: Final = 3
 # Under load, a diff can repair up to this many records even if there was no network partition.
-FEW: Final = 100
+NORMAL_REPAIRS_MAX: Final = 100
 # After this many diffs by either side, two regions compare all partitions, however many records
 # still differ.
-FIRSTS_DESCENTS_MAX: Final = 4
-NO_COPIES: Final = WholeCopies(b"", b"")
+FIRST_OWNED_DIFFS_MAX: Final = 4
+NO_COMPLETENESS_REPORT: Final = WholeCopies(b"", b"")
 
 
-class Session:
+class AntiEntropySession:
     """The anti-entropy state for one peer. It persists across connections."""
 
     __slots__ = (
-        "_due",
-        "_exchange",
+        "_anti_entropy",
+        "_due_at",
         "_partitions",
         "_spans",
         "busy_leaves",
         "compared",
         "comparisons",
-        "descent",
+        "diff",
         "epoch",
         "equal_since",
         "failures",
-        "firsts",
-        "firsts_descents",
+        "first_owned_diffs",
+        "first_owned_only",
         "has_deferred",
-        "is_far",
+        "is_remote",
         "losses",
         "member",
-        "peer_descent",
+        "peer_completeness",
+        "peer_diff_number",
         "shared",
-        "told",
     )  # fmt: skip
 
-    def __init__(self, exchange: "Exchange", member: int, is_far: bool = False) -> None:
-        self._exchange = exchange
+    def __init__(self, anti_entropy: "AntiEntropy", member: int, is_remote: bool = False) -> None:
+        self._anti_entropy = anti_entropy
         self.member = member
-        self.is_far = is_far  # Whether the peer is in another region.
+        self.is_remote = is_remote  # Whether the peer is in another region.
         # Whether the next diff is limited to the partitions in which both nodes are the first
         # owner.
-        self.firsts = is_far
+        self.first_owned_only = is_remote
         # Number of diffs by either side since ``first_owned_only`` was set.
-        self.firsts_descents = 0
+        self.first_owned_diffs = 0
         # Whether the last diff was skipped (see ``AntiEntropy._defers``).
         self.has_deferred = False
-        self.peer_descent = -1  # The sequence number of the peer's latest diff.
+        self.peer_diff_number = -1  # The sequence number of the peer's latest diff.
         self.compared: list[int] = []  # The partitions that the current diff compares.
         # The comparison requests that the current diff serves.
         self.comparisons: list[Comparison] = []
-        self.told = NO_COPIES  # The peer's latest report of which of its replicas are complete.
+        self.peer_completeness = NO_COMPLETENESS_REPORT  # The peer's latest report of which of its replicas are complete.
         # The partitions that both nodes hold. Change them only through ``share``.
         self.shared: dict[int, None] = {}
         self._partitions: list[int] = []  # Cache for ``partitions``, or empty.
         self._spans: list[tuple[int, int]] = []  # Cache for ``spans``, or empty.
-        self.descent: Descent | None = None
+        self.diff: MerkleDiff | None = None
         # For each leaf, the number of diffs in which it was busy.
         self.busy_leaves: dict[int, int] = {}
         self.losses = 0  # The value of ``CatchUp.losses`` when the current diff began.
@@ -118,7 +122,7 @@ class Session:
         # ``NOT_COMPARED``.
         self.equal_since = NOT_COMPARED
         self.failures = 0  # Number of consecutive diffs that failed.
-        self._due = -1  # Time of the next round, or -1 if none is scheduled.
+        self._due_at = -1  # Time of the next round, or -1 if none is scheduled.
 
     def share(self, partition: int, is_shared: bool) -> None:
         """Add a partition to the shared partitions, or remove it."""
@@ -141,7 +145,7 @@ class Session:
     def spans(self) -> list[tuple[int, int]]:
         """The leaves of the shared partitions, merged into as few ranges as possible."""
         if not self._spans:
-            self._spans = spans_of(self.partitions, self._exchange.shift)
+            self._spans = spans_of(self.partitions, self._anti_entropy.shift)
         return self._spans
 
     @property
@@ -152,45 +156,45 @@ class Session:
         compared.
         """
         since = self.equal_since
-        return self._exchange.env.now - since if since >= 0 else since
+        return self._anti_entropy.env.now - since if since >= 0 else since
 
-    def count_descent(self) -> None:
+    def count_diff(self) -> None:
         """Count a diff by either side, so that steady load cannot keep ``first_owned_only`` set."""
-        self.firsts_descents += 1
-        if self.firsts_descents >= FIRSTS_DESCENTS_MAX:
-            self.firsts = False
+        self.first_owned_diffs += 1
+        if self.first_owned_diffs >= FIRST_OWNED_DIFFS_MAX:
+            self.first_owned_only = False
 
-    def due(self, time: int) -> None:
+    def schedule(self, time: int) -> None:
         """Schedule the next round for ``time``."""
-        self._due = time
-        self._exchange.timers.at(time, self.on_timer)
+        self._due_at = time
+        self._anti_entropy.timers.at(time, self.on_timer)
 
-    def sooner(self, time: int) -> None:
+    def schedule_by(self, time: int) -> None:
         """Schedule the next round for ``time``, unless it is already scheduled earlier."""
-        if self._due < 0 or time < self._due:
-            self.due(time)
+        if self._due_at < 0 or time < self._due_at:
+            self.schedule(time)
 
     def on_timer(self) -> None:
         """Start the next round, unless it has been rescheduled."""
-        if 0 <= self._due <= self._exchange.env.now:
-            self._due = -1
-            self._exchange.on_due(self)
+        if 0 <= self._due_at <= self._anti_entropy.env.now:
+            self._due_at = -1
+            self._anti_entropy.on_due(self)
 
 
-class Exchange(Task):
+class AntiEntropy(Task):
     """Runs this node's anti-entropy sessions with the other replicas of its partitions."""
 
     __slots__ = (
-        "_answerer",
         "_background",
         "_catch_up",
-        "_interval",
+        "_interval_us",
         "_number",
         "_partitions",
-        "_reading",
+        "_reader",
         "_ready",
+        "_responder",
         "_shared",
-        "_sharers",
+        "_sync_peers",
         "env",
         "lag",
         "sessions",
@@ -214,15 +218,15 @@ class Exchange(Task):
         self._background = background
         self.env = shared.env
         self.timers = shared.timers
-        self._reading = Reading(shared, records, partitions, generations, background)
-        self._interval = shared.config.exchange_interval_ms * 1000
+        self._reader = ReplicaReader(shared, records, partitions, generations, background)
+        self._interval_us = shared.config.exchange_interval_ms * 1000
         self._number = first_request_number(shared.env)
-        self._ready: deque[Descent] = deque()  # The diffs that are ready to run their next step.
-        self._answerer = Answerer(self._reading)
-        self.sessions: dict[int, Session] = {}
-        self.lag = Lag(shared, partitions, catch_up, hints, self)
+        self._ready: deque[MerkleDiff] = deque()  # The diffs that are ready to run their next step.
+        self._responder = AntiEntropyResponder(self._reader)
+        self.sessions: dict[int, AntiEntropySession] = {}
+        self.lag = ReplicationLag(shared, partitions, catch_up, hints, self)
         # For each partition, the members with which this node compares it.
-        self._sharers: dict[int, tuple[int, ...]] = {}
+        self._sync_peers: dict[int, tuple[int, ...]] = {}
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
 
@@ -231,51 +235,53 @@ class Exchange(Task):
 
         Running diffs continue.
         """
-        sessions, known = self.sessions, self._sharers
+        sessions, sync_peers = self.sessions, self._sync_peers
         added: dict[int, list[int]] = {}  # The newly shared partitions, by member.
         for partition in changed:
-            before, now = known.get(partition, ()), self._find_sharers(partition)
-            if now == before:
+            before, after = sync_peers.get(partition, ()), self._find_sync_peers(partition)
+            if after == before:
                 continue
-            known[partition] = now
+            sync_peers[partition] = after
             for member in before:
-                if member not in now:
+                if member not in after:
                     sessions[member].share(partition, False)
-            for member in now:
+            for member in after:
                 if member not in before:
                     added.setdefault(member, []).append(partition)
-        for member in [each for each in sessions if not (sessions[each].shared or each in added)]:
-            self._drop(sessions[member])
-            self._answerer.forget(member)
+        for member in [peer for peer in sessions if not (sessions[peer].shared or peer in added)]:
+            self._abandon_diff(sessions[member])
+            self._responder.forget(member)
             del sessions[member]
         for member in self._shared.ring.member_ids:
             partitions = added.get(member, ())
             session = sessions.get(member)
             if session is None and partitions:
-                session = sessions[member] = Session(self, member, self._shared.ring.is_far(member))
+                session = sessions[member] = AntiEntropySession(
+                    self, member, self._shared.ring.is_far(member)
+                )
             if session is None:
                 continue
             for partition in partitions:
                 session.share(partition, True)
             if self.env.links[member].connected:
-                session.sooner(self.env.now + self._spread(SOON))
+                session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
-    def _find_sharers(self, partition: int) -> tuple[int, ...]:
+    def _find_sync_peers(self, partition: int) -> tuple[int, ...]:
         """Return the members with which this node compares its replica of a partition.
 
         Replicas that receive writes compare with each other and with draining replicas. Owners also
         compare with their counterparts in other regions.
         """
         shared = self._shared
-        part = self._partitions.role_in(partition)
-        if part in (ReplicaRole.NONE, ReplicaRole.FALLBACK):
+        role = self._partitions.role_in(partition)
+        if role in (ReplicaRole.NONE, ReplicaRole.FALLBACK):
             return ()
         members = shared.ring.takers(partition)
-        if part != ReplicaRole.DRAINING:
+        if role != ReplicaRole.DRAINING:
             members += shared.ring.keepers(partition)
-        if part == ReplicaRole.OWNER:
+        if role == ReplicaRole.OWNER:
             members += self.counterparts(partition)
-        return tuple([each for each in members if each != shared.me])
+        return tuple([member for member in members if member != shared.me])
 
     def counterparts(self, partition: int) -> tuple[int, ...]:
         """Return the owners in other regions that have the same preference list position as this
@@ -285,14 +291,16 @@ class Exchange(Task):
         region.
         """
         shared = self._shared
-        near = shared.ring.owners(partition)
-        found: list[int] = []
+        local_owners = shared.ring.owners(partition)
+        counterparts: list[int] = []
         for entries in shared.ring.far:
-            far = entries[partition].owners
-            least = min(len(near), len(far))
-            place = near.index(shared.me) % least
-            found += [owner for at, owner in enumerate(far) if at % least == place]
-        return tuple(found)
+            remote_owners = entries[partition].owners
+            pairs = min(len(local_owners), len(remote_owners))
+            position = local_owners.index(shared.me) % pairs
+            counterparts += [
+                owner for index, owner in enumerate(remote_owners) if index % pairs == position
+            ]
+        return tuple(counterparts)
 
     def _is_first(self, partition: int, member: int) -> bool:
         """Return whether this node and a remote member are each the partition's first owner in
@@ -308,13 +316,13 @@ class Exchange(Task):
 
     # Requested comparisons.
 
-    def hasten(self, comparison: Comparison) -> None:
+    def expedite(self, comparison: Comparison) -> None:
         """Schedule an early round with each peer that a new comparison needs."""
         for session in self.sessions.values():
             if comparison.partitions_for(session.member):
-                session.sooner(self.env.now + self._spread(SOON))
+                session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
-    def _requested(self, session: Session) -> list[int]:
+    def _requested(self, session: AntiEntropySession) -> list[int]:
         """Return the sorted partitions for which a complete comparison with a peer
         was requested.
         """
@@ -335,9 +343,9 @@ class Exchange(Task):
         session = self.sessions.get(member)
         if session is not None:
             session.failures = 0
-            session.sooner(self.env.now + self._spread(SOON))
+            session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
-    def on_new_path(self, member: int) -> None:
+    def on_control_reconnected(self, member: int) -> None:
         """Abandon the running diff and schedule an early round, because a control connection is
         new.
 
@@ -345,66 +353,68 @@ class Exchange(Task):
         either was replaced, the last query or its response may have been lost.
         """
         session = self.sessions.get(member)
-        if session is not None and session.descent is not None:
-            session.descent = None
-            session.due(self.env.now + self._spread(SOON))
+        if session is not None and session.diff is not None:
+            session.diff = None
+            session.schedule(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
     def on_lost(self, member: int) -> None:
         """Abandon all anti-entropy work with a member whose connection has closed."""
         session = self.sessions.get(member)
         if session is not None:
             session.equal_since = NOT_COMPARED
-            session.firsts = session.is_far
-            session.firsts_descents = 0
-            session.told = NO_COPIES
-            self._drop(session)
-            self._answerer.forget(member)
+            session.first_owned_only = session.is_remote
+            session.first_owned_diffs = 0
+            session.peer_completeness = NO_COMPLETENESS_REPORT
+            self._abandon_diff(session)
+            self._responder.forget(member)
 
-    def on_due(self, session: Session) -> None:
+    def on_due(self, session: AntiEntropySession) -> None:
         """Start a round, unless a diff is running. A diff that has timed out is abandoned first."""
         env = self.env
         if self.sessions.get(session.member) is not session:
             return  # This node no longer shares any partition with the member.
-        descent = session.descent
-        if descent is not None:
-            patience = STEP_PATIENCE << min(session.failures, PATIENCE_DOUBLINGS)
-            if env.now - descent.heard_at < patience:
-                session.due(descent.heard_at + patience)
+        diff = session.diff
+        if diff is not None:
+            timeout = DIFF_TIMEOUT_US << min(session.failures, TIMEOUT_DOUBLINGS_MAX)
+            if env.now - diff.progress_at < timeout:
+                session.schedule(diff.progress_at + timeout)
                 return
-            self._drop(session)
+            self._abandon_diff(session)
         member = session.member
         digest = self._digest(session)
-        waits = self._catch_up.waits_for(member)
+        is_catching_up = self._catch_up.waits_for(member)
         is_requested = bool(self._requested(session))
-        asks = waits or is_requested
+        asks = is_catching_up or is_requested
         message = ExchangeDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
         # Normally the peer starts the next round after one interval, so this node waits for two.
         # Retry sooner if this node needs the result and the round may not provide it. For example,
         # digests are not compared while one node has an older topology.
-        again = is_requested or (
-            waits and (digest is None or bool(self._partitions.with_unsynced_owners))
+        retry_soon = is_requested or (
+            is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
-        session.due(env.now + self._spread(CHECK if again else 2 * self._interval))
+        session.schedule(
+            env.now + self._jitter(VERIFY_DELAY_US if retry_soon else 2 * self._interval_us)
+        )
 
-    def _spread(self, time: int) -> int:
+    def _jitter(self, time: int) -> int:
         """Add up to 12.5% of jitter to ``time``, so that the rounds of different pairs do not
         coincide.
         """
         return time - time // 8 + self.env.random.randrange(time // 4 + 1)
 
-    def _digest(self, session: Session) -> int | None:
+    def _digest(self, session: AntiEntropySession) -> int | None:
         """Return the hash over all partitions shared with the peer, or None if it
         is not known yet.
         """
-        trees = self._reading.trees
+        trees = self._reader.trees
         if trees.stale_count and any(
             trees.first_stale(first, end) >= 0 for first, end in session.spans
         ):
             return None
-        copied = self._partitions.synced
-        if self._partitions.initializing and any(copied[p] < 0 for p in session.partitions):
+        synced = self._partitions.synced
+        if self._partitions.initializing and any(synced[p] < 0 for p in session.partitions):
             return None
         return trees.digest(session.spans)
 
@@ -417,31 +427,31 @@ class Exchange(Task):
             case ExchangeDigest():
                 self._on_digest(session, message)
             case WholeCopies():
-                session.told = message
+                session.peer_completeness = message
             case BlocksQuery() | LeavesQuery() | EntriesQuery() | StretchesQuery():
-                if message.number != session.peer_descent:
-                    session.peer_descent = message.number
-                    session.count_descent()
-                if session.is_far and member < self._shared.me:
+                if message.number != session.peer_diff_number:
+                    session.peer_diff_number = message.number
+                    session.count_diff()
+                if session.is_remote and member < self._shared.me:
                     self._yield_to(session)
-                self._answerer.queue_query(member, message)
+                self._responder.queue_query(member, message)
                 self._wake()
             case _:
-                descent = session.descent
-                if descent is not None and descent.number == message.number:
-                    descent.on_answer(message)
-                    self.go_on(descent)
+                diff = session.diff
+                if diff is not None and diff.number == message.number:
+                    diff.on_response(message)
+                    self.resume(diff)
 
-    def _yield_to(self, session: Session) -> None:
+    def _yield_to(self, session: AntiEntropySession) -> None:
         """Abandon this node's diff if it began while the peer's first query was still in flight.
 
         Otherwise both diffs would send the same records between the regions.
         """
-        descent, waits = session.descent, self._catch_up.waits_for(session.member)
-        if descent is not None and not (descent.found or waits or session.comparisons):
-            session.descent = None
+        diff, is_catching_up = session.diff, self._catch_up.waits_for(session.member)
+        if diff is not None and not (diff.repaired or is_catching_up or session.comparisons):
+            session.diff = None
 
-    def _on_digest(self, session: Session, theirs: ExchangeDigest) -> None:
+    def _on_digest(self, session: AntiEntropySession, theirs: ExchangeDigest) -> None:
         env, epoch = self.env, self._shared.ring.epoch
         if theirs.epoch != epoch:
             # The nodes may disagree on which partitions they share. Gossip will spread the newer
@@ -450,174 +460,194 @@ class Exchange(Task):
         digest = self._digest(session)
         if theirs.asks:
             if self._shared.ring.far:
-                env.send(session.member, self._whole_copies(session))
+                env.send(session.member, self._completeness_report(session))
             env.send(session.member, ExchangeDigest(epoch, digest or 0, digest is not None))
         if theirs.known and theirs.digest == digest:
             # A running diff is no longer needed. It may be waiting for a response that was lost
             # with the peer's connection.
-            session.descent = None
+            session.diff = None
             env.counters.exchange_equal += 1
             if session.equal_since < 0:
                 session.equal_since = env.now
             for comparison in self.lag.comparisons:
-                comparison.note_compared(session.member, session.partitions)
+                comparison.mark_compared(session.member, session.partitions)
             session.failures = 0
-            session.firsts = False
+            session.first_owned_only = False
             if self._catch_up.busy:
                 self._caught_up(session, session.partitions, self._catch_up.losses, epoch)
-            session.due(env.now + self._spread(self._interval))
+            session.schedule(env.now + self._jitter(self._interval_us))
             return
-        if session.descent is not None:
+        if session.diff is not None:
             return
         if theirs.known and digest is not None:
             session.equal_since = UNEQUAL
         if not theirs.asks:  # A peer that asks for this node's digest starts the diff itself.
-            self._begin_descent(session)
+            self._begin_diff(session)
 
-    def _whole_copies(self, session: Session) -> WholeCopies:
+    def _completeness_report(self, session: AntiEntropySession) -> WholeCopies:
         """Return a report of which of this node's replicas are complete."""
         partitions = self._partitions
-        taken = [each for each in session.partitions if partitions.writable[each] >= 0]
+        writable = [
+            partition for partition in session.partitions if partitions.writable[partition] >= 0
+        ]
         return WholeCopies(
-            partitions.bitmap(each for each in taken if not partitions.behind[each]),
-            partitions.bitmap(each for each in taken if partitions.waits_only_for_remote(each)),
+            partitions.bitmap(
+                partition for partition in writable if not partitions.behind[partition]
+            ),
+            partitions.bitmap(
+                partition for partition in writable if partitions.waits_only_for_remote(partition)
+            ),
         )
 
     # Merkle diffs.
 
-    def _begin_descent(self, session: Session) -> None:
+    def _begin_diff(self, session: AntiEntropySession) -> None:
         """Start a diff, unless the peer is already running one or it can wait for a later round."""
         env = self.env
-        waits = self._catch_up.waits_for(session.member)
-        requested = [] if session.firsts else self._requested(session)
-        thorough = waits or bool(requested)
-        if not thorough and (self._answerer.is_asked_by(session.member) or self._defers(session)):
-            session.sooner(env.now + self._interval)
+        is_catching_up = self._catch_up.waits_for(session.member)
+        requested = [] if session.first_owned_only else self._requested(session)
+        thorough = is_catching_up or bool(requested)
+        if not thorough and (self._responder.is_serving(session.member) or self._defers(session)):
+            session.schedule_by(env.now + self._interval_us)
             return
         self._number += 1
         spans, session.compared = session.spans, session.partitions
-        if session.firsts and not thorough:
+        if session.first_owned_only and not thorough:
             session.compared = [
-                each for each in session.partitions if self._is_first(each, session.member)
+                partition
+                for partition in session.partitions
+                if self._is_first(partition, session.member)
             ]
             spans = spans_of(session.compared, self.shift)
-        elif requested and not waits:
+        elif requested and not is_catching_up:
             spans, session.compared = spans_of(requested, self.shift), requested
         session.comparisons = self.lag.comparisons if thorough else []
-        descent = Descent(
-            self._reading,
+        diff = MerkleDiff(
+            self._reader,
             session.member,
             session.busy_leaves,
             self._number,
             spans,
             thorough,
-            self.go_on,
-            self._first_partition(session) if waits else 0,
+            self.resume,
+            self._first_partition(session) if is_catching_up else 0,
         )
-        session.descent = descent
+        session.diff = diff
         session.losses = self._catch_up.losses
         session.epoch = self._shared.ring.epoch
         env.counters.exchange_narrowed += 1
-        session.due(env.now + STEP_PATIENCE)
-        self.go_on(descent)
+        session.schedule(env.now + DIFF_TIMEOUT_US)
+        self.resume(diff)
 
-    def _defers(self, session: Session) -> bool:
+    def _defers(self, session: AntiEntropySession) -> bool:
         """Decide whether to skip this diff with a peer in another region.
 
         Under load, the digests of two regions always differ by the writes in flight, and a diff
         would send many hashes only to find nothing. So while streaming works, every second diff is
         skipped. The remaining diffs still find lasting differences, such as damaged records.
         """
-        may_defer = not session.has_deferred and not session.firsts
+        may_defer = not session.has_deferred and not session.first_owned_only
         session.has_deferred = may_defer and self.lag.is_streaming_to(session.member)
         return session.has_deferred
 
-    def _first_partition(self, session: Session) -> int:
+    def _first_partition(self, session: AntiEntropySession) -> int:
         """Return the partition at which to start a diff while this node is catching up.
 
         Each peer gets a different starting point, so that no two peers send the same records.
         """
-        place = list(self.sessions).index(session.member)
-        return session.partitions[len(session.partitions) * place // len(self.sessions)]
+        index = list(self.sessions).index(session.member)
+        return session.partitions[len(session.partitions) * index // len(self.sessions)]
 
-    def go_on(self, descent: Descent) -> None:
+    def resume(self, diff: MerkleDiff) -> None:
         """Queue the next step of a diff, after its pause if it has one."""
-        session = self.sessions.get(descent.member)
-        if session is None or session.descent is not descent:
+        session = self.sessions.get(diff.member)
+        if session is None or session.diff is not diff:
             return
-        if descent.pause_until > self.env.now:
-            self.timers.at(descent.pause_until, partial(self.go_on, descent))
+        if diff.pause_until > self.env.now:
+            self.timers.at(diff.pause_until, partial(self.resume, diff))
             return
-        if descent not in self._ready:
-            self._ready.append(descent)
+        if diff not in self._ready:
+            self._ready.append(diff)
         self._wake()
 
     def work_for(self, allowance: int) -> int:
-        cost = self._answerer.work_for(allowance)
+        cost = self._responder.work_for(allowance)
         if cost:
             return cost
         while self._ready:
-            descent = self._ready.popleft()
-            session = self.sessions.get(descent.member)
-            if session is None or session.descent is not descent:
+            diff = self._ready.popleft()
+            session = self.sessions.get(diff.member)
+            if session is None or session.diff is not diff:
                 continue
-            reached = descent.reached
-            cost = descent.work_for(allowance)
-            if self._catch_up.busy and descent.reached > reached:
-                passed = descent.settled(session.compared, reached)
+            reached = diff.reached
+            cost = diff.work_for(allowance)
+            if self._catch_up.busy and diff.reached > reached:
+                passed = diff.synced_partitions(session.compared, reached)
                 self._caught_up(session, passed, session.losses, session.epoch)
-            if descent.over:
-                self._end(session, descent)
-            elif not descent.waiting:
-                self.go_on(descent)
+            if diff.finished:
+                self._end(session, diff)
+            elif not diff.waiting:
+                self.resume(diff)
             return cost
         return 0
 
-    def _end(self, session: Session, descent: Descent) -> None:
+    def _end(self, session: AntiEntropySession, diff: MerkleDiff) -> None:
         env = self.env
-        session.descent = None
-        if descent.broken or descent.undelivered:
+        session.diff = None
+        if diff.failed or diff.undelivered:
             session.failures += 1
-            session.due(env.now + self._spread(min(SOON << session.failures, self._interval)))
+            session.schedule(
+                env.now
+                + self._jitter(min(EARLY_ROUND_DELAY_US << session.failures, self._interval_us))
+            )
             return
         session.failures = 0
-        session.told = NO_COPIES
-        was_part, session.firsts = session.firsts, session.firsts and descent.found > FEW
-        session.count_descent()
+        session.peer_completeness = NO_COMPLETENESS_REPORT
+        was_partial, session.first_owned_only = (
+            session.first_owned_only,
+            session.first_owned_only and diff.repaired > NORMAL_REPAIRS_MAX,
+        )
+        session.count_diff()
         for comparison in session.comparisons:
-            comparison.note_compared(session.member, descent.settled(session.compared))
-        is_unfinished = (descent.uncertain and self._catch_up.busy) or self._requested(session)
-        if descent.found or was_part or is_unfinished:
-            session.due(env.now + self._spread(CHECK))
+            comparison.mark_compared(session.member, diff.synced_partitions(session.compared))
+        is_unfinished = (diff.uncertain and self._catch_up.busy) or self._requested(session)
+        if diff.repaired or was_partial or is_unfinished:
+            session.schedule(env.now + self._jitter(VERIFY_DELAY_US))
         else:
-            session.due(env.now + self._spread(self._interval))
+            session.schedule(env.now + self._jitter(self._interval_us))
 
-    def _caught_up(self, session: Session, partitions: list[int], losses: int, epoch: int) -> None:
-        whole = self._find_whole(session, partitions)
+    def _caught_up(
+        self, session: AntiEntropySession, partitions: list[int], losses: int, epoch: int
+    ) -> None:
+        complete = self._find_complete(session, partitions)
         catch_up = self._catch_up
-        done = catch_up.on_synced(session.member, partitions, losses, epoch, whole)
+        done = catch_up.on_synced(session.member, partitions, losses, epoch, complete)
         if done:
             self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
 
-    def _find_whole(self, session: Session, partitions: list[int]) -> dict[int, None]:
+    def _find_complete(self, session: AntiEntropySession, partitions: list[int]) -> dict[int, None]:
         """Return the partitions that are now complete here, because the peer's replica was
         complete.
 
         In a cluster of two regions, a partition is also complete if both replicas were waiting only
         for the other region, because no other node can have more records than the two together.
         """
-        told, copies, ring = session.told, self._partitions, self._shared.ring
-        if told is NO_COPIES:
+        report, local, ring = session.peer_completeness, self._partitions, self._shared.ring
+        if report is NO_COMPLETENESS_REPORT:
             return {}
-        completes = len(ring.far) == 1 and ring.is_far(session.member)
+        is_only_other_region = len(ring.far) == 1 and ring.is_far(session.member)
         return {
-            each: None
-            for each in partitions
-            if is_set(told.whole, each)
-            or (completes and copies.waits_only_for_remote(each) and is_set(told.all_met, each))
+            partition: None
+            for partition in partitions
+            if is_set(report.whole, partition)
+            or (
+                is_only_other_region
+                and local.waits_only_for_remote(partition)
+                and is_set(report.all_met, partition)
+            )
         }
 
-    def _drop(self, session: Session) -> None:
-        if session.descent is not None:
-            session.descent = None
+    def _abandon_diff(self, session: AntiEntropySession) -> None:
+        if session.diff is not None:
+            session.diff = None
             session.failures += 1

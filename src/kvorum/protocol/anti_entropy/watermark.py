@@ -71,13 +71,13 @@ class Watermark:
                 if member not in after:
                     self._reported.pop(member, None)
                     self._joining.discard(member)
-                    self.note_gap()
+                    self.record_gap()
         self._sources, self._targets = sources, targets
         # Restart the verification, because records may move to a node that has already finished its
         # step.
         self._begin(Step.NONE)
 
-    def note_gap(self) -> None:
+    def record_gap(self) -> None:
         """Stop the watermark until a verification that begins after now has finished."""
         self._has_gap = self._has_newer_gap = True
 
@@ -92,21 +92,21 @@ class Watermark:
             has_no_past = member in self._joining and report.is_new_store and not progress.missed
             self._joining.discard(member)
             if not has_no_past:
-                self.note_gap()
+                self.record_gap()
         elif (before.report.nonce, before.report.losses) != (report.nonce, report.losses):
-            self.note_gap()
+            self.record_gap()
             # Restart the verification, because the member may have lost the records that it
             # received in earlier steps.
             self._begin(Step.NONE)
             if is_target and report.is_new_store and before.report.nonce != report.nonce:
                 self._revoke()
         elif before.progress.missed != progress.missed:
-            self.note_gap()
+            self.record_gap()
 
     def _revoke(self) -> None:
         self.time = None
         self.is_revoked = True
-        self.note_gap()
+        self.record_gap()
         self._begin(Step.NONE)
 
     def advance(self, now: int) -> None:

@@ -365,7 +365,7 @@ class AcceptedSession(Session):
             self._role = _CONTROL
             assert hello.start is not None
             handshakes.on_control_open(hello.member, hello.start)
-            self.node.anti_entropy.on_new_path(hello.member)
+            self.node.anti_entropy.on_control_reconnected(hello.member)
         else:
             assert hello.role in (ROLE_DATA, ROLE_LARGE)
             self._role = _BATCHES

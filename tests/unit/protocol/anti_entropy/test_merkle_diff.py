@@ -8,16 +8,16 @@ from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import LEAVES, Trees, leaf_start
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
 from kvorum.protocol.anti_entropy.merkle_diff import (
-    ANSWER_TIME,
+    BASE_ROUND_TRIP_US,
     BLOCKS_MAX,
     BUSY_ROUNDS_MAX,
     KEYS_MAX,
     LEAVES_MAX,
-    LONGER_MAX,
-    QUESTION_COST,
-    Descent,
-    Reading,
-    packed,
+    QUERY_COST,
+    SIZE_FACTOR_MAX,
+    MerkleDiff,
+    ReplicaReader,
+    pack_hashes,
 )
 from kvorum.wire.batch_client import NOT_TAKEN, OK, OP_PUT
 from kvorum.wire.messages.anti_entropy import (
@@ -61,11 +61,11 @@ class Story:
     ) -> None:
         self.one = one or OneNode().connect()
         node = self.one.node
-        self.reading = Reading(
+        self.reading = ReplicaReader(
             node, node.records, node.partitions, node.generations, node.background
         )
         self.went_on = 0
-        self.descent = Descent(
+        self.descent = MerkleDiff(
             self.reading,
             2,
             {} if busy_leaves is None else busy_leaves,
@@ -75,7 +75,7 @@ class Story:
             self.go_on,
         )
 
-    def go_on(self, descent: Descent) -> None:
+    def go_on(self, descent: MerkleDiff) -> None:
         assert descent is self.descent
         self.went_on += 1
 
@@ -93,7 +93,7 @@ class Story:
         descent = self.descent
         self.one.env.sent.clear()
         for _ in range(STEPS_MAX):
-            if descent.over:
+            if descent.finished:
                 return None
             if descent.pause_until > self.one.env.now:
                 self.one.env.now = descent.pause_until
@@ -121,18 +121,18 @@ class Story:
         return question
 
     def blocks(self, differing: list[int], unknown: list[int] | None = None) -> "Story":
-        self.descent.on_answer(BlocksAnswer(7, differing, unknown or []))
+        self.descent.on_response(BlocksAnswer(7, differing, unknown or []))
         return self
 
     def leaves(self, differing: dict[int, int], unknown: list[int] | None = None) -> "Story":
-        answer = LeavesAnswer(7, [*differing], packed([*differing.values()]), unknown or [])
-        self.descent.on_answer(answer)
+        answer = LeavesAnswer(7, [*differing], pack_hashes([*differing.values()]), unknown or [])
+        self.descent.on_response(answer)
         return self
 
     def entries(
         self, end: bytes, wanted: list[bytes] | None = None, sent: int = 0, failed: int = 0
     ) -> "Story":
-        self.descent.on_answer(EntriesAnswer(7, end, wanted or [], sent, failed))
+        self.descent.on_response(EntriesAnswer(7, end, wanted or [], sent, failed))
         return self
 
     def to_keys(self, *leaves: int) -> EntriesQuery:
@@ -155,7 +155,7 @@ def test_what_the_peer_wants_is_sent_and_waited_for() -> None:
     story = Story().hold(*keys)
     question = story.to_keys()
     story.entries(question.end, wanted=keys[:2])
-    assert story.descent.work_for(PLENTY) > QUESTION_COST
+    assert story.descent.work_for(PLENTY) > QUERY_COST
     assert story.descent.waiting
     assert story.sent() == keys[:2]
     assert [record_of(entry.body) for entry in story.one.asked(2)] == [BOOK, BOOK]
@@ -166,9 +166,9 @@ def test_what_the_peer_wants_is_sent_and_waited_for() -> None:
     story.one.env.now += 5
     story.one.answers(2, OK, NOT_TAKEN)
     assert story.went_on == 1
-    assert story.descent.heard_at == story.one.env.now
+    assert story.descent.progress_at == story.one.env.now
     assert story.question() is None
-    assert (story.descent.found, story.descent.undelivered) == (1, 1)
+    assert (story.descent.repaired, story.descent.undelivered) == (1, 1)
 
 
 # Bounds.
@@ -199,8 +199,8 @@ def test_each_question_is_bounded_and_the_next_one_waits_for_its_answer() -> Non
 @pytest.mark.parametrize(
     ("took", "takes", "times"),
     [
-        (ANSWER_TIME, LONGER_MAX, 1), (3 * ANSWER_TIME, LONGER_MAX, 3),
-        (100 * ANSWER_TIME, LONGER_MAX, LONGER_MAX), (100 * ANSWER_TIME, 1, 1),
+        (BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, 1), (3 * BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, 3),
+        (100 * BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, SIZE_FACTOR_MAX), (100 * BASE_ROUND_TRIP_US, 1, 1),
     ],
     ids=["a prompt peer", "a slow one", "a very slow one", "one that takes no longer queries"],
 )  # fmt: skip
@@ -212,7 +212,7 @@ def test_the_longer_answers_take_the_more_the_next_queries_ask_for(
     )
     story.asks_blocks()
     story.one.env.now += took
-    story.descent.on_answer(BlocksAnswer(7, [*range(BLOCKS_MAX)], [], longer=takes))
+    story.descent.on_response(BlocksAnswer(7, [*range(BLOCKS_MAX)], [], longer=takes))
     assert len(story.asks_leaves().leaves) == times * LEAVES_MAX
     for _ in range(2 * BLOCKS_MAX * SIZE // LEAVES_MAX):
         question = story.leaves({LEAF: 1}).question()
@@ -234,8 +234,8 @@ def test_a_peer_that_does_not_come_forward_is_given_up(where: str) -> None:
     }
     story.entries(ends[where], sent=1)
     assert story.question() is None
-    assert story.descent.broken
-    assert story.descent.settled([0]) == []
+    assert story.descent.failed
+    assert story.descent.synced_partitions([0]) == []
 
 
 # Writes under way.
@@ -271,14 +271,14 @@ def test_what_is_being_counted_here_is_not_asked_about_and_uncertain() -> None:
     story.trees.mark_stale(5)
     assert story.asks_blocks().blocks == [PARTITION >> SHIFT]
     assert story.blocks([]).question() is None
-    assert story.descent.settled([0, 1]) == [1]
+    assert story.descent.synced_partitions([0, 1]) == [1]
 
 
 def test_what_is_being_counted_there_is_uncertain() -> None:
     story = Story([(0, SIZE), (PARTITION, PARTITION + SIZE)])
     story.asks_blocks()
     assert story.blocks([], unknown=[PARTITION >> SHIFT]).question() is None
-    assert story.descent.settled([0, 1]) == [0]
+    assert story.descent.synced_partitions([0, 1]) == [0]
 
 
 # Trouble.
@@ -301,7 +301,7 @@ def test_leaves_that_were_not_asked_about_are_passed_over() -> None:
     others = [-1, 0, LEAVES, 1 << 62]
     story.leaves(dict.fromkeys(others, 1), unknown=others)
     assert story.question() is None
-    assert story.descent.settled([0]) == [0]
+    assert story.descent.synced_partitions([0]) == [0]
 
 
 @pytest.mark.parametrize("key", [b"", b"\1", b"\0unadopted", b"\0" + key_in(LEAF)[1:]])
@@ -320,22 +320,22 @@ def test_leaves_without_their_values_are_passed_over() -> None:
     story = Story(thorough=True)
     story.asks_blocks()
     story.blocks([1]).asks_leaves()
-    story.descent.on_answer(LeavesAnswer(7, [LEAF, LEAF + 1], packed([1]) + b"\0" * 7, []))
+    story.descent.on_response(LeavesAnswer(7, [LEAF, LEAF + 1], pack_hashes([1]) + b"\0" * 7, []))
     assert story.asks_keys().leaves == [LEAF]
 
 
 def test_an_answer_about_stretches_that_nobody_has_asked_for_ends_it() -> None:
     story = Story().hold(key_in(LEAF))
     story.to_keys()
-    story.descent.on_answer(StretchesAnswer(7, [0]))
+    story.descent.on_response(StretchesAnswer(7, [0]))
     assert story.question() is None
-    assert story.descent.broken
+    assert story.descent.failed
 
 
 def test_stretches_that_were_not_asked_about_are_passed_over() -> None:
     story = Story().hold(*[key_in(LEAF, number) for number in range(5 * KEYS_MAX)])
     story.asks_blocks()
-    story.descent.on_answer(BlocksAnswer(7, [1], [], sums=True))
+    story.descent.on_response(BlocksAnswer(7, [1], [], sums=True))
     for _ in range(2):
         story.asks_leaves()
         story.leaves({LEAF: 1})
@@ -344,6 +344,6 @@ def test_stretches_that_were_not_asked_about_are_passed_over() -> None:
         story.entries(question.end)
         question = story.question()
     assert isinstance(question, StretchesQuery)
-    story.descent.on_answer(StretchesAnswer(7, [-1, 0, 10_000]))
+    story.descent.on_response(StretchesAnswer(7, [-1, 0, 10_000]))
     asked = story.asks_keys()
     assert question.bounds[0] == asked.start < asked.end <= question.bounds[1]

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import pack_copy
-from kvorum.protocol.anti_entropy.repair_batch import Shipment
+from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import NOT_TAKEN, RECORD, STALE_GENERATION
@@ -29,7 +29,7 @@ class Story:
         for name, key in zip(NAMES, self.keys, strict=True):
             self.one.node.records.write(key, None, pack_copy(dot(1, 1), name, self.record))
         self.done = 0
-        self.shipment = Shipment(self.one.node, self.one.node.generations, 2)
+        self.shipment = RepairBatch(self.one.node, self.one.node.generations, 2)
 
     def on_done(self) -> None:
         self.done += 1

@@ -4,8 +4,8 @@ import pytest
 
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import LEAVES, Trees, entry_hash, leaf_of, leaf_start
-from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, LONGER_MAX, packed
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, SIZE_FACTOR_MAX, pack_hashes
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OP_PUT
 from kvorum.wire.messages.anti_entropy import (
@@ -44,7 +44,7 @@ class Story:
         return self.one.node.records.trees
 
     @property
-    def exchange(self) -> Exchange:
+    def exchange(self) -> AntiEntropy:
         return self.one.node.anti_entropy
 
     def ask(self, *questions: Exchanging, member: int = 2) -> None:
@@ -59,14 +59,14 @@ class Story:
         return [m for to, m in self.one.env.sent if to == member and isinstance(m, kinds)]
 
     def blocks(self, blocks: list[int], hashes: list[int]) -> tuple[list[int], list[int]]:
-        self.ask(BlocksQuery(7, blocks, packed(hashes)))
+        self.ask(BlocksQuery(7, blocks, pack_hashes(hashes)))
         (answer,) = self.answers()
         assert isinstance(answer, BlocksAnswer)
         assert answer.number == 7
         return answer.differing, answer.unknown
 
     def leaves(self, leaves: list[int], values: list[int]) -> LeavesAnswer:
-        self.ask(LeavesQuery(7, leaves, packed(values)))
+        self.ask(LeavesQuery(7, leaves, pack_hashes(values)))
         (answer,) = self.answers()
         assert isinstance(answer, LeavesAnswer)
         assert answer.number == 7
@@ -84,7 +84,7 @@ class Story:
         shown = shown or {}
         if leaves is None:
             leaves = sorted({leaf_of(key) for key in self.keys})
-        return EntriesQuery(number, leaves, start, end, [*shown], packed([*shown.values()]))
+        return EntriesQuery(number, leaves, start, end, [*shown], pack_hashes([*shown.values()]))
 
     def hash(self, key: bytes) -> int:
         return entry_hash(key, self.one.store.get(key) or b"")
@@ -102,18 +102,18 @@ def the(answers: list[ExchangeMessage]) -> EntriesAnswer:
 @pytest.mark.parametrize(
     "question",
     [
-        BlocksQuery(7, [0], packed([1])),
-        LeavesQuery(7, [0], packed([1])),
-        StretchesQuery(7, 0, [leaf_start(0), leaf_start(1)], packed([1])),
+        BlocksQuery(7, [0], pack_hashes([1])),
+        LeavesQuery(7, [0], pack_hashes([1])),
+        StretchesQuery(7, 0, [leaf_start(0), leaf_start(1)], pack_hashes([1])),
         EntriesQuery(7, [0], b"", LAST, [], b""),
     ],
 )
 def test_a_question_is_forgotten_once_it_is_answered(question: Exchanging) -> None:
     story = Story()
     story.ask(question)
-    assert story.exchange._answerer._open == {2: question}
+    assert story.exchange._responder._open == {2: question}
     assert story.answers()
-    assert story.exchange._answerer._open == {}
+    assert story.exchange._responder._open == {}
 
 
 # Blocks.
@@ -121,10 +121,10 @@ def test_a_question_is_forgotten_once_it_is_answered(question: Exchanging) -> No
 
 def test_a_block_with_a_leaf_that_is_being_counted_is_unknown() -> None:
     story = Story()
-    story.ask(BlocksQuery(7, [0, 1], packed([1, 1])))
+    story.ask(BlocksQuery(7, [0, 1], pack_hashes([1, 1])))
     story.trees.mark_stale(63)
     (answer,) = story.answers()
-    assert answer == BlocksAnswer(7, [1], [0], True, True, LONGER_MAX)
+    assert answer == BlocksAnswer(7, [1], [0], True, True, SIZE_FACTOR_MAX)
 
 
 @pytest.mark.parametrize("block", [-1, 1024, 1 << 62, -(1 << 62)])
@@ -137,11 +137,11 @@ def test_blocks_that_do_not_exist_are_passed_over(block: int) -> None:
 
 @pytest.mark.parametrize("leaf", [-1, LEAVES, 1 << 62])
 def test_leaves_that_do_not_exist_are_passed_over(leaf: int) -> None:
-    assert Story().leaves([leaf, 5], [1, 1]) == LeavesAnswer(7, [5], packed([0]), [])
+    assert Story().leaves([leaf, 5], [1, 1]) == LeavesAnswer(7, [5], pack_hashes([0]), [])
 
 
 def test_a_question_about_leaves_is_answered_as_far_as_it_may_go() -> None:
-    most = LEAVES_MAX * LONGER_MAX
+    most = LEAVES_MAX * SIZE_FACTOR_MAX
     many = list(range(2 * most))
     answer = Story(records=0).leaves(many, [1] * len(many))
     assert answer.differing == many[:most]

@@ -4,8 +4,12 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.merkle import leaf_of, spans_of
-from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, KEYS_MAX, packed
-from kvorum.protocol.anti_entropy.sessions import SOON, STEP_PATIENCE, Session
+from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, KEYS_MAX, pack_hashes
+from kvorum.protocol.anti_entropy.sessions import (
+    DIFF_TIMEOUT_US,
+    EARLY_ROUND_DELAY_US,
+    AntiEntropySession,
+)
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
@@ -36,18 +40,18 @@ class Story:
     def begin(self) -> "Story":
         """The connection stands, and the first round has begun."""
         self.one.connect(2)
-        self.one.advance(2 * SOON)
+        self.one.advance(2 * EARLY_ROUND_DELAY_US)
         assert len(self.sent()) == 1
         return self
 
     @property
-    def session(self) -> Session:
+    def session(self) -> AntiEntropySession:
         return self.one.node.anti_entropy.sessions[2]
 
     @property
     def open_descents(self) -> int:
         sessions = self.one.node.anti_entropy.sessions.values()
-        return sum(session.descent is not None for session in sessions)
+        return sum(session.diff is not None for session in sessions)
 
     @property
     def digest(self) -> int:
@@ -145,13 +149,13 @@ def test_a_node_that_has_to_catch_up_asks_for_the_others_digests() -> None:
     story = Story()
     story.one.node.catch_up.await_all()
     story.one.connect(2)
-    story.one.advance(2 * SOON)
+    story.one.advance(2 * EARLY_ROUND_DELAY_US)
     assert story.sent() == [ExchangeDigest(1, story.digest, True, True)]
     story.equal()
     assert story.one.node.catch_up.count == 8, "member 3 has yet to be met"
     assert not story.one.node.catch_up.waits_for(2)
     story.one.connect(3)
-    story.one.advance(2 * SOON)
+    story.one.advance(2 * EARLY_ROUND_DELAY_US)
     assert story.sent(3) == [ExchangeDigest(1, story.digest, True, True)]
     story.says(ExchangeDigest(1, story.digest), member=3)
     assert story.one.node.catch_up.count == 0
@@ -175,10 +179,10 @@ def test_a_peer_that_has_not_answered_in_time_gets_twice_as_long_the_next_time()
     """It may only be slow, and would never be waited for long enough."""
     story = Story().begin()
     assert story.other()
-    story.one.advance(STEP_PATIENCE + SECOND)
+    story.one.advance(DIFF_TIMEOUT_US + SECOND)
     assert story.session.failures == 1
     assert story.other()
-    story.one.advance(2 * STEP_PATIENCE - SECOND)
+    story.one.advance(2 * DIFF_TIMEOUT_US - SECOND)
     assert story.open_descents == 1
     story.one.advance(2 * SECOND)
     assert story.open_descents == 0
@@ -188,7 +192,7 @@ def test_a_query_that_went_into_an_earlier_connection_is_not_waited_for() -> Non
     story = Story().begin()
     (first,) = story.other()
     story.one.node.on_control_open(2)
-    assert story.quiet_for() <= 2 * SOON
+    assert story.quiet_for() <= 2 * EARLY_ROUND_DELAY_US
     (second,) = story.other()
     assert isinstance(first, BlocksQuery)
     assert isinstance(second, BlocksQuery)
@@ -206,7 +210,7 @@ def test_a_peer_that_cannot_be_asked_is_tried_less_and_less_often() -> None:
         assert story.open_descents == 0
         del story.one.env.unreachable[2]
         waits.append(story.quiet_for())
-    assert waits[0] < 4 * SOON
+    assert waits[0] < 4 * EARLY_ROUND_DELAY_US
     assert waits[4] > waits[2] > waits[0]
     assert waits[-1] <= INTERVAL + INTERVAL // 8 + MOMENT
     end_of(story)
@@ -236,7 +240,7 @@ def test_what_a_peer_says_it_has_sent_is_charged_but_neither_stops_nor_hastens_o
                 asked = story.says(BlocksAnswer(query.number, differing, [], fills))
             case [LeavesQuery() as query]:
                 differing = [leaf] if leaf in query.leaves else []
-                values = packed([1] * len(differing))
+                values = pack_hashes([1] * len(differing))
                 asked = story.says(LeavesAnswer(query.number, differing, values, []))
             case _:
                 story.one.advance(MOMENT)

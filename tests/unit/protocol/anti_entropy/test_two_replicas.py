@@ -9,8 +9,8 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.anti_entropy.responder import Answerer, Question
-from kvorum.protocol.anti_entropy.sessions import Session
+from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder, DiffQuery
+from kvorum.protocol.anti_entropy.sessions import AntiEntropySession
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.messages.reaping import GenerationState
@@ -67,7 +67,7 @@ class Pair:
         self.cluster.settle()
 
     @property
-    def sessions(self) -> list[Session]:
+    def sessions(self) -> list[AntiEntropySession]:
         return [self.cluster[member].node.anti_entropy.sessions[3 - member] for member in (1, 2)]
 
 
@@ -133,7 +133,7 @@ def narrowing_pauses(pair: Pair) -> OneNode:
     while True:
         pair.cluster.advance(SECOND // 100)
         for member, session in zip((1, 2), pair.sessions, strict=True):
-            if session.descent is not None and session.descent.pause_until:
+            if session.diff is not None and session.diff.pause_until:
                 return pair.cluster[member]
 
 
@@ -192,14 +192,14 @@ class LongPair(Pair):
 def test_one_difference_among_very_many_sort_keys_takes_few_questions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    questions: list[Question] = []
-    ask = Answerer.queue_query
+    questions: list[DiffQuery] = []
+    ask = AntiEntropyResponder.queue_query
 
-    def noted(answerer: Answerer, member: int, question: Question) -> None:
+    def noted(answerer: AntiEntropyResponder, member: int, question: DiffQuery) -> None:
         questions.append(question)
         ask(answerer, member, question)
 
-    monkeypatch.setattr(Answerer, "queue_query", noted)
+    monkeypatch.setattr(AntiEntropyResponder, "queue_query", noted)
     pair = LongPair(5_000, lacking=4_990).until_equal()
     assert pair.sent <= 2, "once by each of the two descents"
     assert len(questions) < 30, "without stretches it takes more than 150, with both descents"

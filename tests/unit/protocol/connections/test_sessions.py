@@ -203,9 +203,9 @@ def test_nobody_waits_for_an_answer_that_had_no_connection_to_come_on(
     there.one.connect(1).node.on_control(1, ExchangeDigest(TOPOLOGY.epoch, 7))
     there.one.advance(20_000)
     session = there.one.node.anti_entropy.sessions[1]
-    assert session.descent is not None
+    assert session.diff is not None
     there.line(OneNode(1, topology=TOPOLOGY).node.handshakes.hello(2, role))
-    assert (session.descent is not None) is waits
+    assert (session.diff is not None) is waits
 
 
 class Forwarding:

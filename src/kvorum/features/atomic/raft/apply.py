@@ -12,7 +12,7 @@ from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.record import EXPIRES, HEAD_BYTES, Value, record_flags
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableRegistry
-from kvorum.protocol.anti_entropy.region_lag import Lag
+from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests.replica_set import RemoteReplica
@@ -42,7 +42,7 @@ class StateMachine:
         records: RecordStore,
         partitions: Partitions,
         registry: TableRegistry,
-        lag: Lag,
+        lag: ReplicationLag,
         replicate_to_regions: RegionReplicator,
         max_clock_skew_us: int,
     ) -> None:
@@ -79,7 +79,7 @@ class StateMachine:
                     # The leader acknowledges committed entries even if it cannot apply them, so the
                     # other regions now lack acknowledged writes.
                     if regions:
-                        self._lag.note_unsent()
+                        self._lag.record_unsent()
                     return
                 if leader is not None and leader.unapplied_records.get(key) is stored:
                     del leader.unapplied_records[key]

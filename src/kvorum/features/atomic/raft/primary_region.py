@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from kvorum.model.cluster.regions import Entries, entries_of, home_of, region_name
 from kvorum.model.cluster.ring import Ring
-from kvorum.protocol.anti_entropy.sessions import Exchange
+from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.replicas.catch_up import CatchUp
@@ -54,7 +54,7 @@ class PrimaryRegion:
         env: Environment,
         partitions: Partitions,
         peer_features: PeerFeatures,
-        anti_entropy: Exchange,
+        anti_entropy: AntiEntropy,
         catch_up: CatchUp,
     ) -> None:
         self._me = me
