@@ -1,0 +1,271 @@
+"""Follows the runbooks in ``docs/operate`` on secure clusters of real processes.
+
+``tests/support/processes/runbooks.py`` explains how the commands are taken from the pages.
+"""
+
+import json
+import re
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+
+import kvorum
+from tests.compatibility.make import extract
+from tests.support.fakes.dynamodb import index, table
+from tests.support.processes.runbooks import Site
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+OLD_RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.1.0.dev0+0199deb"
+RECOVERY = "disaster-recovery.md"
+UPGRADE = "upgrade.md"
+EXAMPLE_BACKUP = "20261220T101500.000Z.json"
+EU, US, NEW = "10.0.0.1:7401", "10.1.0.1:7401", "10.2.0.1:7401"
+WAIT_UNTIL_HEALTHY = "kvorum status --check --wait 10min"
+TABLES = ("default", "seats")
+TIMEOUT_SECONDS = 120
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """A site on which today's release is installed."""
+    with Site(tmp_path) as machines:
+        machines.install("0.2.0")
+        yield machines
+
+
+def three_nodes(names: str, network: int, attributes: str = "") -> dict[str, str]:
+    """Return the ``--node`` texts for the three machines of a network."""
+    return {
+        name: f"10.{network}.0.{machine}:7401{attributes}" for machine, name in enumerate(names, 1)
+    }
+
+
+def start_single_node(site: Site, options: str = "") -> None:
+    site.create_cluster({"a": EU}, options)
+    with site.connect(EU) as client:
+
+        def is_ready() -> bool:
+            status = client.status("a")
+            return not status.partitions_not_ready and not status.partitions_behind
+
+        wait_until(is_ready, "the node does not become ready", TIMEOUT_SECONDS)
+
+
+@contextmanager
+def writes_survive(site: Site, first_address: str, last_address: str) -> Iterator[None]:
+    """Write to a plain and an atomic table during the block, then read all acknowledged writes."""
+    stop = threading.Event()
+    acknowledged: dict[str, list[str]] = {name: [] for name in TABLES}
+
+    def write(client: kvorum.Client) -> None:
+        for number in count():
+            if stop.wait(0.1):
+                return
+            for name, keys in acknowledged.items():
+                try:
+                    client.table(name).put(f"key {number}", b"written")
+                except kvorum.KvorumError:
+                    continue  # Only acknowledged writes have to survive.
+                keys.append(f"key {number}")
+
+    def wait_for_more_writes() -> None:
+        before = {name: len(keys) for name, keys in acknowledged.items()}
+        wait_until(
+            lambda: all(len(acknowledged[name]) > before[name] for name in TABLES),
+            "writes are not acknowledged",
+            TIMEOUT_SECONDS,
+        )
+
+    with site.connect(first_address) as client, ThreadPoolExecutor(1) as threads:
+        client.create_table("seats", resolution="atomic")
+        writer = threads.submit(write, client)
+        try:
+            wait_for_more_writes()
+            yield
+            wait_for_more_writes()
+        finally:
+            stop.set()
+        writer.result()
+    with site.connect(last_address) as client:
+        for name, keys in acknowledged.items():
+            assert [key for key in keys if client.table(name).get(key).value != b"written"] == []
+
+
+def regions(site: Site) -> dict[str, tuple[str, str]]:
+    """Return the role of each region, and the names of its nodes."""
+    listed = json.loads(site.run("kvorum region list --json"))
+    return {row["name"]: (row["role"], "".join(sorted(row["nodes"]))) for row in listed}
+
+
+def back_up(site: Site) -> dict[str, str]:
+    """Make a backup, and return its name as the replacement for the name in the manual."""
+    made = json.loads(site.run("kvorum backup /backup --json"))
+    return {EXAMPLE_BACKUP: Path(made["backup"]).name}
+
+
+def add_user(site: Site, rights: str) -> re.Match[str]:
+    """Add the user shop, and return the parts of its connection URL."""
+    pattern = r"kvorum://(?P<name>.+?):(?P<secret>.+?)@.+?/(?P<query>\S+)"
+    url = re.search(pattern, site.run(f"kvorum user add shop {rights}"))
+    assert url is not None
+    return url
+
+
+def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
+    extract(OLD_RELEASE / "source.tar.xz", tmp_path / "old")
+    with Site(tmp_path) as site:
+
+        def upgraded_nodes() -> set[str]:
+            with site.connect(EU) as client:
+                software = {name: client.status(name).software for name in "abc"}
+            return {name for name, text in software.items() if kvorum.__version__ in text}
+
+        site.install("0.1.0", tmp_path / "old")
+        site.install("0.2.0")
+        site.create_cluster(three_nodes("abc", 0))
+        site.follow(UPGRADE, "Prepare")
+        with writes_survive(site, EU, EU):
+            assert upgraded_nodes() == set()
+            for machine in range(3):
+                site.follow(UPGRADE, "Upgrade each node", machines=[machine])
+            site.follow(UPGRADE, "Finish")
+            assert upgraded_nodes() == set("abc")
+            site.follow(UPGRADE, "Roll back", machines=[0])
+            assert upgraded_nodes() == set("bc")
+
+
+def test_failover_salvage_and_failback(site: Site) -> None:
+    def has_seat(client: kvorum.Client, node: str) -> bool:
+        try:
+            return bool(client.local_get_many("seats", ["12A"], node=node)[0].values)
+        except kvorum.UnknownTable:
+            return False
+
+    site.create_cluster(
+        three_nodes("abc", 0, ",region=eu,zone=north")
+        | three_nodes("def", 1, ",region=us,zone=us-1")
+    )
+    site.run(WAIT_UNTIL_HEALTHY)
+    with site.connect(EU) as client:
+        client.create_table("seats", resolution="atomic")
+        client.table("seats").put("12A", b"ann")
+    with site.connect(US) as client:
+        wait_until(
+            lambda: all(has_seat(client, node) for node in "def"),
+            "the write does not reach us",
+            TIMEOUT_SECONDS,
+        )
+    site.kill(*"abc")
+
+    site.follow(RECOVERY, "Fail over to another region")
+    assert regions(site) == {"us": ("primary", "def")}
+    with site.connect(US) as client:
+        assert client.table("seats").get("12A").value == b"ann"
+        client.table("seats").put("12B", b"ben")
+
+    site.start(*"abc")
+    with site.connect(EU, only_given=True) as client:
+        wait_until(lambda: not client.status("a").writable, "a is not fenced", TIMEOUT_SECONDS)
+    site.kill(*"def")  # This stands in for the firewall between the regions.
+    site.follow(RECOVERY, "Salvage writes from a fenced region")
+    site.start(*"def")
+    salvaged = (site.folder / "seats-eu.jsonl").read_text().splitlines()
+    assert [json.loads(line)["key"] for line in salvaged] == ["12A"]
+
+    site.follow(RECOVERY, "Fail back")
+    assert regions(site) == {"eu": ("primary", "ghi"), "us": ("secondary", "def")}
+
+    # The new nodes in eu can serve both writes without us.
+    site.kill(*"def")
+    site.run(f"export KVORUM_NODES={EU} KVORUM_REGION=eu")
+    site.follow(RECOVERY, "Remove a lost secondary region")
+    assert regions(site) == {"eu": ("primary", "ghi")}
+    with site.connect(EU) as client:
+        assert client.table("seats").get("12A").value == b"ann"
+        assert client.table("seats").get("12B").value == b"ben"
+
+
+def test_move_to_another_data_center_loses_no_write(site: Site) -> None:
+    site.create_cluster(three_nodes("abc", 0, ",zone=north"))
+    site.run(WAIT_UNTIL_HEALTHY)
+    back_up(site)  # The runbook says that the folder remains usable.
+    with writes_survive(site, EU, US):
+        site.follow("regions.md", "Add a region")
+        assert regions(site) == {"home": ("primary", "abc"), "us": ("secondary", "def")}
+        site.follow(RECOVERY, "Move to another data center")
+        assert [site.nodes[name].wait() for name in "abc"] == [0, 0, 0]
+    assert regions(site) == {"us": ("primary", "def")}
+
+
+def test_restore_of_one_table_and_of_the_cluster(site: Site) -> None:
+    def orders(address: str) -> dict[bytes, bytes | None]:
+        with site.connect(address) as client:
+            return {key: found.value for key, found in client.table("orders").items()}
+
+    start_single_node(site)
+    url = add_user(site, "--read orders")
+    with site.connect(EU) as client:
+        client.create_table("orders")
+        client.table("orders").put_many([("order-7", b"book"), ("order-8", b"pen")])
+        good_backup = back_up(site)
+        client.table("orders").set("order-7", b"damaged")
+        client.table("orders").set("order-8", b"two pens")
+    back_up(site)  # The newest backup contains the damage, so --at matters.
+
+    site.follow(RECOVERY, "Restore one table", good_backup)
+    assert orders(EU) == {b"order-7": b"book", b"order-8": b"two pens"}
+
+    site.kill("a")
+    site.create_cluster(three_nodes("xyz", 2))
+    site.follow(RECOVERY, "Restore a cluster", good_backup)
+    assert orders(NEW) == {b"order-7": b"book", b"order-8": b"pen"}
+    moved_url = f"kvorum://{url['name']}:{url['secret']}@{NEW}/{url['query']}"
+    old_credentials = f"KVORUM_SECURE= KVORUM_NODES='{moved_url}'"
+    assert site.run(f"{old_credentials} kvorum get order-7 --table orders").strip() == "book"
+
+
+def test_restore_of_one_dynamodb_table(site: Site) -> None:
+    start_single_node(site, f"--dynamodb 127.0.0.1:{site.spare_port}")
+    url = add_user(site, "--admin 'dynamodb.*' --monitor")
+    site.run("kvorum secure ca /etc/kvorum/cluster.pem > ca.pem")
+    dynamodb = boto3.client(
+        "dynamodb",
+        endpoint_url=f"https://127.0.0.1:{site.spare_port}",
+        verify=str(site.folder / "ca.pem"),
+        region_name="eu-west-1",
+        aws_access_key_id=url["name"],
+        aws_secret_access_key=url["secret"],
+    )
+
+    def put(user: str, city: str) -> None:
+        dynamodb.put_item(TableName="carts", Item={"user": {"S": user}, "city": {"S": city}})
+
+    def cities(**options: Any) -> dict[str, str]:
+        items = dynamodb.scan(TableName="carts", **options)["Items"]
+        return {item["user"]["S"]: item["city"]["S"] for item in items}
+
+    with closing(dynamodb):
+        indexes = [index("by_city", "city")]
+        dynamodb.create_table(**table("carts", "user", "city", GlobalSecondaryIndexes=indexes))
+        put("alice", "Bern")
+        good_backup = back_up(site)
+        put("bob", "Oslo")
+        for procedure, expected in [
+            ("Copy items back", {"alice": "Bern", "bob": "Oslo"}),
+            ("Replace the whole table", {"alice": "Bern"}),
+        ]:
+            put("alice", "damaged")
+            back_up(site)  # The newest backup contains the damage, so --at matters.
+            site.follow(RECOVERY, "Restore one DynamoDB table", good_backup)
+            site.follow(RECOVERY, procedure, good_backup)
+            assert cities() == cities(IndexName="by_city") == expected
+            assert dynamodb.list_tables()["TableNames"] == ["carts"]
