@@ -18,18 +18,25 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
+from mypyc.namegen import make_module_translation_map
 from rich.console import Console
 
 from benchmarks.harness.clusters import HELLO, kvorum_cluster
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_cases import BATCH, VALUE
 from benchmarks.harness.results import ROOT, append, show
+from kvorum.compiler.modules import compiled_modules
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.node import Node
+from kvorum.wire.batch_client import Link
+from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.client_frames import DEFAULT, READ_FIRST, get_frame, put_frame
 from kvorum.wire.framing import GET_OK, PUT_OK, WELCOME
 from scripts import compiled
@@ -42,14 +49,7 @@ KEYS: Final = 20_000
 VALGRIND: Final = ("valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null")
 # The loop iterations of two runs. Subtracting their counts removes the startup cost.
 TURNS: Final = (5, 45)
-NODE: Final = (
-    "CPyDef_node___Node___on_client",
-    "CPyDef_batch_server___BatchServer___on_batch",
-    "CPyDef_link___Link___take_frames",
-    "CPyDef_link___Link___on_answers",
-    # The functions above call this one, so toggling collection here excludes the client.
-    "CPyDef_protocol___environment___ClientPort___send__ClientPort_glue",
-)
+HANDLERS: Final = (Node.on_client, BatchServer.on_batch, Link.take_frames, Link.on_answers)
 PROGRAM: Final = """
 import gc, sys
 from benchmarks import coordination
@@ -152,10 +152,27 @@ def _frame(case: str, key: bytes, turn: int) -> bytes:
     )
 
 
+def _toggled_functions() -> list[str]:
+    """Return the names of the C functions at which valgrind starts or stops counting.
+
+    valgrind silently ignores a name that does not exist. The names are therefore derived from the
+    Python methods, so that they stay correct when a method is renamed or its module is moved.
+    """
+    modules = [".".join(path.with_suffix("").parts) for path in compiled_modules()]
+    prefixes = make_module_translation_map(modules)
+
+    def c_name(method: Callable[..., object]) -> str:
+        return f"CPyDef_{prefixes[method.__module__]}{method.__qualname__}".replace(".", "___")
+
+    # The handlers call the client's send method, so toggling collection there excludes the client.
+    client_send = f"{c_name(ClientPort.send)}__{ClientPort.__name__}_glue"
+    return [*map(c_name, HANDLERS), client_send]
+
+
 def _counted(case: str, turns: int, source: Path) -> int:
     command = [
         *VALGRIND,
-        *(f"--toggle-collect={name}" for name in NODE),
+        *(f"--toggle-collect={name}" for name in _toggled_functions()),
         sys.executable,
         "-c",
         PROGRAM,
