@@ -1,8 +1,9 @@
-"""One request of the API, from its body to its answer.
+"""Runs one DynamoDB API call, from the request body to the response.
 
-An operation is a generator: it asks the node, waits with ``yield from``, and returns the body of
-the answer. So it reads downwards, although nothing ever blocks. What it raises as ``Failure`` is
-what the client is told.
+An operation is a generator. It sends requests to the local node, waits for their responses with
+``yield from``, and returns the body of the HTTP response. Operations therefore read like sequential
+code, although they never block the event loop. If an operation raises ``Failure``, the client
+receives that failure as an error response.
 """
 
 import re
@@ -56,26 +57,36 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 Operation: TypeAlias = Callable[["Call"], Steps[bytes]]
-Question: TypeAlias = Callable[[int], bytes]  # takes the request's number, and returns its frame
+# A request to the local node: a function that builds the frame for a given request number.
+Question: TypeAlias = Callable[[int], bytes]
 
 BODY_BYTES_MAX: Final = 16 << 20
-GZIP_WINDOW: Final = 31  # zlib's word for a gzip stream
+GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib expect a gzip stream.
 FIRST_ATTEMPT: Final = b"attempt=1"
 JSON_TYPE: Final = b"application/x-amz-json-1.0"
 PUT_ID_BYTES: Final = 16
-LARGE: Final = 1 << 20  # bytes; work on more without a pause would hold the loop up
+# Processing more bytes than this without yielding would delay the event loop.
+LARGE: Final = 1 << 20
 INVALID_TOKEN: Final = "The security token included in the request is invalid"
-RIGHTS_PREFIX: Final = "dynamodb."  # what the name of a table stands behind in rights
-ASKED_AT_ONCE: Final = 32  # questions to the node
-FEW: Final = 3  # that are asked at once while answers may be long, or are
-PACE: Final = 300 << 20  # bytes a second that a node handles, at least
+# Access rights refer to a DynamoDB table by its name with this prefix.
+RIGHTS_PREFIX: Final = "dynamodb."
+# Maximum number of requests that a call sends to the node before it yields to the event loop.
+ASKED_AT_ONCE: Final = 32
+# The lower limit that applies at the start of a call, and while its responses are large.
+FEW: Final = 3
+# A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
+PACE: Final = 300 << 20
 _REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
 TABLE_GONE: Final = "ResourceNotFoundException"
 UNEXPECTED: Final = "The node could not carry out the request; its log says why"
 
 
 class Call(Exchange):
-    """One request. Its operation asks the node by ``get``, ``change``, ``slice`` and ``tell``."""
+    """One API call in progress.
+
+    The call's operation builds requests with ``get_request``, ``scan_request`` and
+    ``change_request``, and sends them to the local node with ``send_all`` or one of its variants.
+    """
 
     __slots__ = (
         "_answers",
@@ -106,27 +117,33 @@ class Call(Exchange):
     ) -> None:
         super().__init__(connection)
         self.api = api
-        self.counts: DynamoCounts | None = None  # Where the result is counted, if anywhere.
+        # The metrics in which the call's outcome is counted, or None if it is not counted.
+        self.counts: DynamoCounts | None = None
         self._began = 0
         self.body_bytes_max = BODY_BYTES_MAX
         self._operation = operation
-        # Where the node sends its answers: the client's connection, until ``outlive_connection``.
+        # The connection to which the node sends its responses. It is the client's connection,
+        # unless ``outlive_connection`` has replaced it.
         self._port = connection
-        # The earliest time at which the request may have arrived, by both clocks.
+        # The earliest time at which the request may have arrived, by the monotonic clock and by the
+        # wall clock.
         self._arrived = 0
         self._arrived_wall = 0
         self._steps: Steps[bytes] | None = None
         self._headers = headers
-        self._caller: Caller | None = None  # whose rights count; None: nobody has to log in
+        # The authenticated user whose rights apply, or None if no authentication is required.
+        self._caller: Caller | None = None
         self._call_id = b""
         self._writes = 0
         self._answers: dict[int, Any] = {}
         self._awaited = 0
         self._asked_at_once = FEW
-        self._asked = 0  # questions since others have gone first
-        self._handled = 0  # bytes since then; long work counts as so many as its time is worth
+        self._asked = 0  # Number of requests sent since the call last yielded to the event loop.
+        # Bytes processed since the call last yielded. Slow work counts as an equivalent number of
+        # bytes.
+        self._handled = 0
 
-    # The operation.
+    # Running the operation.
 
     def begin(self) -> None:
         env, waited = self.connection.turns.env, self.api.stalls.possible_wait()
@@ -137,9 +154,10 @@ class Call(Exchange):
         self._go_on()
 
     def _opened(self) -> Steps[bytes]:
-        """Find out who calls, unpack the body, and carry out the operation."""
+        """Authenticate the caller, decompress the body, and run the operation."""
         access, connection = self.api.access, self.connection
-        # A cluster that is changing over also takes what is not encrypted, from whoever it is.
+        # While a cluster is being switched to TLS, it also accepts unencrypted requests without
+        # authenticating them.
         if (
             access is not None
             and connection.proven_name() is not None
@@ -167,7 +185,7 @@ class Call(Exchange):
         self.pay = partial(access.count_bytes, self._caller)
 
     def check(self, level: Level, table: str) -> None:
-        """Refuse the call unless its caller may do this with a table, or with ``MONITOR``."""
+        """Raise ``Failure`` unless the caller has ``level`` on a table, or on ``MONITOR``."""
         if self._caller is None:
             return
         access = self.api.access
@@ -181,13 +199,13 @@ class Call(Exchange):
     def _go_on(self) -> None:
         if self._steps is None:
             self._answers.clear()
-            return  # The client has gone meanwhile.
+            return  # The client has disconnected in the meantime.
         try:
             next(self._steps)
         except StopIteration as end:
             self._count("ok")
             self._end()
-            if not self.done:  # An operation with a long response writes it itself.
+            if not self.done:  # An operation with a large response has already written it.
                 self.finish(answer_of(self.api, 200, end.value))
         except Failure as failure:
             self._fail(failure)
@@ -216,11 +234,11 @@ class Call(Exchange):
             self.api.uninterruptible_calls -= 1
 
     def outlive_connection(self) -> None:
-        """Run the operation to its end even if the client's connection ends.
+        """Run the operation to completion even if the client disconnects.
 
         An operation calls this before a change of several steps, which would otherwise leave locks
-        or index entries behind. The node drops its answers to a closed connection, so the call
-        gets a port of its own.
+        or index entries behind. The node discards responses that are addressed to a closed
+        connection, so the call switches to an internal connection.
         """
         if self._port is self.connection:
             self._port = internal_connection(self.api)
@@ -233,7 +251,7 @@ class Call(Exchange):
         return max(env.now - self._arrived, env.wall - self._arrived_wall)
 
     def _share(self, size: int) -> Steps[None]:
-        """Count bytes that are handled for this call; after many of them, others go first."""
+        """Count processed bytes, and yield to the event loop if there have been many."""
         self._handled += size
         if self._handled > LARGE:
             yield from self.pause(0)
@@ -252,9 +270,9 @@ class Call(Exchange):
             self._go_on()
 
     def _wait(self, questions: Sequence[Question]) -> Steps[list[Any]]:
-        """Ask the node, and return its answers, in order, when all are there."""
+        """Send requests to the node, wait for all responses, and return them in request order."""
         connection = self._port
-        if len(questions) == 1:  # as nearly always
+        if len(questions) == 1:  # Fast path for the common case.
             if self._is_due:
                 yield from self.pause(0)
             self._awaited = 1
@@ -268,9 +286,9 @@ class Call(Exchange):
         self._awaited = len(questions)
         for number, question in zip(numbers, questions, strict=True):
             if self._is_due:
-                yield from self.pause(0)  # The first answers come in, too.
+                yield from self.pause(0)  # This also lets the first responses arrive.
             self._send(question(number))
-            # A short question may be about an item that came in the body.
+            # A small request can still cause work on a large item from the call's body.
             self._handled += len(self.body) // len(questions)
         yield
         answers, self._answers = self._answers, {}
@@ -278,18 +296,18 @@ class Call(Exchange):
 
     @property
     def _is_due(self) -> bool:
-        """Whether the node has done so much for this call that others go first."""
+        """Whether this call has caused so much work that it should yield to the event loop."""
         return self._handled > LARGE // FEW or self._asked >= self._asked_at_once
 
     def _send(self, frame: bytes) -> None:
         self._asked += 1
         begun = perf_counter()
         self.connection.turns.node.on_client(self._port, frame[LENGTH_BYTES:])
-        # A short question may be about a long item.
+        # A small request can touch a large item, so count the elapsed time as well.
         self._handled += len(frame) + int((perf_counter() - begun) * PACE)
 
     def pause(self, seconds: float) -> Steps[None]:
-        """Wait a moment for others."""
+        """Yield to the event loop for ``seconds``, so that other requests can run."""
         self.connection.turns.loop.call_later(seconds, self._resume)
         yield
         self._asked_at_once = FEW if self._handled > LARGE // FEW else ASKED_AT_ONCE
@@ -300,9 +318,10 @@ class Call(Exchange):
         self._go_on()
 
     def apart(self, content: bytes, work: Callable[[], T], times: int = 1) -> Steps[T]:
-        """Return what pure work returns. That on large ``content`` leaves the loop free.
+        """Return the result of the pure function ``work``, using a thread if ``content`` is large.
 
-        It looks through the content so many times. Raises ``Failure`` if the work does.
+        ``times`` is the number of passes that ``work`` makes over ``content``. A ``Failure`` that
+        ``work`` raises is passed on.
         """
         size = times * len(content)
         if size <= LARGE:
@@ -313,12 +332,13 @@ class Call(Exchange):
         return work()
 
     def in_thread(self, work: Callable[[], T]) -> Steps[T]:
-        """Return what pure work returns, and leave the loop free meanwhile.
+        """Run the pure function ``work`` in a thread, and return its result.
 
-        Raises ``Failure`` if the work does.
+        A ``Failure`` that ``work`` raises is passed on.
         """
         self._awaited = 1
-        self.api.in_thread(work, partial(self._take, 0))  # No question has this number.
+        # Request number 0 is never used for a request to the node.
+        self.api.in_thread(work, partial(self._take, 0))
         yield
         done: Future[T] = self._answers.pop(0)
         error = done.exception()
@@ -326,7 +346,8 @@ class Call(Exchange):
             return done.result()
         if isinstance(error, Failure):
             raise error
-        # Whatever it was, it has broken nothing of the node's.
+        # Pure work cannot corrupt the node's state, so even an AssertionError must not stop the
+        # node.
         raise RuntimeError("work in a thread has failed") from error
 
     def cancel(self) -> None:
@@ -339,7 +360,7 @@ class Call(Exchange):
             self._leave_queue()
 
     def alone(self, steps: Steps[T]) -> Steps[T]:
-        """Carry out steps when all calls that came here earlier are through with theirs."""
+        """Run ``steps`` after all earlier calls of this method on this node have finished."""
         queue = self.api.one_by_one
         queue.append(self)
         try:
@@ -350,7 +371,9 @@ class Call(Exchange):
             self._leave_queue()
 
     def _leave_queue(self) -> None:
-        """Leave the queue of ``alone``, if this call is there, and let the next one go on."""
+        """Leave the queue of ``run_exclusively`` if this call is in it, and resume
+        the next call.
+        """
         queue = self.api.one_by_one
         if self not in queue:
             return
@@ -360,7 +383,7 @@ class Call(Exchange):
             self.connection.turns.loop.call_soon(queue[0]._resume)
 
     def write(self, parts: list[bytes]) -> Steps[None]:
-        """Write a long answer part by part, and let others go first in between."""
+        """Write a large response in parts, yielding to the event loop in between."""
         size = checksum = 0
         for part in parts:
             size += len(part)
@@ -386,12 +409,12 @@ class Call(Exchange):
         if not connection.advancing:
             connection.advance()
 
-    # What an operation asks.
+    # Requests that an operation can send to the node.
 
     def ask(self, questions: Sequence[Question]) -> Steps[list[bytes | None]]:
-        """Return the values that the node answers with; None for one that is not there.
+        """Send requests to the node and return the resulting values, with None for a missing value.
 
-        Raises ``Failure`` if any question is refused.
+        Raises ``Failure`` if any request is refused.
         """
         payloads = yield from self._wait(questions)
         return [value_of(payload) for payload in payloads]
@@ -399,13 +422,15 @@ class Call(Exchange):
     def ask_versions(
         self, questions: Sequence[Question]
     ) -> Steps[tuple[list[bytes], list[bytes | None]]]:
-        """Return contexts, which tell versions of a value apart, and the values as ``ask`` does."""
+        """Like ``send_all``, but return each value's context too, which identifies its version."""
         payloads = yield from self._wait(questions)
         values = [value_of(payload) for payload in payloads]
         return [context_of(payload) for payload in payloads], values
 
     def try_all(self, questions: Sequence[Question]) -> Steps[list[bytes | Failure | None]]:
-        """Return what ``ask`` does, with the failure of each refused question in its place."""
+        """Like ``send_all``, but return the ``Failure`` of a refused request
+        instead of raising it.
+        """
         payloads = yield from self._wait(questions)
         found: list[bytes | Failure | None] = []
         for payload in payloads:
@@ -419,12 +444,12 @@ class Call(Exchange):
         return found
 
     def get(self, table: bytes, key: tuple[bytes, bytes]) -> Question:
-        """Return the question for a value."""
+        """Build a request that reads one value."""
         partition_key, sort_key = key
         return lambda number: get_frame(number, 0, table, partition_key, sort_key, 0, DEFAULT)
 
     def slice(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> Question:
-        """Return the question for the next records between two engine keys of one partition."""
+        """Build a request that reads the next records between two engine keys of one partition."""
         return lambda number: get_frame(number, SLICE, table, start, end, reverse, DEFAULT)
 
     def change(
@@ -436,13 +461,14 @@ class Call(Exchange):
         put_id: bytes = b"",
         age: int = 0,
     ) -> Question:
-        """Return the question that has the leader change a value by one of its functions.
+        """Build a request that makes the leader apply one of its functions to a value.
 
-        With a ``next_put_id``, the change is made once, however often a client repeats its call.
-        Without one it must be harmless to make it again.
+        With a ``put_id`` from ``next_put_id``, the change is applied once, no matter how often the
+        client retries its call. Without such an id, the change must be idempotent.
 
         Leaders remember put ids for a limited time, and reject puts that are too old to be
-        recognized. So a change that must happen only once has to pass the ``age`` of its call.
+        recognized. A change that must happen only once therefore has to pass the ``age`` of its
+        call.
         """
         put_id = put_id or self.new_put_id()
         sent = self.connection.turns.node.handshakes.steady - age
@@ -469,35 +495,36 @@ class Call(Exchange):
 
     @property
     def host(self) -> str:
-        """The address that the client has asked."""
+        """The address to which the client sent the request, from the ``Host`` header."""
         return self._headers.get(b"host", b"").decode("latin-1")
 
     @property
     def asked_for(self) -> str:
-        """The name of the operation, as the client gives it."""
+        """The name of the operation, from the ``X-Amz-Target`` header."""
         return self._headers.get(b"x-amz-target", b"").partition(b".")[2].decode("latin-1")
 
     @property
     def is_repeated(self) -> bool:
-        """Whether the client has sent the same call before."""
+        """Whether the client has marked this request as a retry of an earlier attempt."""
         attempt = self._headers.get(b"amz-sdk-request", FIRST_ATTEMPT)
         return attempt.partition(b";")[0] != FIRST_ATTEMPT
 
     @property
     def region(self) -> str:
-        """The region that the client believes to be in."""
+        """The AWS region for which the client signed the request."""
         found = _REGION.search(self._headers.get(b"authorization", b""))
         return found[1].decode() if found is not None else "us-east-1"
 
     def new_put_id(self) -> bytes:
-        """Return an id for a write that is harmless to make again."""
+        """Return a random put id, for a write that is safe to repeat."""
         return self.connection.turns.env.entropy(PUT_ID_BYTES)
 
     def next_put_id(self) -> bytes:
-        """Return an id for a write, which is the same if the client repeats its call.
+        """Return a put id that is the same when the client retries this call.
 
-        Ids are counted. So only those writes may take one that every copy of the call makes, and
-        not what depends on others, such as locks that it meets.
+        The id depends on how many ids the call has taken before. Use it only for writes that every
+        attempt makes, and not for writes that depend on other clients, such as resolving their
+        locks.
         """
         call_id = self._headers.get(b"amz-sdk-invocation-id")
         if not call_id:
@@ -505,14 +532,18 @@ class Call(Exchange):
         self._writes += 1
         if self._writes == 1:
             hashing = blake2b(call_id, digest_size=PUT_ID_BYTES)
-            # Who uses an id for two calls has made two calls.
+            # Include the body, so that different requests with the same invocation id count as
+            # different calls.
             hashing.update(xxh3_128_digest(self.body))
             self._call_id = hashing.digest()
             return self._call_id
         return blake2b(self._call_id, digest_size=PUT_ID_BYTES, key=b"%d" % self._writes).digest()
 
     def tell(self, message: Any) -> Steps[Any]:
-        """Return the node's answer to a control message. Raises ``Failure`` if it refuses."""
+        """Send a control message to the node and return the response.
+
+        Raises ``Failure`` if refused.
+        """
 
         def question(number: int) -> bytes:
             message.request = number
@@ -525,7 +556,9 @@ class Call(Exchange):
 
 
 def internal_connection(api: "DynamoApi") -> HttpConnection:
-    """Return a connection without a socket, which receives answers of the node and never closes."""
+    """Return a connection without a socket, which receives the node's responses and
+    never closes.
+    """
     connection = HttpConnection(api)
     # The limit protects against a peer that does not read, and there is no peer here.
     connection.output_bytes_max = sys.maxsize
@@ -533,7 +566,7 @@ def internal_connection(api: "DynamoApi") -> HttpConnection:
 
 
 def unpacked(encoding: bytes, body: bytes) -> bytes:
-    """Return a body that was sent compressed. Raises ``Failure`` or ``HttpProblem``."""
+    """Decompress a request body. Raises ``Failure`` or ``HttpProblem`` if that is impossible."""
     if encoding != b"gzip":
         raise Failure("SerializationException", "The only Content-Encoding is gzip")
     packer = zlib.decompressobj(GZIP_WINDOW)
@@ -549,7 +582,7 @@ def unpacked(encoding: bytes, body: bytes) -> bytes:
 
 
 def value_of(payload: bytes) -> bytes | None:
-    """Return the value in an answer of the node. Raises ``Failure`` for a refusal."""
+    """Return the value in a response from the node. Raises ``Failure`` for an error response."""
     if payload[0] == GET_OK:
         _, _, count, _, _, replicas, context = unpack_get_ok(payload, 0)
         if not count:
@@ -558,7 +591,7 @@ def value_of(payload: bytes) -> bytes | None:
         return None if value.tombstone else value.data
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     if payload[0] == REFUSED:
-        # These codes mean that a function on the leader has refused the request.
+        # These codes mean that a leader function has rejected the request.
         if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
             name, message, fields = msgspec.json.decode(text)
             raise Failure(name, message, **fields)
@@ -567,14 +600,16 @@ def value_of(payload: bytes) -> bytes | None:
 
 
 def context_of(payload: bytes) -> bytes:
-    """Return the context in the answer to a get."""
+    """Return the context in the response to a get."""
     _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
     start = GET_OK_HEAD_BYTES + 2 * replicas
     return payload[start : start + context]
 
 
 def refusal_of(code: int, text: str) -> Failure:
-    """Return what a client is told when the node refuses. It tries again later if that may help."""
+    """Translate an error code of the node into a DynamoDB error, which SDKs retry if it is
+    transient.
+    """
     if code == UNKNOWN_TABLE:
         return Failure(TABLE_GONE, "Requested resource not found")
     if code == THROTTLED:
@@ -585,12 +620,12 @@ def refusal_of(code: int, text: str) -> Failure:
 
 
 def answer_of(api: "DynamoApi", status: int, body: bytes) -> Answer:
-    """Return an answer with the headers that SDKs check."""
+    """Build a response with the headers that AWS SDKs check."""
     return Answer(status, fields_of(api, zlib.crc32(body)), body)
 
 
 def fields_of(api: "DynamoApi", checksum: int) -> bytes:
-    """Return the headers of an answer whose body has this CRC."""
+    """Return the header lines of a response whose body has the given CRC-32."""
     api.answered += 1
     return b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n" % (
         api.answered,
@@ -601,5 +636,5 @@ def fields_of(api: "DynamoApi", checksum: int) -> bytes:
 
 
 def failure_of(api: "DynamoApi", failure: Failure, status: int = 0) -> Answer:
-    """Return the answer that tells of a failure, with its own HTTP status or another one."""
+    """Build the error response for a failure. A nonzero ``status`` overrides its HTTP status."""
     return answer_of(api, status or failure.status, msgspec.json.encode(failure.document()))

@@ -1,4 +1,4 @@
-"""How the API refuses requests: with the names and texts of the service, which programs read."""
+"""Errors of the DynamoDB API. Names and texts match AWS's, because applications depend on them."""
 
 from typing import Any, Final
 
@@ -14,18 +14,20 @@ _PREFIXES: Final = {
     )
 }  # fmt: skip
 _OTHERS: Final = "com.amazonaws.dynamodb.v20120810#"
-# Names that lists of failures tell in another way than by leaving out "Exception".
+# Error codes that differ from the exception's name without the suffix "Exception" (see
+# ``Failure.code``).
 _CODES: Final = {"ValidationException": "ValidationError", "ThrottlingException": "ThrottlingError"}
 INVALID_PARAMETER: Final = "One or more parameter values were invalid: "
-# Their answers have "Message" where others have "message".
+# The bodies of these errors have the key "Message" instead of "message".
 _CAPITALIZED: Final = ("TransactionCanceledException", "SerializationException")
 _STATUSES: Final = {"InternalServerError": 500, "ServiceUnavailable": 503}
 
 
 class Failure(Exception):
-    """A request that the API refuses, or cannot carry out.
+    """An error that the API returns to the client.
 
-    ``fields`` are further members of the answer, such as the item that a condition has met.
+    ``fields`` are additional members of the response body, for example the item that failed a
+    condition.
     """
 
     is_malformed = False
@@ -41,21 +43,21 @@ class Failure(Exception):
 
     @property
     def status(self) -> int:
-        """The HTTP status of the answer. Clients try again from 500 on."""
+        """The HTTP status of the response. SDKs retry if it is 500 or higher."""
         return _STATUSES.get(self.name, 400)
 
     @property
     def outcome(self) -> str:
-        """The value of the metric label ``outcome`` for a request that fails like this."""
+        """The value of the metric label ``outcome`` for a request that ends with this failure."""
         return "server_error" if self.status >= 500 else "client_error"
 
     @property
     def code(self) -> str:
-        """The name of the failure where several are told in one answer."""
+        """The short error code, used in responses that list several failures."""
         return _CODES.get(self.name, self.name.removesuffix("Exception"))
 
     def document(self) -> dict[str, Any]:
-        """Return the body of the answer."""
+        """Return the JSON body of the error response."""
         is_capital = self.name in _CAPITALIZED or "Item" in self.fields
         text = "Message" if is_capital else "message"
         kind = _PREFIXES.get(self.name, _OTHERS) + self.name
@@ -64,7 +66,7 @@ class Failure(Exception):
 
 
 def invalid(message: str) -> Failure:
-    """Return the failure of nearly all requests that are wrong by themselves."""
+    """Return a ValidationException, the error for almost all invalid requests."""
     return Failure("ValidationException", message)
 
 
@@ -73,16 +75,20 @@ def invalid_parameter(message: str) -> Failure:
 
 
 def malformed(message: str) -> Failure:
-    """Return the failure of a request that would be wrong for any table: see ``counted``."""
+    """Return a ValidationException for a request that no table could accept.
+
+    Single-item writes report such errors in a different form (see ``with_error_count``).
+    """
     failure = invalid(message)
     failure.is_malformed = True
     return failure
 
 
 def counted(failure: Failure) -> Failure:
-    """Return a failure as writes of single items tell it: they count what is malformed.
+    """Return a failure in the form in which PutItem, UpdateItem and DeleteItem report it.
 
-    They tell what is wrong with a value alone, and not where the value stands.
+    For a malformed request, AWS starts the message with the number of validation errors. It then
+    states only what is wrong with the value, and omits where the value occurs.
     """
     if not failure.is_malformed:
         return failure
@@ -91,6 +97,6 @@ def counted(failure: Failure) -> Failure:
 
 
 def condition_failed(item: dict[str, Any] | None = None) -> Failure:
-    """Return the failure of a write whose condition does not hold, with the item if asked for."""
+    """Return the error for a write whose condition is false, including ``item`` if given."""
     fields = {"Item": item} if item else {}
     return Failure("ConditionalCheckFailedException", "The conditional request failed", **fields)

@@ -1,11 +1,14 @@
-"""What leaders do for the API: changes of items and of descriptions of tables, each in one step.
+"""Functions that a partition's Raft leader runs to change an item or a table description
+atomically.
 
-Every node registers these functions, whether it has a port for the API or not. A function gives the
-same answer for the same value and argument, so that a repeated call is answered as the first one.
+Every node registers these functions, even if its DynamoDB port is closed. The functions are
+deterministic: the same value and argument give the same result, so that a retried call gets the
+same response as the first attempt.
 
-An item may have a hundred thousand values, and looking through them would hold the leader's loop
-up. So a leader refuses such work with ``LONG``. The node that was asked calls the function in a
-thread, and the leader stores the outcome if the value is still there. If not, it tells the value.
+An item can contain 100,000 values, and processing them would stall the leader's event loop. The
+leader rejects such work with ``LONG_WORK``. The node that received the API call then runs the
+function in a thread, and the leader stores the outcome if the value has not changed in the
+meantime. Otherwise the leader returns the current value, and the node tries again.
 """
 
 import re
@@ -66,19 +69,22 @@ TABLE_CHANGED: Final = "ResourceInUseException"
 UNSUPPORTED_KEY: Final = (
     "The update expression attempted to update the secondary index key to unsupported type"
 )
-REMOVING: Final = ("REMOVE", "DELETE")  # clauses that make no item where there is none
+# An update that has only these clauses does not create a missing item.
+REMOVING: Final = ("REMOVE", "DELETE")
 LONG: Final = "LongWork"
-LOOKED_AT_MAX: Final = 4 << 20  # bytes
-COMPARED_AT_ONCE: Final = 5  # comparisons that take as long as one copy
+# Maximum number of bytes that a function may process on the leader's event loop.
+LOOKED_AT_MAX: Final = 4 << 20
+COMPARED_AT_ONCE: Final = 5  # This many comparisons take about as long as copying the value once.
 _EXPRESSION: Final = re.compile(rb'"(Condition|Update)Expression":"([^"]*)')
-NO_OUTCOME: Final = msgspec.msgpack.encode([b"", None, None])  # It fits no value.
-# What may be refused with it.
+# An outcome that matches no value, so that the leader responds with the current value.
+NO_OUTCOME: Final = msgspec.msgpack.encode([b"", None, None])
+# The functions that the leader may reject with ``LONG_WORK``.
 _LOOKING_THROUGH: Final = (
     PUT_ITEM, DELETE_ITEM, UPDATE_ITEM, CHECK_ITEM, WRITE_INDEXED, LOCK_ITEM,
 )  # fmt: skip
 
 encode: Final = msgspec.json.Encoder().encode
-# The same for equal documents, in whatever order their members come: some SDKs shuffle them.
+# Encodes equal documents identically regardless of key order, because some SDKs shuffle the keys.
 encode_in_order: Final = msgspec.json.Encoder(order="deterministic").encode
 _decode_tokens: Final = msgspec.json.Decoder(Tokens).decode
 decode_entry: Final = msgspec.json.Decoder(Entry).decode
@@ -97,13 +103,13 @@ def decode_item(value: bytes) -> Item:
 
 
 def tokens_of(value: bytes) -> Tokens:
-    """Return the tokens of an item's entries in indexes, which are stored with it."""
+    """Return the tokens of an item's index claims, which are stored after the item's JSON."""
     tokens = value.partition(ITEM_END)[2]
     return _decode_tokens(tokens) if tokens else {}
 
 
 def register_functions() -> None:
-    """Let this process's nodes call the functions of this module."""
+    """Make this module's functions available to the nodes in this process."""
     FUNCTIONS.update(_functions)
     FUNCTIONS.update({name: _unless_long(_functions[name]) for name in _LOOKING_THROUGH})
 
@@ -120,7 +126,7 @@ def _unless_long(function: Function) -> Function:
 
 
 def _times(argument: bytes) -> int:
-    """Return how often the expressions of a write may copy a value, or look through all of it."""
+    """Estimate how many times the expressions of a write copy or traverse the whole item."""
     times = 1
     for kind, text in _EXPRESSION.findall(argument):
         if kind == b"Update":
@@ -131,7 +137,9 @@ def _times(argument: bytes) -> int:
 
 
 def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
-    """Return what a function makes of a value, which is in Base64, for ``store_outcome``."""
+    """Run a leader function on a Base64-encoded value, and encode the result for
+    ``store_outcome``.
+    """
     value = None if binary is None else b64decode(binary)
     changed, refusal = None, None
     try:
@@ -142,7 +150,11 @@ def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
 
 
 def by_leader(name: bytes, meets_locks: bool = False) -> Callable[[Own], Own]:
-    """Register a function of leaders. What it raises as ``Failure`` reaches the client."""
+    """Return a decorator that registers a leader function under ``name``.
+
+    A ``Failure`` that the function raises reaches the client. Unless ``accepts_locked`` is set, a
+    locked item is rejected with ``LOCKED`` before the function runs.
+    """
 
     def register(function: Own) -> Own:
         def called(value: bytes | None, argument: bytes) -> Changed:
@@ -162,16 +174,17 @@ def by_leader(name: bytes, meets_locks: bool = False) -> Callable[[Own], Own]:
 
 def _refusal(failure: Failure) -> NotWritten:
     told: list[Any] = [failure.name, failure.message, failure.fields]
-    # Whoever has asked does something about these, and then the same put comes again.
+    # These errors are not final: the calling node removes the cause, and then sends the same put
+    # again.
     code = BAD_CONTEXT if failure.name in (MISSING, LOCKED, LONG) else CONFLICT
     return NotWritten(code, encode(told).decode())
 
 
-# What a write says, for the node that checks it and for the leader that does it.
+# Parsing of writes, shared by the node that validates a write and the leader that applies it.
 
 
 def condition_of(write: Write, places: Places) -> Condition | None:
-    """Return the condition of a write, if it has one. Raises ``Failure``."""
+    """Parse the condition of a write, if it has one. Raises ``Failure`` if it is invalid."""
     if write.condition_expression is not None:
         return parse_condition(write.condition_expression, places)
     if write.expected is not None or write.conditional_operator is not None:
@@ -181,7 +194,7 @@ def condition_of(write: Write, places: Places) -> Condition | None:
 
 
 def update_of(update: UpdateItem, places: Places) -> Update | None:
-    """Return what an UpdateItem changes, if anything. Raises ``Failure``."""
+    """Parse the update actions of an UpdateItem, if any. Raises ``Failure`` if they are invalid."""
     if update.update_expression is not None:
         return parse_update(update.update_expression, places)
     if update.attribute_updates is not None:
@@ -190,7 +203,7 @@ def update_of(update: UpdateItem, places: Places) -> Update | None:
 
 
 class _Change:
-    """One write at the leader: the item as it is, and what the write says."""
+    """A write request together with the current item, as the leader evaluates it."""
 
     __slots__ = ("indexes", "old", "places", "write")
 
@@ -210,7 +223,7 @@ class _Change:
             raise condition_failed(self.old if tells else None)
 
     def answer(self, new: Item | None, attributes: Item | None) -> bytes:
-        """Return the answer to the write."""
+        """Build the body of the response to the write."""
         answer: dict[str, Any] = {}
         if attributes:
             answer["Attributes"] = attributes
@@ -229,9 +242,10 @@ class _Change:
         return encode(answer)
 
     def _metrics(self) -> dict[str, Any]:
-        """Return what is told of the items with the same partition key, if there are local indexes.
+        """Return the ItemCollectionMetrics of the response, if the table has local indexes.
 
-        Nobody keeps their size, so it may be anything up to that of the table.
+        The size of an item collection is not tracked, so the estimate ranges from zero to the size
+        of the table.
         """
         for index in self.indexes:
             if not index.is_global:
@@ -245,27 +259,27 @@ class _Change:
         return {}
 
     def _units_in(self, index: IndexKeys, new: Item | None) -> float:
-        """Return the units that the change of an index takes."""
+        """Return the write capacity units that this write consumes in an index."""
         before, after = index.shown_of(self.old), index.shown_of(new)
         if before == after:
             return 0.0
         units = [write_units(size_of(each)) for each in (before, after) if each is not None]
         if before and after and all(before[name] == after[name] for name in index.schema.names):
             return max(units)
-        return sum(units)  # Another place in the index needs a delete and a put.
+        return sum(units)  # Changing the index key costs a delete and a put.
 
 
 @by_leader(REPLACE_ITEM)
 def replace_item(
     value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()
 ) -> Changed:
-    """Put an item in place of whatever is there."""
+    """Replace the stored value unconditionally."""
     return Changed(argument, b"{}")
 
 
 @by_leader(PUT_ITEM)
 def put_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
-    """Do a PutItem."""
+    """Apply a PutItem request."""
     put = decode(PutItem, argument)
     change = _Change(put, value, indexes)
     change.check()
@@ -275,7 +289,7 @@ def put_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] 
 
 @by_leader(DELETE_ITEM)
 def delete_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
-    """Do a DeleteItem."""
+    """Apply a DeleteItem request."""
     delete = decode(DeleteItem, argument)
     change = _Change(delete, value, indexes)
     change.check()
@@ -285,7 +299,7 @@ def delete_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
 
 @by_leader(UPDATE_ITEM)
 def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
-    """Do an UpdateItem."""
+    """Apply an UpdateItem request."""
     request = decode(UpdateItem, argument)
     change = _Change(request, value, indexes)
     change.check()
@@ -312,13 +326,16 @@ def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
 
 @by_leader(TOUCH_ITEM)
 def touch_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
-    """Leave an item as it is, so that it gets the entries of a new index."""
+    """Rewrite an item unchanged.
+
+    A backfill uses this to give the item its index entries and expiry.
+    """
     return Changed(value, b"{}")
 
 
 @by_leader(CHECK_ITEM)
 def check_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
-    """Check the condition of a write, and leave the item as it is."""
+    """Check the condition of a write without changing the item."""
     change = _Change(decode(DeleteItem, argument), value, indexes)
     change.check()
     return Changed(value, change.answer(change.old, None))
@@ -332,7 +349,10 @@ _PLAIN: Final = {
 
 @by_leader(WRITE_INDEXED)
 def write_indexed(value: bytes | None, argument: bytes) -> Changed:
-    """Write an item whose table has indexes; the answer ends with the claims to be released."""
+    """Write an item of a table that has indexes or a time to live.
+
+    The claims that the caller should release are appended to the response.
+    """
     write = msgspec.msgpack.decode(argument, type=IndexedWrite)
     old, tokens = json_of(value or b""), tokens_of(value or b"")
     new, answer, _ = _PLAIN[write.function](old or None, write.argument, write.indexes)
@@ -340,7 +360,8 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     if item is not None and write.function != TOUCH_ITEM:
         for index in write.indexes:
             if write.function == UPDATE_ITEM and index.schema.has_other_types(item):
-                raise invalid(UNSUPPORTED_KEY)  # Values of the request itself were checked before.
+                # The values in the request itself were validated earlier.
+                raise invalid(UNSUPPORTED_KEY)
             check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
         check_total(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
     kept, released = follow(write, decode_json(old) if old else None, tokens, item)
@@ -353,7 +374,7 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
 
 @by_leader(LOCK_ITEM, meets_locks=True)
 def lock_item(value: bytes | None, argument: bytes) -> Changed:
-    """Lock an item, with what a write makes of it."""
+    """Lock an item for a transaction, and store the result of the write in the lock."""
     wish = msgspec.msgpack.decode(argument, type=LockWish)
     held = lock_of(value)
     if held is not None and held.decision == wish.decision:
@@ -374,18 +395,21 @@ def lock_item(value: bytes | None, argument: bytes) -> Changed:
 
 @by_leader(UNLOCK_ITEM, meets_locks=True)
 def unlock_item(value: bytes | None, argument: bytes) -> Changed:
-    """Store an item as its transaction was decided; return the answer of the write."""
+    """Remove a lock, keeping the new item on commit or the old one on abort.
+
+    The response is that of the write for which the item was locked.
+    """
     decision, is_committed = msgspec.msgpack.decode(argument)
     lock = lock_of(value)
     if value is None or lock is None or lock.decision != decision:
-        raise Failure(LOCKED, "")  # Somebody else has done it.
+        raise Failure(LOCKED, "")  # Another request has already removed the lock.
     expiry = lock.new_expiry if is_committed else lock.old_expiry
     return Changed(unlocked(value, is_committed), lock.answer, expiry)
 
 
 @by_leader(STORE_OUTCOME, meets_locks=True)
 def store_outcome(value: bytes | None, argument: bytes) -> Changed:
-    """Do what ``outcome_of`` has found, if the value is still the same."""
+    """Apply the result of ``outcome_of``, provided that the value has not changed since."""
     known, changed, refusal = msgspec.msgpack.decode(argument)
     if not known or known != xxh3_128_digest(value or b""):
         raise Failure(LONG, "", Value=value)
@@ -396,19 +420,21 @@ def store_outcome(value: bytes | None, argument: bytes) -> Changed:
 
 @by_leader(DECIDE)
 def decide(value: bytes | None, argument: bytes) -> Changed:
-    """Decide a transaction, unless that is done; return the decision."""
+    """Record a transaction's decision unless one exists already, and return the
+    recorded decision.
+    """
     return Changed(value or argument, value or argument)
 
 
 @by_leader(FORGET)
 def forget_decision(value: bytes | None, argument: bytes) -> Changed:
-    """Let a decision expire: nobody can meet a lock of the transaction any more."""
+    """Set the expiry time of a value, for example of a commit record that is no longer needed."""
     return Changed(value, b"", msgspec.json.decode(argument))
 
 
 @by_leader(CLAIM_ENTRY)
 def claim_entry(value: bytes | None, argument: bytes) -> Changed:
-    """Claim an entry of an index, which may be there already."""
+    """Add a claim to an index entry, creating the entry if necessary."""
     key, token, at = msgspec.json.decode(argument)
     entry = claim(decode_entry(value) if value else None, key, token, at)
     return Changed(encode(entry), expiry=expiry_of_entry(entry))
@@ -416,14 +442,16 @@ def claim_entry(value: bytes | None, argument: bytes) -> Changed:
 
 @by_leader(RELEASE_ENTRY)
 def release_entry(value: bytes | None, argument: bytes) -> Changed:
-    """Release claims of an entry, which goes with the last one."""
+    """Remove claims from an index entry, and delete the entry if none remain."""
     left = release(decode_entry(value) if value else None, msgspec.json.decode(argument))
     return Changed(None) if left is None else Changed(encode(left), expiry=expiry_of_entry(left))
 
 
 @by_leader(CHANGE_TABLE)
 def change_table(value: bytes | None, argument: bytes) -> Changed:
-    """Replace the description of a table, if it still is what the caller has read."""
+    """Replace a table description if it still equals the one that the caller read
+    (compare-and-set).
+    """
     expected, wanted = msgspec.msgpack.decode(argument)
     if value != expected:
         raise Failure(TABLE_CHANGED, "The table has been changed meanwhile")

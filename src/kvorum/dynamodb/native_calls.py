@@ -20,11 +20,12 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
-OnResponse = Callable[[int, bytes], None]  # takes the HTTP status and the body
+# A callback that receives the HTTP status and the body of a response.
+OnResponse = Callable[[int, bytes], None]
 
 
 class _SingleCall(HttpConnection):
-    """A connection without a socket, which runs one call and passes its response on."""
+    """A connection without a socket that runs one call and passes the response to a callback."""
 
     def __init__(self, api: DynamoApi, on_response: OnResponse) -> None:
         super().__init__(api)
@@ -63,7 +64,7 @@ class NativeCalls:
         return isinstance(client, HttpConnection) and isinstance(client.server, DynamoApi)
 
     def answer(self, client: ClientPort, query: DynamoQuery) -> None:
-        """Run the operation of a query, and send the response. Raises ``Refused``."""
+        """Run the operation that ``query`` names and send the response. Raises ``Refused``."""
         name = query.operation.encode()
         operation = OPERATIONS.get(name) or tool_operations.OPERATIONS.get(name)
         if operation is None:
@@ -124,7 +125,8 @@ class NativeCalls:
         connection = _SingleCall(self._api, partial(self._finish, client, on_response))
         call = Call(self._api, connection, headers, operation)
         call.body, call.body_bytes = body, len(body)
-        call._caller = caller  # The login of the connection takes the place of a signature.
+        # The connection is already authenticated, so the call needs no signature.
+        call._caller = caller
         connection.queue.append(call)
         connection.advance()
 
@@ -138,7 +140,7 @@ class NativeCalls:
 
 
 def _caller_of(client: ClientPort) -> Caller | None:
-    """Return the user of a native connection, or None if that connection needs no login."""
+    """Return the user of a native connection, or None if it needs no authentication."""
     if not isinstance(client, Accepted) or not isinstance(client.session, AcceptedSession):
         # Without the session there is no way to know whose rights apply.
         raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")

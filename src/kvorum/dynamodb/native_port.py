@@ -1,11 +1,11 @@
-"""Serves DynamoDB operations on the native port, and protects the storage tables there.
+"""Serves DynamoDB operations on the native port, and protects their storage tables.
 
-kvorum's commands and the admin page know only the native port. They send ``DynamoQuery``, which
-every node answers, whether or not its DynamoDB port is open. The operations are the same code as on
-that port, so validation, indexes, streams and rights are the same too.
+kvorum's commands and the admin page use only the native port. They send ``DynamoQuery``, which
+every node handles, whether or not its DynamoDB port is open. Both ports run the same code, so
+validation, indexes, streams and access rights are the same too.
 
-Native puts to storage tables are refused in ``features/atomic/requests.py``. This part refuses the
-native requests that would drop, rename or reconfigure a storage table that is in use.
+Native puts to storage tables are rejected in ``features/atomic/requests.py``. This feature rejects
+the native requests that would drop, rename or reconfigure a storage table that is in use.
 """
 
 from collections.abc import Mapping
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class NativePort(Feature):
-    """The part of a node through which native clients reach DynamoDB tables."""
+    """The node feature through which native clients reach DynamoDB tables."""
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
@@ -39,7 +39,7 @@ class NativePort(Feature):
 
     @classmethod
     def add_to(cls, turns: Turns) -> None:
-        """Add this part, and the API's leader functions, to a node that has no connections yet."""
+        """Add this feature and the API's leader functions to a node that has no connections yet."""
         register_functions()
         part = cls(turns)
         turns.node.features.append(part)
@@ -77,7 +77,9 @@ class NativePort(Feature):
         return settings if is_atomic else None
 
     def _means_dynamodb_table(self, name: str) -> bool:
-        """Return whether a name such as ``dynamodb.carts`` has storage, and is not native."""
+        """Return whether a name such as ``dynamodb.carts`` refers to a DynamoDB table, not a native
+        one.
+        """
         if not name.startswith(PREFIX) or self._registry.by_name(name) is not None:
             return False
         stored = (parse_storage_name(table.name) for table in self._registry.tables())
@@ -91,7 +93,8 @@ class NativePort(Feature):
                 f"{name} is a DynamoDB table, which native requests cannot read or write. Use the "
                 "DynamoDB API, or kvorum get, keys, import and export"
             )
-        # On a secure cluster, the right to the one name says nothing about the other.
+        # Skip this hint on a secure cluster, because the caller may have no rights on the DynamoDB
+        # table.
         is_missing = self._turns.accepted.access is None and self._registry.by_name(name) is None
         if is_missing and self._means_dynamodb_table(PREFIX + name):
             raise UnknownTable(
@@ -106,7 +109,7 @@ class NativePort(Feature):
         self._core_questions[TableCreate].handle(client, wish)
 
     def _on_table_set(self, client: ClientPort, wish: TableSet) -> None:
-        """Change a table. Of a storage table, only the rate limits can be changed."""
+        """Change a table's settings. For a storage table, only the rate limits can be changed."""
         settings = self._storage_table(wish.name)
         if settings is not None:
             changed = [

@@ -34,7 +34,7 @@ from kvorum.server.process import RunningNode
 
 
 def _describe_limits(call: Call) -> Steps[bytes]:
-    """DescribeLimits: those of an account that has asked for nothing more."""
+    """DescribeLimits: return the default quotas of an AWS account."""
     yield from ()
     most = {"AccountMaxReadCapacityUnits": 80_000, "AccountMaxWriteCapacityUnits": 80_000}
     return encode(
@@ -43,7 +43,7 @@ def _describe_limits(call: Call) -> Steps[bytes]:
 
 
 def _describe_endpoints(call: Call) -> Steps[bytes]:
-    """DescribeEndpoints: the one that was asked."""
+    """DescribeEndpoints: return the address to which the client sent this request."""
     yield from ()
     return encode({"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": 1440}]})
 
@@ -87,7 +87,7 @@ SERVICES: Final = {
     b"DynamoDB_20120810": OPERATIONS,
     b"DynamoDBStreams_20120810": streams.OPERATIONS,
 }
-# Problems that are no mistake of the client, so that it tries again.
+# HTTP errors that are not the client's fault. They are reported so that SDKs retry.
 PASSING: Final = ("stopping", "overloaded", "request_timeout")
 # The metric label for unknown operations and for requests that the HTTP layer rejects.
 UNKNOWN_OPERATION: Final = "unknown"
@@ -117,19 +117,23 @@ class DynamoApi(HttpServer):
         self.catalog = Catalog(turns)
         self.maintenance = Maintenance(self)
         self.stalls = StallDetector(turns)
-        self.uninterruptible_calls = 0  # Calls that continue even if their clients disconnect.
-        self.access = turns.accepted.access  # None: there are no users
-        self.one_by_one: list[Call] = []  # The first one goes on; the others wait.
-        # Counted on from here, so that the ids of requests differ between nodes and starts.
+        # Number of running calls that continue even if their clients disconnect.
+        self.uninterruptible_calls = 0
+        self.access = turns.accepted.access  # None if the cluster has no users.
+        # The calls in ``ApiCall.run_exclusively``. The first is running and the others are waiting.
+        self.one_by_one: list[Call] = []
+        # The request id counter starts at a random value, so that ids differ between nodes and
+        # restarts.
         self.answered = int.from_bytes(turns.env.entropy(REQUEST_ID_BYTES))
-        # Header lines of all answers, by which browsers show them to the web pages that may call.
+        # CORS header lines that are added to every response, so that the allowed web pages can read
+        # it.
         self.page_fields = b""
         if config.dynamodb_cors_origin:
             self.page_fields = PAGE_FIELDS % config.dynamodb_cors_origin.encode()
 
     @classmethod
     def of_node(cls, node: RunningNode, address: Address) -> Self:
-        """Return the API of a running node that listens there."""
+        """Create the API server of a running node, which will listen on ``address``."""
         return cls(node.turns, node.config, is_loopback(address.host))
 
     async def open(
@@ -150,7 +154,9 @@ class DynamoApi(HttpServer):
         return failure_of(self, failure, status)
 
     def failure_for(self, problem: HttpProblem) -> tuple[Failure, int]:
-        """Return the error for a problem of the HTTP layer, and its status if that is unusual."""
+        """Translate an HTTP error into a DynamoDB error and a status, which is 0
+        for the default.
+        """
         name = "ServiceUnavailable" if problem.code in PASSING else "SerializationException"
         kind = FAILURES[problem.code]
         text = f"{kind.title}: {problem.detail}"
@@ -182,7 +188,7 @@ class DynamoApi(HttpServer):
         return call
 
     def _answer_page(self, headers: Headers) -> Answer:
-        """Tell a browser whether a web page may call this port (a preflight request of CORS)."""
+        """Respond to a CORS preflight request, which asks whether a web page may call this port."""
         if self.config.dynamodb_cors_origin not in ("*", headers[b"origin"].decode("latin-1")):
             return PAGES_REFUSED
         fields = self.page_fields + b"Access-Control-Max-Age: 172800\r\n"

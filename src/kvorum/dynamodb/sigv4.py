@@ -1,7 +1,8 @@
-"""Signatures of requests (AWS's Signature Version 4), by which SDKs log in where there are users.
+"""Verifies AWS Signature Version 4, with which SDKs authenticate on a cluster that has users.
 
-The access key id is a login, such as ``shop.1``, and the secret access key is its key. Every node
-can compute that key, and so the signature. So this API needs no secrets of its own.
+The access key id names a user and one of its keys, such as ``shop.1``, and the secret access key is
+that key. Every node can derive the key and therefore the signature, so the API needs no secrets of
+its own.
 """
 
 import hmac
@@ -16,23 +17,27 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.http.headers import Headers
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
-SIGNED: Final = ("host", "x-amz-target")  # what must be, lest a request turns into another one
-APART_MAX: Final = 15 * 60  # seconds between the clocks of client and node
-KEPT: Final = 1000  # keys of a login, day and region
+# Headers that must be signed, so that a request cannot be replayed to another host or as another
+# operation.
+SIGNED: Final = ("host", "x-amz-target")
+APART_MAX: Final = 15 * 60  # Maximum difference between the clocks of the client and the node.
+# Number of cached signing keys. There is one for each access key, day and region.
+KEPT: Final = 1000
 _SCOPE: Final = re.compile(r"(.+)/(([0-9]{8})/[^/]+/dynamodb/aws4_request)")
 
 
 class Signature(NamedTuple):
-    """The login that a request names, and a test of whether a key has signed it."""
+    """The access key id of a request, and a function that tests whether a given key signed it."""
 
     login: str
     is_by: Callable[[str], bool]
 
 
 def signature_of(headers: Headers, digest: str, now: float) -> Signature:
-    """Return the signature of a POST request to ``/``, whose body has this SHA-256.
+    """Parse the signature of a POST request to ``/`` whose body has the SHA-256 hash ``digest``.
 
-    Raises ``Failure`` if there is none, or if it is not of this time.
+    Raises ``Failure`` if the signature is missing or malformed, or if its time is too far from
+    ``now``.
     """
     header = headers.get(b"authorization", b"").decode("latin-1").strip()
     date = headers.get(b"x-amz-date", b"").decode("latin-1")
@@ -61,7 +66,9 @@ def signature_of(headers: Headers, digest: str, now: float) -> Signature:
 
 
 def _parts(header: str, date: str) -> dict[str, str]:
-    """Return what the header ``Authorization`` consists of. Raises ``Failure``."""
+    """Parse the parameters of the ``Authorization`` header. Raises ``Failure`` if
+    any is missing.
+    """
     if not header:
         text = "Request is missing Authentication Token"
         raise Failure("MissingAuthenticationTokenException", text)
@@ -86,7 +93,7 @@ def _shown(headers: Headers, name: str) -> str:
 
 
 def _check_time(date: str, now: float) -> None:
-    """Refuse a request that was signed long ago, or will be: somebody may have kept it."""
+    """Reject a request whose signing time is far from ``now``, because it may be a replay."""
     try:
         signed = datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp()
     except ValueError:
@@ -103,7 +110,7 @@ def _invalid(text: str) -> Failure:
 
 @lru_cache(KEPT)
 def _signing_key(key: str, scope: str) -> bytes:
-    """Return the key that signs all requests of a login on one day in one region."""
+    """Derive the key that signs all requests of one access key on one day in one region."""
     signing = b"AWS4" + key.encode()
     for part in scope.split("/"):
         signing = hmac.digest(signing, part.encode("latin-1"), "sha256")

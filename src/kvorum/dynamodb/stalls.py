@@ -10,7 +10,7 @@ from typing import Final
 from kvorum.server.node_driver import Turns
 
 TICK_SECONDS: Final = 1.0
-# Microseconds after a stall in which a request may still come from the kernel's buffers.
+# For this long after a stall, a request may still come from the kernel's buffers.
 DRAIN_TIME: Final = 2_000_000
 
 
@@ -34,7 +34,7 @@ class StallDetector:
         self._turns.loop.call_later(TICK_SECONDS, self._tick)
 
     def possible_wait(self) -> int:
-        """Return for how many microseconds a request that begins now may have waited unread."""
+        """Return how long a request that starts now may have waited unread, in microseconds."""
         if not self._is_started:
             return 0
         self._look()
@@ -47,7 +47,7 @@ class StallDetector:
 
     def _look(self) -> None:
         env = self._turns.env
-        # The monotonic clock stands still while the whole machine is suspended.
+        # Use the wall clock too, because the monotonic clock stops while the machine is suspended.
         gap = max(env.now - self._seen_now, env.wall - self._seen_wall)
         self._seen_now, self._seen_wall = env.now, env.wall
         if gap > self._limit:

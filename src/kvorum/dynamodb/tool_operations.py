@@ -1,8 +1,9 @@
-"""Operations that kvorum's commands need in addition to DynamoDB's. Only the native port has them.
+"""Additional operations for kvorum's own commands, which are served only on the native port.
 
 A table is restored in three steps: ``BeginRestore`` creates its storage tables, ``LoadItems`` fills
-them, and ``FinishRestore`` stores the description. The API does not see the table before the last
-step. The node keeps no state between the steps, so each request has the whole ``Restoring``.
+them, and ``FinishRestore`` stores the description. The table is invisible to the API until the last
+step. The node keeps no state between the steps, so each request includes the complete
+``Restoring``.
 """
 
 from functools import partial
@@ -28,9 +29,10 @@ from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.users import Level
 from kvorum.wire.messages import TableQuery, TableSet
 
-LOADED_MAX: Final = 100  # items in one request
+LOADED_MAX: Final = 100  # Maximum number of items in one LoadItems request.
 DESCRIPTIONS_AT_ONCE: Final = 100
-# The other fields of a description record the history of a table, or work in progress.
+# The fields of a description that a restore copies. The other fields record the table's history or
+# work in progress.
 RESTORED_SETTINGS: Final = (
     "billing",
     "definitions",
@@ -52,10 +54,10 @@ RESTORED_SETTINGS: Final = (
 class Restoring(msgspec.Struct):
     """Identifies a restore of one table."""
 
-    description: TableRecord  # as the backup has it
+    description: TableRecord  # The table's description from the backup.
     # Identifies the backup, so that a repeated restore continues in the same storage tables.
     token: str
-    # Identifies the storage tables, as ``BeginRestore`` returned it.
+    # The value that ``BeginRestore`` returned, which identifies the storage tables.
     storage: str = ""
 
 
@@ -88,7 +90,7 @@ def describe_keys(call: Call) -> Steps[bytes]:
 
 
 def configure_storage(call: Call) -> Steps[bytes]:
-    """ConfigureStorage: set the given rate limits of a table, and return its ``TableAnswer``."""
+    """ConfigureStorage: set any given rate limits, and return the storage table's settings."""
     request = _request_of(call)
     level = Level.ADMIN if request.limits else Level.READ
     _, record = yield from call.api.catalog.read(call, request.table_name, level)
@@ -180,7 +182,7 @@ def _restored_record(call: Call, request: TableRequest) -> TableRecord:
 
 
 def _storage_of(call: Call, table: Table) -> str:
-    """Return a text that changes when storage tables may have lost items that were restored."""
+    """Return a fingerprint that changes if the storage tables may have lost restored items."""
     ids = b"".join([table.id, *(index.id for index in table.indexes)])
     lost_regions = len(call.connection.turns.node.ring.topology.removals)
     return f"{ids.hex()}/{lost_regions}"
@@ -208,7 +210,9 @@ def begin_restore(call: Call) -> Steps[bytes]:
 
 
 def finish_restore(call: Call) -> Steps[bytes]:
-    """FinishRestore: store the description. An enabled stream starts here, without the items."""
+    """FinishRestore: store the description. An enabled stream starts now, without
+    the loaded items.
+    """
     request = _request_of(call)
     catalog = call.api.catalog
     _, existing = yield from catalog.read(call, request.table_name, Level.ADMIN)
@@ -230,7 +234,7 @@ def check_unused(call: Call) -> Steps[bytes]:
     """Raise ``Failure`` if a DynamoDB table uses the storage table that the body names."""
     name = call.body.decode()
     parts = parse_storage_name(name)
-    # Start just before the tables whose names can be in that of the storage table.
+    # Start just before the first table whose name can match the storage table's name.
     after = "" if parts is None else parts.table[:-1]
     while records := (yield from call.api.catalog.records(call, after, DESCRIPTIONS_AT_ONCE)):
         for record in records:

@@ -1,8 +1,11 @@
-"""The tables: each is an atomic table of kvorum, and has a description.
+"""The catalog of DynamoDB tables.
 
-The name of kvorum's table has part of the table's id. So a table that is created anew never has
-items of an earlier one. Descriptions are values in the atomic table ``dynamodb``, all under one
-partition key, with the names as sort keys.
+The items of each DynamoDB table are stored in an atomic kvorum table, called its *storage table*.
+The name of the storage table includes part of the DynamoDB table's id, so a table that is deleted
+and created again never sees the old items.
+
+Table descriptions are stored in the atomic table ``dynamodb``, called the *catalog table*. They all
+have the same partition key, and the table name is the sort key.
 """
 
 from collections.abc import Callable, Collection
@@ -33,52 +36,64 @@ from kvorum.server.node_driver import Turns
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
 
 CATALOG: Final = "dynamodb"
-TABLES: Final = b"tables"  # the partition key of all descriptions
-NAME_SHOWN: Final = 95  # characters of the name in that of kvorum's table
+TABLES: Final = b"tables"  # The partition key of all table descriptions.
+# A storage table's name includes at most this many characters of the DynamoDB table's name.
+NAME_SHOWN: Final = 95
 GIGABYTE: Final = 1 << 30
-FRESH: Final = 1_000_000  # microseconds after which a description is read again
-UPDATE_ATTEMPTS: Final = 8  # For a description that other calls keep changing.
-ROWS_MAX: Final = 1 << 48  # of a log; a log made anew begins further on
+FRESH: Final = 1_000_000  # A cached table description is read again after this time.
+# Maximum number of attempts to update a description that other calls keep changing.
+UPDATE_ATTEMPTS: Final = 8
+# An upper bound on the growth of one Raft log. A recreated log starts at an index that is farther
+# away.
+ROWS_MAX: Final = 1 << 48
 
 
 class IndexRecord(msgspec.Struct, omit_defaults=True):
     """The stored description of a secondary index."""
 
-    number: int  # among the indexes of the table
+    number: int  # Identifies the index within its table.
     name: str
     keys: list[str]
     projection: str  # "ALL", "KEYS_ONLY" or "INCLUDE"
-    attributes: list[str] = []  # that are included
+    attributes: list[str] = []  # The non-key attributes of an "INCLUDE" projection.
     is_global: bool = True
     read_units: int = 0
     write_units: int = 0
-    raised: float = 0.0  # when it was last given more units, in seconds since 1970
+    # When the provisioned throughput was last increased, in seconds since 1970.
+    raised: float = 0.0
     lowered: float = 0.0
-    decreases: int = 0  # on the day when it was last given less
-    on_demand: dict[str, int] = {}  # the most units, if there are such limits
-    warm: dict[str, int] = {}  # units a second that it was wished to be ready for
-    created: float = 0.0  # seconds since 1970, of an index that came later
-    filled_to: str | None = None  # how far it has the items that were there, in hex; None: all
-    hashes: int = 1  # how many of the keys make up the partition key
+    decreases: int = 0  # Number of throughput decreases on the day of the last decrease.
+    on_demand: dict[str, int] = {}  # The OnDemandThroughput limits, if any are set.
+    warm: dict[str, int] = {}  # The requested WarmThroughput, in units per second.
+    created: float = 0.0  # When the index was added to an existing table, in seconds since 1970.
+    # The position that the backfill has reached, in hex, or None if the index is complete.
+    filled_to: str | None = None
+    hashes: int = 1  # Number of leading attributes in ``keys`` that form the partition key.
 
 
 class StreamRecord(msgspec.Struct, omit_defaults=True):
     """The stored description of a stream.
 
-    It has the changes between two rows of each partition's log; partitions are its shards.
+    A stream consists of the table's changes between a start index and an end index in each
+    partition's Raft log.
     """
 
-    created: float  # seconds since 1970
+    created: float  # Creation time, in seconds since 1970.
     view: str  # "KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE" or "NEW_AND_OLD_IMAGES"
-    starts: list[int]  # by partition: its first row
-    ended: float = 0.0  # when it was disabled, in seconds since 1970
-    ends: list[int] = []  # by partition: the first row behind it
-    cluster: str = ""  # whose rows these are, in hex; an earlier release did not say
-    # By partition: the first row whose sequence number is not of such a release.
+    starts: list[int]  # For each partition, the log index at which the stream starts.
+    # When the stream was disabled, in seconds since 1970, or 0 while it is enabled.
+    ended: float = 0.0
+    ends: list[int] = []  # For each partition, the first log index after the end of the stream.
+    # The id of the cluster that these log indexes refer to, in hex. Earlier releases left it empty.
+    cluster: str = ""
+    # For a stream from an earlier release: the first log index in each partition whose sequence
+    # number has the current format.
     ordered: list[int] = []
 
     def is_of(self, cluster: str, ends: list[int]) -> bool:
-        """Return whether its rows are of a cluster whose logs end there."""
+        """Return whether the stream belongs to the cluster with this id and these
+        log end indexes.
+        """
         if self.cluster:
             return self.cluster == cluster
         return len(self.starts) == len(ends) and all(
@@ -87,7 +102,7 @@ class StreamRecord(msgspec.Struct, omit_defaults=True):
 
     @property
     def label(self) -> str:
-        """The name by which clients tell the streams of a table apart."""
+        """The stream label, which distinguishes the streams of one table."""
         moment = datetime.fromtimestamp(self.created, UTC).replace(tzinfo=None)
         return moment.isoformat(timespec="milliseconds")
 
@@ -96,37 +111,48 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     """The stored description of a table."""
 
     name: str
-    id: str  # a UUID
-    created: float  # seconds since 1970
-    definitions: dict[str, str]  # types of key attributes
-    keys: list[str]  # of the partition key, and of the sort key if there is one
+    id: str  # A UUID.
+    created: float  # Creation time, in seconds since 1970.
+    definitions: dict[str, str]  # The type of each key attribute, by name.
+    # The name of the partition key, followed by the name of the sort key if there is one.
+    keys: list[str]
     billing: str = "PROVISIONED"
     read_units: int = 0
     write_units: int = 0
-    raised: float = 0.0  # when it was last given more units, in seconds since 1970
+    # When the provisioned throughput was last increased, in seconds since 1970.
+    raised: float = 0.0
     lowered: float = 0.0
-    decreases: int = 0  # on the day when it was last given less
-    on_demand: dict[str, int] = {}  # the most units, if there are such limits
-    warm: dict[str, int] = {}  # units a second that it was wished to be ready for
-    key_arn: str = ""  # or the id of the key that is to encrypt it
+    decreases: int = 0  # Number of throughput decreases on the day of the last decrease.
+    on_demand: dict[str, int] = {}  # The OnDemandThroughput limits, if any are set.
+    warm: dict[str, int] = {}  # The requested WarmThroughput, in units per second.
+    # The ARN or id of the KMS key from the SSESpecification. It is only reported back to clients.
+    key_arn: str = ""
     is_protected: bool = False
     table_class: str = ""
     tags: dict[str, str] = {}
-    expiry: str = ""  # the attribute that says when items expire
-    expiry_set: float = 0.0  # when that was last changed, in seconds since 1970
-    # How far the items that were there then have been written again, in hex; None: all.
+    expiry: str = ""  # The name of the time-to-live attribute, or "" if time to live is disabled.
+    # When time to live was last enabled or disabled, in seconds since 1970.
+    expiry_set: float = 0.0
+    # The position that the time-to-live backfill has reached, in hex, or None if it is complete.
     expiry_filled_to: str | None = None
     indexes: list[IndexRecord] = []
-    last_index: int = 0  # the highest number that any index had
-    streams: list[StreamRecord] = []  # the last one may be enabled
-    on_demand_from: float = 0.0  # when that became its billing mode, in seconds since 1970
-    recovery_days: int = 0  # for which it was wished that any moment can be restored
-    # Under which the indexes and backfill positions are valid; earlier releases stored none.
+    last_index: int = 0  # The highest index number ever assigned, so that numbers are not reused.
+    # The table's streams, oldest first. Only the last can be enabled.
+    streams: list[StreamRecord] = []
+    # When the billing mode became PAY_PER_REQUEST, in seconds since 1970.
+    on_demand_from: float = 0.0
+    # The requested point-in-time recovery period. It is only reported back to clients.
+    recovery_days: int = 0
+    # The lineage in which the indexes and backfill positions are valid. Earlier releases stored
+    # none.
     lineage: Lineage | None = None
-    is_repairing: bool = False  # The pending backfill follows a restore or a failover.
-    cleanup_at: float = 0.0  # When the cleanup after a repair is due, in seconds; 0: none is.
-    cleanup_index: int = 0  # The number of the index that the cleanup has reached; 0: the items.
-    cleanup_position: str = ""  # Its position there, in hex.
+    # Whether the pending backfill was caused by a restore or a failover.
+    is_repairing: bool = False
+    # When the cleanup after a repair is due, in seconds since 1970, or 0 if none is pending.
+    cleanup_at: float = 0.0
+    # The number of the index that the cleanup has reached, or 0 while it checks the items.
+    cleanup_index: int = 0
+    cleanup_position: str = ""  # The cleanup's position in that index or in the items, in hex.
 
     @property
     def needs_backfill(self) -> bool:
@@ -141,11 +167,11 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
 
     @property
     def stored_in(self) -> str:
-        """The name of kvorum's table."""
+        """The name of the storage table that holds the items."""
         return f"{CATALOG}.{self.name[:NAME_SHOWN]}.{self.id[-12:]}"
 
     def entries_in(self, index: IndexRecord) -> str:
-        """Return the name of kvorum's table with the entries of an index."""
+        """Return the name of the storage table that holds the entries of an index."""
         return f"{self.stored_in}.{index.number}"
 
     @property
@@ -153,13 +179,15 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
         return self.schema_of(self.keys)
 
     def schema_of(self, keys: list[str], hashes: int = 1) -> KeySchema:
-        """Return the keys of the table or of an index, with their types."""
+        """Return the key schema of the table or of an index, given the names of its
+        key attributes.
+        """
         attributes = tuple([KeyAttribute(name, self.definitions[name]) for name in keys])
         return KeySchema(attributes[:hashes], attributes[hashes:])
 
 
 class Index:
-    """An open index."""
+    """A secondary index of an open table."""
 
     __slots__ = (
         "attributes", "gigabytes", "id", "is_filled", "is_global", "is_repairing", "name", "number",
@@ -169,22 +197,22 @@ class Index:
     def __init__(
         self, record: IndexRecord, table: TableRecord, table_id: bytes, gigabytes: int
     ) -> None:
-        self.id = table_id  # of kvorum's table with its entries
+        self.id = table_id  # The id of the storage table that holds the index entries.
         self.number = record.number
         self.name = record.name
         self.schema = table.schema_of(record.keys, record.hashes)
         self.is_global = record.is_global
         self.is_filled = record.filled_to is None
         self.is_repairing = table.is_repairing and not self.is_filled
-        self.gigabytes = gigabytes  # which the table has not reached yet
-        # Names of the attributes that it shows; None: all.
+        self.gigabytes = gigabytes  # An upper bound on the size of the table.
+        # The names of the projected attributes, or None if all attributes are projected.
         self.attributes: dict[str, None] | None = None
         if record.projection != "ALL":
             self.attributes = dict.fromkeys([*table.keys, *record.keys, *record.attributes])
 
     @property
     def keys(self) -> IndexKeys:
-        """The index as leaders have to know it."""
+        """The definition of the index that is sent to the leader with each write."""
         attributes = None if self.attributes is None else list(self.attributes)
         return IndexKeys(
             self.number, self.name, self.schema, self.is_global, attributes, self.gigabytes
@@ -192,29 +220,34 @@ class Index:
 
 
 class Table:
-    """An open table, for operations on its items."""
+    """An open DynamoDB table, with the information that operations on its items need."""
 
     __slots__ = ("expiry", "id", "indexes", "is_plain", "name", "read_at", "schema", "streams")
 
     def __init__(
         self, record: TableRecord, table_id: bytes, indexes: list[Index], read_at: int
     ) -> None:
-        self.id = table_id  # of kvorum's table
+        self.id = table_id  # The id of the storage table.
         self.name = record.name
         self.schema = record.schema
         self.indexes = indexes
         self.expiry = record.expiry
         self.streams = record.streams
-        self.is_plain = not indexes and not record.expiry  # A write is one step then.
-        self.read_at = read_at  # when its description was read
+        # Without indexes and time to live, a write takes a single step.
+        self.is_plain = not indexes and not record.expiry
+        self.read_at = read_at  # When the table's description was read.
 
     def check_indexed(self, item: Item, is_update: bool = False) -> None:
-        """Refuse an item whose values cannot be keys of the table's indexes."""
+        """Raise ``Failure`` if the item has a value that is invalid as a key of one
+        of the indexes.
+        """
         for index in reversed(self.indexes):
             check_keys(index.name, index.schema, item, is_update)
 
     def check_scalars(self, nested: Collection[str]) -> None:
-        """Refuse expressions that name parts of these attributes if one of them is a key."""
+        """Raise ``Failure`` if a key attribute is among ``nested``, the attributes used as maps or
+        lists.
+        """
         if not nested:
             return
         schemas = [self.schema, *[index.schema for index in self.indexes]]
@@ -225,11 +258,13 @@ class Table:
             )
 
     def has_index(self, name: str) -> bool:
-        """Return whether there is an index of this name that can be read."""
+        """Return whether the table has a readable index with this name."""
         return any(index.name == name and index.is_filled for index in self.indexes)
 
     def index(self, name: str) -> Index:
-        """Return an index by its name. Raises ``Failure``."""
+        """Return the index with this name. Raises ``Failure`` if it is missing or
+        not readable yet.
+        """
         for index in self.indexes:
             if index.name == name:
                 if index.is_repairing:
@@ -245,18 +280,18 @@ class Table:
 
 
 def not_found(name: str = "") -> Failure:
-    """Return the failure of a request for a missing table; only those about tables name it."""
+    """Return the error for a missing table. As in AWS, only table operations pass its name."""
     text = f": Table: {name} not found" if name else ""
     return Failure(TABLE_GONE, f"Requested resource not found{text}")
 
 
 class Catalog:
-    """The tables as one node knows them."""
+    """Reads and changes table descriptions, and caches the open tables of one node."""
 
     def __init__(self, turns: Turns) -> None:
         self._node = turns.node
         self._open: dict[str, Table] = {}
-        # The epoch of the topology under which the open tables were read.
+        # The topology epoch in which the cached tables were read.
         self._epoch = self._node.ring.topology.epoch
 
     def find(
@@ -267,10 +302,10 @@ class Catalog:
         index_name: str | None = None,
         stream: str | None = None,
     ) -> Steps[Table]:
-        """Return the table of a name, if the caller has this right on it. Raises ``Failure``.
+        """Return an open table. Raises ``Failure`` if it is missing or the caller lacks ``level``.
 
-        Its description is read again if it is old, or has no such index yet, or no stream with this
-        label.
+        The description is read again if the cached copy is too old, or if it lacks the index
+        ``index_name`` or the stream with the label ``stream``.
         """
         name = table_named(name)
         call.check(level, name)
@@ -296,11 +331,11 @@ class Catalog:
         return (yield from self.open(call, record))
 
     def open(self, call: Call, record: TableRecord) -> Steps[Table]:
-        """Return an open table. Makes kvorum's table if whoever described it has not."""
+        """Open a table, and create its storage tables if they do not exist yet."""
         read_at = self._node.env.now
         table_id = yield from self._table(call, record.stored_in)
         indexes = []
-        # Counting takes a while, and only answers about local indexes have it.
+        # Computing the size takes time, and only responses about local indexes need it.
         gigabytes = self.size_of(record.stored_in)[1] // GIGABYTE + 1 if record.indexes else 0
         for index in record.indexes:
             index_id = yield from self._table(call, record.entries_in(index))
@@ -309,14 +344,14 @@ class Catalog:
         return table
 
     def forget(self, name: str) -> None:
-        """Have the description of a table read again when it is needed."""
+        """Remove a table from the cache, so that its description is read again on next use."""
         self._open.pop(name, None)
 
     def _table(self, call: Call, name: str) -> Steps[bytes]:
         settings = self._node.registry.by_name(name)
         if settings is None:
-            # A restore renames its tables one by one at its end. An empty table of the same name
-            # would hide the restored items.
+            # A restore ends by renaming its tables one by one. An empty table that was created
+            # under the same name now would hide the restored items.
             working_name = f"{name[:90]}.restoring-"
             if any(each.name.startswith(working_name) for each in self._node.registry.tables()):
                 raise Failure(
@@ -328,13 +363,17 @@ class Catalog:
         return settings.id
 
     def table_of_all(self, call: Call) -> Steps[bytes]:
-        """Return the id of kvorum's table with what the API stores of its own."""
+        """Return the id of the catalog table, creating the table if necessary."""
         return (yield from self._table(call, CATALOG))
 
     def read(
         self, call: Call, name: str, level: Level
     ) -> Steps[tuple[bytes | None, TableRecord | None]]:
-        """Return the description of a table as it is stored, and decoded. Raises as ``find``."""
+        """Return a table's description, both encoded and decoded, or two Nones if it does not
+        exist.
+
+        Raises ``Failure`` if the caller lacks ``level`` on the table.
+        """
         name = table_named(name)
         call.check(level, name)
         settings = self._node.registry.by_name(CATALOG)
@@ -357,12 +396,13 @@ class Catalog:
 
     @property
     def lineage(self) -> Lineage | None:
-        """The current lineage of the cluster's tables; None if there has never been a table."""
+        """The current lineage of the cluster's tables, or None if no table was ever created."""
         settings = self._node.registry.by_name(CATALOG)
         return None if settings is None else lineage_of(self._node.ring.topology, settings)
 
     def in_current_lineage(self, record: TableRecord) -> TableRecord:
-        """Return a stored description as it holds now; the same object if nothing has changed.
+        """Adjust a stored description to the current lineage, or return it as is if nothing
+        changed.
 
         After a restore or a failover, all indexes need a backfill from the beginning.
         """
@@ -391,19 +431,20 @@ class Catalog:
 
     @property
     def stream_cluster(self) -> str:
-        """Return what a new stream has for ``cluster``.
+        """The value of ``StreamRecord.cluster`` for a new stream.
 
-        Empty while some node is of an earlier release, which knows neither the order of changes
-        nor the sequence numbers and iterators that come with it.
+        It is empty while any node runs an earlier release, because such a node understands neither
+        the shard order nor the sequence numbers and iterators that are based on it.
         """
         ring, seats = self._node.ring, self._node.feature(AtomicTables).groups
         return ring.cluster_id.hex() if seats.support_any_start_index([*ring.member_ids]) else ""
 
     @property
     def _is_upgraded(self) -> bool:
-        """Whether every other node has said that it is of no earlier release.
+        """Whether every other node has announced that it does not run an earlier release.
 
-        Those on call need not say so (``PeerFeatures.resolutions_of``).
+        Peers that are connected only on demand are assumed to be upgraded (see
+        ``PeerFeatures.resolutions_of``).
         """
         node = self._node
         on_call, any_row = node.env.on_demand, node.peer_features.any_first_index
@@ -413,9 +454,10 @@ class Catalog:
     def _adopt_streams(
         self, call: Call, stored: bytes, record: TableRecord, cluster: str
     ) -> Steps[None]:
-        """Have the streams of a restored table begin here, before anything is written to it.
+        """Assign a table's streams to this cluster, before anything is written to the table.
 
-        What they had before is in the logs of another cluster.
+        The stream of a restored table restarts at the current ends of the logs, because its earlier
+        changes are in the logs of another cluster.
         """
         ends = yield from log_ends(call)
         streams = []
@@ -435,11 +477,12 @@ class Catalog:
         record: TableRecord | None,
         put_id: bytes = b"",
     ) -> Steps[None]:
-        """Store another description. Raises ``Failure`` if there is not the expected one.
+        """Replace a table's description. Raises ``Failure`` if the stored one is not ``expected``.
 
-        Without a ``put_id``, each copy of the call makes the same write.
+        Without a ``put_id``, all retries of the call count as the same write.
         """
-        call.outlive_connection()  # Tables are created or dropped after the description changes.
+        # Storage tables are created or dropped after the description changes.
+        call.outlive_connection()
         self._open.pop(name, None)
         table_id = yield from self._table(call, CATALOG)
         if record is not None and record.lineage is None:
@@ -459,9 +502,9 @@ class Catalog:
     ) -> Steps[TableRecord]:
         """Apply ``changed`` to a table's description, and return the result. Raises ``Failure``.
 
-        If the description changes meanwhile, for example because a backfill saves its position,
-        ``changed`` is applied to the new one. With ``is_repeatable``, the write takes none of the
-        put ids that a retry of the call would use again.
+        If the description changes concurrently, for example because a backfill saves its position,
+        ``changed`` is applied to the new description. With ``is_repeatable``, the write uses a
+        random put id instead of one that a retry of the call would reuse.
         """
         attempts = 0
         while True:
@@ -481,19 +524,21 @@ class Catalog:
                     raise
 
     def drop(self, call: Call, record: TableRecord) -> Steps[None]:
-        """Drop kvorum's tables, with all items and entries."""
+        """Drop the storage tables of a table and of its indexes."""
         self._open.pop(record.name, None)
         for name in (record.stored_in, *[record.entries_in(each) for each in record.indexes]):
             yield from self.drop_table(call, name)
 
     def drop_table(self, call: Call, name: str) -> Steps[None]:
-        """Drop one of kvorum's tables, if it is there."""
+        """Drop a storage table if it exists."""
         settings = self._node.registry.by_name(name)
         if settings is not None:
             yield from call.tell(TableDrop(0, settings.name, settings.id))
 
     def records(self, call: Call, after: str, count: int) -> Steps[list[TableRecord]]:
-        """Return the descriptions of the next tables behind ``after``, in the order of names."""
+        """Return the descriptions of up to ``count`` tables whose names follow
+        ``after``, in order.
+        """
         call.check(Level.READ, MONITOR)
         settings = self._node.registry.by_name(CATALOG)
         if settings is None:
@@ -511,12 +556,12 @@ class Catalog:
         return records[:count]
 
     def is_empty(self, name: str) -> bool:
-        """Return whether one of kvorum's tables has no records, as far as this node can tell."""
+        """Return whether a storage table is empty, as far as this node can tell."""
         settings = self._node.registry.by_name(name)
         inventory = self._node.records.table_stats
         return not inventory.is_partial and (settings is None or inventory.of(settings.id)[0] == 0)
 
     def size_of(self, name: str) -> tuple[int, int]:
-        """Return about how many records one of kvorum's tables has, and their bytes."""
+        """Return the approximate number of records in a storage table, and their size in bytes."""
         settings = self._node.registry.by_name(name)
         return (0, 0) if settings is None else self._node.tables.counting.size_of(settings)

@@ -1,4 +1,6 @@
-"""Decisions of transactions, for whoever meets a lock (``locks.py``)."""
+"""Commit records, which tell a request that finds a lock how its transaction ended
+(``locks.py``).
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -10,19 +12,21 @@ from kvorum.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.dynamodb.store.index_maintenance import Place
 from kvorum.dynamodb.store.locks import ABORTED, COMMITTED, lock_of, unlocked
 
-# Microseconds after which a transaction without a decision is aborted by others. Clocks may differ.
+# Other requests abort a transaction that is still undecided after this time. The value allows for
+# clock skew.
 GIVEN_UP_AFTER: Final = 20_000_000
 
 
 def place_of_decision(decision: bytes) -> Place:
-    """Return where the record of a decision is in the table of all descriptions."""
+    """Return the key of a transaction's commit record in the catalog table."""
     return b"transaction " + decision, b""
 
 
 def decided(call: Call, asked: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:
-    """Return what is decided of these transactions, which are given with the times of their locks.
+    """Return the decisions of transactions, given a map from transaction ids to lock times.
 
-    Those without a decision are left out, unless they are old, and so aborted now.
+    An undecided transaction is omitted from the result, unless it has timed out. In that case this
+    function tries to abort it.
     """
     table = yield from call.api.catalog.table_of_all(call)
     places = [place_of_decision(decision) for decision in asked]
@@ -41,7 +45,9 @@ def decided(call: Call, asked: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:
 
 
 def resolved(call: Call, values: Sequence[bytes | None]) -> Steps[list[bytes | None]]:
-    """Return stored items as everybody sees them: locked ones as their transactions are decided."""
+    """Resolve the locks in stored values, giving the new item if committed and the old one
+    otherwise.
+    """
     locks = {place: lock for place, value in enumerate(values) if (lock := lock_of(value))}
     found = list(values)
     if locks:
@@ -54,12 +60,12 @@ def resolved(call: Call, values: Sequence[bytes | None]) -> Steps[list[bytes | N
 
 
 def is_committed(state: bytes | None) -> bool:
-    """Return whether a decision's record says that it is committed; None: there is no record."""
+    """Return whether a commit record says "committed". ``state`` is None if there is no record."""
     return state is not None and state.startswith(COMMITTED)
 
 
 def unlock(call: Call, table: bytes, place: Place, decision: bytes, at: int) -> Steps[bool]:
-    """Take away a lock that a write has met; return False if its transaction is under way."""
+    """Remove a lock that blocks a write. Return False if its transaction is still running."""
     states = yield from decided(call, {decision: at})
     if decision not in states:
         return False

@@ -1,4 +1,4 @@
-"""Capacity units: what the service charges for reads and writes, for programs that watch them."""
+"""Computes the capacity units that AWS would charge, for applications that monitor them."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -14,13 +14,15 @@ _LOCAL: Final = "LocalSecondaryIndexes"
 
 
 def read_units(size: int, consistent: bool | None) -> float:
-    """Return the units of a read of so many bytes; a read that finds nothing costs one step."""
+    """Return the capacity units for reading ``size`` bytes. An empty read counts as 4 KB."""
     steps = max(1, -(-size // READ_BYTES))
     return float(steps) if consistent else steps / 2
 
 
 def write_units(size: int) -> float:
-    """Return the units of a write; ``size`` is that of the old or new item, whichever is larger."""
+    """Return the capacity units of a write. ``size`` is the larger of the old and
+    new item sizes.
+    """
     return float(max(1, -(-size // WRITE_BYTES)))
 
 
@@ -31,10 +33,10 @@ def consumed(
     indexes: Mapping[str, tuple[bool, float]] = {},
     kind: str = "",
 ) -> dict[str, Any] | None:
-    """Return the ConsumedCapacity of an answer; None if the request does not want it.
+    """Build the ConsumedCapacity of a response, or return None if the request did not ask for it.
 
-    ``indexes`` tells of each index whether it is global, and its units. In transactions, ``kind``
-    says that they are "Read" or "Write" units.
+    ``indexes`` maps each index name to whether the index is global and to its units. For
+    transactions, ``kind`` is "Read" or "Write".
     """
     if wanted in (None, "NONE"):
         return None
@@ -51,16 +53,17 @@ def consumed(
 
 
 class Totals:
-    """Sums of what several writes have taken, by table, with the item collections they changed.
+    """Sums the consumed capacity of several writes by table, and collects their collection metrics.
 
-    The writes are asked for it with ``options``.
+    Each write must be sent with ``options``, so that its response includes these figures.
     """
 
     __slots__ = ("_collections", "_given", "_indexes", "_tables", "_wanted", "options")
 
     def __init__(self, tables: Iterable[str], wanted: str | None, metrics: str | None) -> None:
         self._wanted = wanted
-        self._given = {table_named(each): each for each in tables}  # Some may be ARNs.
+        # The tables as the request named them, which may be by ARN.
+        self._given = {table_named(each): each for each in tables}
         self._tables = dict.fromkeys(self._given, 0.0)
         self._indexes: dict[str, dict[str, tuple[bool, float]]] = {
             name: {} for name in self._tables
@@ -73,7 +76,7 @@ class Totals:
             self.options["return_item_collection_metrics"] = metrics
 
     def add(self, table: str, answer: bytes | dict[str, Any]) -> None:
-        """Add the answer to one write."""
+        """Add the figures from the response to one write."""
         if not self.options:
             return
         table = table_named(table)
@@ -90,10 +93,10 @@ class Totals:
             self._collections.setdefault(table, []).append(collection)
 
     def told(self, kind: str = "", factor: int = 1) -> dict[str, Any]:
-        """Return the members of an answer.
+        """Return the ConsumedCapacity and ItemCollectionMetrics members of the response.
 
-        ``factor`` is what a unit costs of a table, and of its local indexes. In global indexes,
-        which follow the table, a unit costs 1.
+        The units of tables and local indexes are multiplied by ``factor``. The units of global
+        indexes are not, because AWS updates those indexes outside the transaction.
         """
         found: dict[str, Any] = {}
         if self._collections:

@@ -1,19 +1,21 @@
-"""Secondary indexes: tables of their own, whose entries lead to items.
+"""Keeps secondary indexes consistent with their table.
 
-An item and its entries are in different partitions, and nothing changes both at once. So an entry
-comes first and goes last:
+Each index is a separate storage table, whose entries point to items. An item and its entries are in
+different partitions and cannot be changed atomically. An entry is therefore created before the item
+needs it, and removed only afterwards:
 
-1. Whoever writes an item *claims* the entries that the new item needs, with a token.
-2. The leader of the item writes it only if its entries are claimed, and keeps their tokens with it.
-3. Then the claims of entries that the item has no more are released. An entry goes with its last
-   claim.
+1. The writer *claims* the entries that the new item needs, by adding a token to each of them.
+2. The item's leader writes the item only if its entries are claimed, and stores their tokens
+   with the item.
+3. The writer releases the claims on entries that the item no longer needs. An entry is deleted
+   when its last claim is released.
 
-A reader follows each entry to its item, and leaves out those that the item does not call for. So an
-index never lacks an item, never shows one too many, and is as fresh as the table. A node that dies
-in between leaves a claim behind; a reader that finds it later releases it.
+A reader follows each entry to its item, and skips the entry if the item does not match it. An index
+therefore never misses an item, never returns an extra one, and is as up to date as the table. A
+node that crashes between the steps leaves a claim behind, which a later reader releases.
 
-Nobody releases the claims of an item that expires. So they end by themselves, some time after it,
-and an item that is to stay longer than its claims needs new ones.
+No writer releases the claims of an item that expires. Such claims expire on their own some time
+after the item, and an item whose lifetime is extended beyond its claims needs new ones.
 """
 
 from typing import Any, Final
@@ -30,32 +32,41 @@ from kvorum.dynamodb.schema.key_encoding import (
 )
 from kvorum.model.key_hashing import blake2b
 
-ITEM_END: Final = b"\n"  # between an item, whose JSON has none, and the tokens of its claims
-KEPT_MAX: Final = 960  # bytes of an index's sort key; longer ones are in order up to there
-END: Final = b"\0\0"  # behind each attribute of an escaped sort key
+# Separates an item's JSON, which contains no newline, from the tokens of its claims.
+ITEM_END: Final = b"\n"
+# An index sort key is truncated to this many bytes, so longer keys are ordered only by this prefix.
+KEPT_MAX: Final = 960
+END: Final = b"\0\0"  # Terminates each attribute in an escaped sort key.
 DIGEST_BYTES: Final = 16
 FIVE_YEARS: Final = 5 * 366 * 86_400
 SECONDS_DIGITS: Final = 12
-LATE_SECONDS: Final = 5  # for which an item can be read that is written after its time
-DAY: Final = 86_400_000_000  # for which claims stay after an item, as its time is often moved
-LEFT_AFTER: Final = 300_000_000  # Microseconds after which no write comes back to use its claim.
+# An item that is written with an expiry time in the past stays readable for this long.
+LATE_SECONDS: Final = 5
+# Claims outlive their item by this long, so that a small extension of its lifetime needs no new
+# claims.
+DAY: Final = 86_400_000_000
+# After this time, the write that made a claim can no longer arrive to use it.
+LEFT_AFTER: Final = 300_000_000
 
-Place = tuple[bytes, bytes]  # the partition key and sort key of an entry or item
-Tokens = dict[int, str]  # by the number of the index
+Place = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
+Tokens = dict[int, str]  # The tokens of an item's claims, by index number.
 
 
 class IndexKeys(msgspec.Struct, array_like=True):
-    """An index as a leader has to know it."""
+    """The definition of an index, as the leader needs it to apply a write."""
 
     number: int
     name: str
     schema: KeySchema
     is_global: bool = True
-    attributes: list[str] | None = None  # that it shows; None: all
-    gigabytes: int = 1  # that no item collection of the table exceeds
+    # The projected attributes, or None if all attributes are projected.
+    attributes: list[str] | None = None
+    gigabytes: int = 1  # An upper bound on the size of any item collection in the table.
 
     def shown_of(self, item: Item | None) -> Item | None:
-        """Return what the index shows of an item; None if it does not have it."""
+        """Return the item's projection into this index, or None if the index does not contain the
+        item.
+        """
         if item is None or not all(name in item for name in self.schema.names):
             return None
         if self.attributes is None:
@@ -64,20 +75,20 @@ class IndexKeys(msgspec.Struct, array_like=True):
 
 
 class IndexedWrite(msgspec.Struct, array_like=True):
-    """A write of an item in a table that has indexes."""
+    """A write to a table that has indexes or a time to live."""
 
-    function: bytes  # that makes the new item
+    function: bytes  # The name of the leader function that computes the new item.
     argument: bytes
-    digest: bytes  # of the item's key
+    digest: bytes  # The digest of the item's key.
     indexes: list[IndexKeys]
     token: str
-    claimed: list[tuple[int, bytes, bytes]]  # entries that this write has claimed
-    expiry: str = ""  # the attribute that says when items expire, if they do
-    at: int = 0  # when the write was asked for, in seconds since 1970
+    claimed: list[tuple[int, bytes, bytes]]  # The index entries that this write has claimed.
+    expiry: str = ""  # The name of the time-to-live attribute, or "" if there is none.
+    at: int = 0  # When the write was requested, in seconds since 1970.
 
 
 class EntriesMissing(Failure):
-    """The new item needs entries that are not claimed yet."""
+    """Tells the writer that the new item needs index entries that it has not claimed yet."""
 
     def __init__(self, places: list[tuple[int, bytes, bytes]], expiry: int) -> None:
         shown = [[number, *[part.hex() for part in place]] for number, *place in places]
@@ -88,7 +99,7 @@ MISSING: Final = "EntriesMissing"
 
 
 def digest_of(key: Place) -> bytes:
-    """Return a digest of an item's key, which tells equal entries of several items apart."""
+    """Return a digest of an item's key, which distinguishes items that have the same index key."""
     partition_key, sort_key = key
     hashing = blake2b(partition_key, digest_size=DIGEST_BYTES)
     hashing.update(blake2b(sort_key, digest_size=DIGEST_BYTES).digest())
@@ -96,7 +107,7 @@ def digest_of(key: Place) -> bytes:
 
 
 def place_of(schema: KeySchema, item: Item | None, digest: bytes) -> Place | None:
-    """Return where an item stands in an index; None if it has no values for the index's keys."""
+    """Return the key of an item's entry in an index, or None if the item has no valid index key."""
     if item is None:
         return None
     for name, kind in schema.attributes:
@@ -105,7 +116,7 @@ def place_of(schema: KeySchema, item: Item | None, digest: bytes) -> Place | Non
     partition_key = schema.partition_key([item[name] for name, _ in schema.hashes])
     ranges = [key_bytes(name, item[name]) for name, _ in schema.ranges]
     if len(partition_key) > HASH_BYTES_MAX or any(len(each) > RANGE_BYTES_MAX for each in ranges):
-        return None  # An item that was there before the index.
+        return None  # Only an item that is older than the index can have such a long key.
     if not ranges:
         return partition_key, digest
     sort_key = END.join(map(escaped, ranges))
@@ -114,15 +125,18 @@ def place_of(schema: KeySchema, item: Item | None, digest: bytes) -> Place | Non
 
 
 def escaped(sort_key: bytes) -> bytes:
-    """Return bytes in the same order, which something else may follow behind two zeros."""
+    """Escape zero bytes without changing the sort order, so that two zeros can act
+    as a terminator.
+    """
     return sort_key.replace(b"\0", b"\0\xff")
 
 
 def expiry_of(item: Item | None, attribute: str, now: int) -> int:
-    """Return when an item expires, in microseconds since 1970; 0: never.
+    """Return when an item expires, in microseconds since 1970, or 0 if it never does.
 
-    What is older than five years was hardly meant as such a time. ``now`` is the time of the write,
-    in seconds since 1970: programs may read what they have written.
+    ``now`` is the time of the write, in seconds since 1970. A time more than five years before it
+    is ignored, because it is unlikely to be meant as an expiry time. Any other time in the past is
+    postponed briefly, so that an application can read what it has just written.
     """
     number = (item or {}).get(attribute, {}).get("N", "").partition(".")[0]
     if not number.isdigit() or len(number) > SECONDS_DIGITS or int(number) < now - FIVE_YEARS:
@@ -132,26 +146,28 @@ def expiry_of(item: Item | None, attribute: str, now: int) -> int:
 
 
 def token_of(put_id: bytes, expiry: int) -> str:
-    """Return the token of a write's claims, for an item that expires at a time (0: never).
+    """Return the token for a write's claims. ``expiry`` is the item's expiry time, or 0 for none.
 
-    It names when they end, too.
+    If the item expires, the token includes the time at which the claims expire.
     """
     return f"{put_id.hex()}.{expiry + DAY}" if expiry else put_id.hex()
 
 
 def end_of(token: str) -> int:
-    """Return when claims with this token end, in microseconds since 1970; 0: never."""
+    """Return when the claims with this token expire, in microseconds since 1970, or 0 for never."""
     return int(token.partition(".")[2] or 0)
 
 
 def suits(token: str, expiry: int) -> bool:
-    """Return whether claims with this token end, if ever, after an item that expires at a time."""
+    """Return whether a token's claims outlast an item with this expiry, and expire if the item
+    does.
+    """
     end = end_of(token)
     return expiry < end if expiry else not end
 
 
 def check_keys(name: str, schema: KeySchema, item: Item, is_update: bool = False) -> None:
-    """Refuse an item whose values cannot be keys of an index."""
+    """Raise ``Failure`` if the item has a value that is invalid as a key of the index."""
     hashes = [each.name for each in schema.hashes]
     for key, kind in schema.attributes:
         value = item.get(key)
@@ -181,9 +197,9 @@ def check_keys(name: str, schema: KeySchema, item: Item, is_update: bool = False
 
 
 def check_total(indexes: list[IndexKeys], item: Item, most: int, is_update: bool) -> None:
-    """Refuse an item that is too large with its entries in local indexes.
+    """Raise ``Failure`` if an item together with its local index projections is too large.
 
-    ``most`` is the size of its JSON, which is more than its own.
+    ``json_bytes`` is the size of the item's JSON, which is an upper bound on the size of the item.
     """
     local = [index for index in indexes if not index.is_global]
     if most * (1 + len(local)) <= ITEM_BYTES_MAX:
@@ -196,7 +212,7 @@ def check_total(indexes: list[IndexKeys], item: Item, most: int, is_update: bool
 def follow(
     write: IndexedWrite, old: Item | None, tokens: Tokens, new: Item | None
 ) -> tuple[Tokens, list[list[Any]]]:
-    """Return the tokens of the new item's entries, and the claims that nobody needs any more.
+    """Return the tokens of the new item's index entries, and the claims that can be released.
 
     Raises ``EntriesMissing`` if an entry has to be claimed first.
     """
@@ -227,26 +243,29 @@ def follow(
 
 
 class Entry(msgspec.Struct):
-    """An entry as it is stored."""
+    """A stored index entry."""
 
-    key: Item  # of the item
-    claims: dict[str, int] = {}  # tokens, and when each came, in microseconds since 1970
+    key: Item  # The primary key of the item.
+    # For each claim's token, when the claim was made, in microseconds since 1970.
+    claims: dict[str, int] = {}
 
 
 def expiry_of_entry(entry: Entry) -> int:
-    """Return when the last claim of an entry ends, in microseconds since 1970; 0: never."""
+    """Return when the last claim on an entry expires, in microseconds since 1970,
+    or 0 for never.
+    """
     ends = [end_of(token) for token in entry.claims]
     return max(ends) if all(ends) else 0
 
 
 def claim(entry: Entry | None, key: Item, token: str, at: int) -> Entry:
-    """Return an entry with one more claim."""
+    """Return the entry with an added claim."""
     claims = {} if entry is None else entry.claims
     return Entry(key, claims | {token: at})
 
 
 def release(entry: Entry | None, tokens: list[str]) -> Entry | None:
-    """Return an entry without these claims; None if it has no others."""
+    """Return the entry without the given claims, or None if no claim remains."""
     if entry is None:
         return None
     claims = {token: at for token, at in entry.claims.items() if token not in tokens}

@@ -16,21 +16,23 @@ from kvorum.model.cluster.regions import home_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.tables import TableSettings
 
-# Seconds by which the first description may be older than the catalog table that was made for it.
+# The first table description can be this much older than the catalog table that was created to hold
+# it.
 CATALOG_CREATION_SECONDS: Final = 10
 
 
 class Lineage(msgspec.Struct, frozen=True):
     """Identifies a period in which atomic tables have lost no acknowledged write."""
 
-    # The id of the table of descriptions, in hex. A restore creates all tables with new ids.
+    # The id of the catalog table, in hex. A restore creates all tables with new ids.
     catalog: str
     # The number of regions that have been declared lost.
     removals: int
     # Changes whenever the primary region does, even if the role returns to a region of that name.
     primary: str
-    # How often ``kvorum topology recover`` has run. It follows the loss of most voters, for example
-    # when the primary region comes back with empty disks and is refilled from another region.
+    # How often ``kvorum topology recover`` has run. It is used after a majority of the voters is
+    # lost, for example when the primary region comes back with empty disks and is refilled from
+    # another region.
     recoveries: int = 0
 
     def precedes(self, other: "Lineage") -> bool:
@@ -48,7 +50,7 @@ def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
 
 
 def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
-    """Return whether a restore or a failover may lie between two lineages.
+    """Return whether a restore or a failover may have happened between two lineages.
 
     Neither a planned move of the primary region nor the loss of another region loses writes.
     """

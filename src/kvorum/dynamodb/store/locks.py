@@ -1,28 +1,31 @@
-"""Locks of items, by which several change together.
+"""Item locks, with which a transaction changes several items atomically.
 
-A transaction locks each item: its leader checks the condition, computes the new item, and stores it
-beside the old one. Then one record decides, which is written once: committed or aborted. Whoever
-meets a lock looks there, and sees the new item or the old one. So all of them change in one moment,
-whoever dies before or after it. Last, each item is stored as it was decided, without the lock.
+A transaction first locks each of its items: the item's leader checks the condition, computes the
+new item, and stores it next to the old one. The transaction then writes a single commit record,
+which says "committed" or "aborted" and never changes. A request that finds a lock reads the commit
+record to choose between the new item and the old one. All items therefore change at the same
+instant, even if a node crashes just before or after it. Finally, each lock is replaced by the item
+that was chosen.
 """
 
 from typing import Any, Final
 
 import msgspec
 
-LOCKED: Final = "ItemLocked"  # the name of a failure that no client sees
-LOCK_BEGINS: Final = b"\0"  # behind a stored item, whose JSON has none
+LOCKED: Final = "ItemLocked"  # The name of an internal failure that is never sent to clients.
+# Separates a stored item, whose JSON contains no zero byte, from its lock.
+LOCK_BEGINS: Final = b"\0"
 COMMITTED: Final = b"committed"
 ABORTED: Final = b"aborted"
 
 
 class Lock(msgspec.Struct, array_like=True):
-    """The lock of an item, with what the item becomes if the transaction is committed."""
+    """The lock on an item, including the item's new value if the transaction commits."""
 
-    decision: bytes  # the key of the record that decides
-    at: int  # when it was asked for, in microseconds since 1970
+    decision: bytes  # The transaction's id, which identifies its commit record.
+    at: int  # When the lock was requested, in microseconds since 1970.
     new: bytes | None
-    answer: bytes = b""  # of the function that has made it
+    answer: bytes = b""  # The response of the leader function that computed ``new``.
     new_expiry: int = 0
     old_expiry: int = 0
 
@@ -32,7 +35,7 @@ _unpack: Final = msgspec.msgpack.Decoder(Lock).decode
 
 
 def locked(old: bytes | None, lock: Lock) -> bytes:
-    """Return an item as it is stored with a lock; the item may be missing."""
+    """Return the stored form of a locked item. ``old`` is None if the item does not exist yet."""
     return (old or b"") + LOCK_BEGINS + _pack(lock)
 
 
@@ -44,13 +47,15 @@ def lock_of(value: bytes | None) -> Lock | None:
 
 
 def unlocked(value: bytes, is_committed: bool) -> bytes | None:
-    """Return the item that a locked value stands for once its transaction is decided."""
+    """Return the new item of a locked value if its transaction committed, and otherwise the old
+    item.
+    """
     old, _, packed = value.partition(LOCK_BEGINS)
     return _unpack(packed).new if is_committed else old or None
 
 
 class LockWish(msgspec.Struct, array_like=True):
-    """A write that a transaction wants to make."""
+    """A transaction's request to lock an item and prepare a write to it."""
 
     decision: bytes
     at: int
@@ -59,5 +64,7 @@ class LockWish(msgspec.Struct, array_like=True):
 
 
 def told(lock: Lock) -> dict[str, Any]:
-    """Return what a request has to know that meets a lock."""
+    """Return the fields of a ``LOCKED`` failure, which the blocked request needs to resolve the
+    lock.
+    """
     return {"Decision": lock.decision.hex(), "At": lock.at}

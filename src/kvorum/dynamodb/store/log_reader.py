@@ -1,4 +1,4 @@
-"""Reads rows of the change logs of partitions."""
+"""Reads entries from the Raft logs of partitions."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -11,26 +11,28 @@ from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_res
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.wire.client_frames import DEFAULT, SLICE, get_frame
 
-LOGS_AT_ONCE: Final = 128  # that are read while their rows are small
-FEW_LOGS: Final = 16  # else, as one may bring a megabyte
+# Maximum number of logs that are read in parallel while the responses are small.
+LOGS_AT_ONCE: Final = 128
+FEW_LOGS: Final = 16  # The limit otherwise, because each log can return a megabyte.
 ANSWER_BYTES_MAX: Final = 1 << 20
-LAST_ROW: Final = (1 << 63) - 1  # No log comes so far.
+LAST_ROW: Final = (1 << 63) - 1  # An index that no log ever reaches.
 
-Span = tuple[int, int, int]  # a partition, the first row in its log, and the one behind the last
+# A range of a Raft log: the partition, the first index, and the end index (exclusive).
+Span = tuple[int, int, int]
 
 
 class RowReader:
-    """Reads the rows that change one of kvorum's tables."""
+    """Reads the Raft entries that change one storage table."""
 
     __slots__ = ("_call", "_table", "at_once")
 
     def __init__(self, call: Call, table: bytes, at_once: int = FEW_LOGS) -> None:
         self._call = call
         self._table = table
-        self.at_once = at_once  # logs that should be asked for together
+        self.at_once = at_once  # Number of logs that the caller should read in parallel next.
 
     def read(self, asked: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
-        """Return the next rows of spans of logs."""
+        """Read the first entries of each span."""
         answers = yield from self._call.ask([log_question(self._table, *span) for span in asked])
         found = [answer for answer in answers if answer is not None]
         is_small = sum(map(len, found)) < ANSWER_BYTES_MAX
@@ -44,9 +46,10 @@ class RowReader:
         return reads
 
     def _read_from_owners(self, asked: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
-        """Return for each span the rows of the owner that has most: a leader may lack old ones.
+        """Read each span from the owner that has the oldest entries, because the leader may lack
+        them.
 
-        Raises ``Failure`` if an owner that may have more rows does not answer.
+        Raises ``Failure`` if an owner that may have older entries does not respond.
         """
         home = self._call.connection.turns.node.feature(AtomicTables).groups.primary_region
         owners = [range(1, 1 + len(home.owners(partition))) for partition, _, _ in asked]
@@ -60,7 +63,8 @@ class RowReader:
         for (_, row, _), own in zip(asked, owners, strict=True):
             found = [next(answers) for _ in own]
             reads = [decode_scan_result(each) for each in found if isinstance(each, bytes)]
-            # Others have yet to come so far. To go on from where they are would tell changes again.
+            # Ignore owners that have not reached this index yet. Continuing from their position
+            # would deliver changes twice.
             reads = [read for read in reads if end_of(read) > row]
             read = min(reads, key=start_of, default=None)
             if read is None or start_of(read) > row:
@@ -74,26 +78,30 @@ class RowReader:
 
 
 def start_of(read: LeaderScanResult) -> int:
-    """Return the first row of what was read."""
+    """Return the first log index that a read covers."""
     return parse_log_key(read.start)[1]
 
 
 def end_of(read: LeaderScanResult) -> int:
-    """Return the row behind what was read."""
+    """Return the log index after the last one that a read covers."""
     return parse_log_key(read.end)[1]
 
 
 def log_question(table: bytes, partition: int, first: int, end: int, owner: int = 0) -> Question:
-    """Return the question for rows of a log with changes of a table, up to ``end``, excluded.
+    """Build a request for a table's changes in a Raft log, from ``first`` up to but excluding
+    ``end``.
 
-    The leader answers, or the owner that has this place on the partition's list, from 1 on.
+    If ``owner`` is 0, the leader responds. Otherwise ``owner`` is the 1-based position of the
+    responding node among the partition's owners.
     """
     low, high = log_key(partition, first), log_key(partition, end)
     return lambda number: get_frame(number, SLICE, table, low, high, owner, DEFAULT)
 
 
 def log_ends(call: Call, partitions: Sequence[int] = ()) -> Steps[list[int]]:
-    """Return the number that the next row will have, of some partitions or of each."""
+    """Return the next log index of each of the given partitions, or of all
+    partitions by default.
+    """
     table = yield from call.api.catalog.table_of_all(call)
     partitions = partitions or range(call.connection.turns.node.ring.partitions)
     ends: list[int] = []

@@ -1,4 +1,4 @@
-"""Walks over all items of a table in the order of the ring."""
+"""Scans all items of a storage table in ring order."""
 
 from collections.abc import Callable
 from typing import Final
@@ -7,15 +7,17 @@ from kvorum.dynamodb.api_call import Call, Steps
 from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
 
-PARTITIONS_AT_ONCE: Final = 32  # that are asked for together at most
-GROWTH: Final = 4  # so many times as many are asked for next, if the last ones had little
-BYTES_AT_ONCE: Final = 256 << 10  # of answers, about; a page of DynamoDB's has a megabyte
-ROWS_AT_ONCE: Final = 64  # that one turn takes
+PARTITIONS_AT_ONCE: Final = 32  # Maximum number of partitions that are read in parallel.
+# While responses are small, the number of partitions read in parallel grows by this factor.
+GROWTH: Final = 4
+# Target size of the responses to one round of reads. For comparison, a DynamoDB page holds 1 MB.
+BYTES_AT_ONCE: Final = 256 << 10
+ROWS_AT_ONCE: Final = 64  # The scan yields to the event loop after this many records.
 POSITIONS: Final = 1 << 8 * POSITION_BYTES
 
 
 class _Part:
-    """The part of a partition that is left to be taken."""
+    """The key range of one partition that has not been scanned yet."""
 
     __slots__ = ("end", "read", "start")
 
@@ -23,12 +25,15 @@ class _Part:
         self.start = start
         self.end = end
         self.read: LeaderScanResult | None = (
-            None  # its next slice, which waits for the parts before it
+            # The next slice of the range, buffered until all earlier ranges have been processed.
+            None
         )
 
 
 def place_on_ring(part: int, parts: int) -> bytes:
-    """Return the engine key where one of several equal parts of the ring begins."""
+    """Divide the ring into ``parts`` equal segments, and return the first engine key of one of
+    them.
+    """
     position = int.from_bytes(SPACE_RECORDS, "big") * POSITIONS + POSITIONS * part // parts
     return position.to_bytes(1 + POSITION_BYTES, "big")
 
@@ -40,14 +45,16 @@ def walk_ring(
     high: bytes,
     take: Callable[[LeaderScanResult], Steps[bool]],
 ) -> Steps[None]:
-    """Give ``take`` all slices of a table between two engine keys, until it returns True.
+    """Pass the slices of a table between two engine keys to ``consume``, until it returns True.
 
-    Several partitions are asked for together, as most have little of a small table. Every answer is
-    kept until its turn comes, so no record is read twice. A partition whose slice ended before it
-    met any record of the table is asked for the next one at once.
+    Several partitions are read in parallel, because each holds only a few records of a small table.
+    Responses are buffered and processed in ring order, so no record is read twice. If a slice ends
+    before it reaches any record of the table, the partition's next slice is requested without
+    waiting for the earlier partitions.
     """
     if low.ljust(len(high), b"\0") >= high:
-        return  # An earlier walk has stopped at the very end, whose key may be shorter.
+        # An earlier scan stopped exactly at the end, where the key may be shorter than ``high``.
+        return
     ring = call.connection.turns.node.ring
     partition = ring.partition_of_engine_key(low)
     at_once = 1
@@ -76,13 +83,13 @@ def walk_ring(
                     del parts[0]
                 if is_cut or taken >= ROWS_AT_ONCE:
                     taken = 0
-                    yield from call.pause(0)  # Others go first.
+                    yield from call.pause(0)  # Let other requests run.
         wanted = at_once * BYTES_AT_ONCE // size
         at_once = max(1, min(wanted, at_once * GROWTH, PARTITIONS_AT_ONCE))
 
 
 def _read(call: Call, table: bytes, parts: list[_Part]) -> Steps[int]:
-    """Read the next slice of each part; return the size of the answers."""
+    """Read the next slice of each range, and return the total size of the responses."""
     answers = yield from call.ask(
         [call.slice(table, part.start, part.end, False) for part in parts]
     )

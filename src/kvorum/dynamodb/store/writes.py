@@ -1,4 +1,4 @@
-"""Writes of items, each by the leader of its key, with the entries of the table's indexes."""
+"""Sends item writes to their leaders, and maintains the index entries that they need."""
 
 from functools import partial
 from typing import Final, NamedTuple
@@ -34,23 +34,26 @@ from kvorum.dynamodb.store.index_maintenance import (
 )
 from kvorum.dynamodb.store.locks import LOCKED, LockWish
 
-ROUNDS_MAX: Final = 12  # in which others may lock the item, or change it
-LONG_ROUNDS_MAX: Final = 40  # in which writes by other nodes may be faster
-PAUSE_SECONDS: Final = 0.005  # the first time that a transaction is under way
+# Maximum number of attempts at a write whose item other requests keep locking or changing.
+ROUNDS_MAX: Final = 12
+# Maximum number of attempts at a slow write that writes from other nodes keep overtaking.
+LONG_ROUNDS_MAX: Final = 40
+# Initial wait for a running transaction. Each further attempt waits longer.
+PAUSE_SECONDS: Final = 0.005
 
 
 class Write(NamedTuple):
-    """One write of an item: a function of its leader, with the argument."""
+    """One write of an item, expressed as a leader function and its argument."""
 
     table: Table
     place: Place
-    item: Item  # or its key alone
+    item: Item  # The whole item, or only its key.
     function: bytes
     argument: bytes
 
 
 class OpenWrite:
-    """A write until it is done. With a ``lock`` it only locks the item, for a transaction."""
+    """A write in progress. If ``lock`` is set, it only locks the item for a transaction."""
 
     __slots__ = ("answer", "asked", "claimed", "lock", "put_id", "token", "write")
 
@@ -58,15 +61,18 @@ class OpenWrite:
         self.write = write
         self.put_id = put_id
         self.token = "" if write.table.is_plain else put_id.hex()
-        self.lock = lock  # the key of the decision, and when the transaction was asked for
+        # The transaction's id, and the time at which the transaction was requested.
+        self.lock = lock
         self.claimed: list[tuple[int, bytes, bytes]] = []
         self.answer: bytes | Failure | None = None
-        self.asked = write.function, write.argument  # of the leader
+        # The function and argument that were last sent to the leader.
+        self.asked = write.function, write.argument
 
     def frame(self, call: Call, number: int) -> bytes:
-        """Return the frame of question ``number`` to the leader.
+        """Build the frame that sends this write to the leader as request ``number``.
 
-        Those of many large items would hold the loop up if they were all made at once.
+        Frames are built on demand, because encoding many large items at once would stall the event
+        loop.
         """
         _, place, _, function, argument = self.write
         table = self.write.table
@@ -95,14 +101,18 @@ class OpenWrite:
         return call.change(table.id, place, function, argument, self.put_id, self.age(call))(number)
 
     def age(self, call: Call) -> int:
-        """Return the age by which the leader judges whether it would still know the put id."""
-        return 0 if self.write.function == TOUCH_ITEM else call.age  # A touch may be repeated.
+        """Return the age from which the leader decides whether it would still
+        recognize the put id.
+        """
+        # A touch is idempotent, so its age does not matter.
+        return 0 if self.write.function == TOUCH_ITEM else call.age
 
 
 def write_all(call: Call, writes: list[Write]) -> Steps[list[bytes | Failure]]:
-    """Do writes that are independent of each other; return their answers, or why they failed."""
+    """Run independent writes, and return the response or the failure of each."""
     opened = [
-        # Which items are touched depends on others, and it is harmless to do that again.
+        # A touch gets a random id, because a retry may touch different items and touching twice is
+        # harmless.
         OpenWrite(each, call.new_put_id() if each.function == TOUCH_ITEM else call.next_put_id())
         for each in writes
     ]
@@ -112,7 +122,7 @@ def write_all(call: Call, writes: list[Write]) -> Steps[list[bytes | Failure]]:
 
 
 def write_one(call: Call, write: Write) -> Steps[bytes]:
-    """Do one write, and return its answer. Raises ``Failure``."""
+    """Run one write and return its response. Raises ``Failure`` if it fails."""
     opened = OpenWrite(write, call.next_put_id())
     yield from carry_out(call, [opened])
     if not write.table.is_plain:
@@ -123,7 +133,7 @@ def write_one(call: Call, write: Write) -> Steps[bytes]:
 
 
 def carry_out(call: Call, opened: list[OpenWrite]) -> Steps[None]:
-    """Do writes; claim entries of indexes, and take away locks, as the leaders ask for it."""
+    """Run writes, claiming index entries and resolving locks whenever a leader requires it."""
     if any(each.lock is not None or each.write.table.indexes for each in opened):
         call.outlive_connection()
     waiting = opened
@@ -149,7 +159,7 @@ def carry_out(call: Call, opened: list[OpenWrite]) -> Steps[None]:
         if not again:
             return
         for claimed in (yield from call.try_all(claims)):
-            # An index that has just gone needs no entries.
+            # An index that was just deleted needs no entries.
             if isinstance(claimed, Failure) and claimed.name != TABLE_GONE:
                 raise claimed
         if is_locked:
@@ -160,9 +170,10 @@ def carry_out(call: Call, opened: list[OpenWrite]) -> Steps[None]:
 
 
 def _carry_out_long(call: Call, opened: OpenWrite) -> Steps[bytes | Failure | None]:
-    """Do a write that takes too long on the leader's loop; return its answer, or why it failed.
+    """Compute a write in a thread, because it is too slow for the leader's event loop.
 
-    Two at once would make each other's work useless, again and again.
+    Return the response or the failure. The caller runs one such write at a time, because concurrent
+    writes to one item would keep invalidating each other's results.
     """
     table, place = opened.write.table.id, opened.write.place
     outcome = NO_OUTCOME
@@ -179,7 +190,7 @@ def _carry_out_long(call: Call, opened: OpenWrite) -> Steps[bytes | Failure | No
 
 
 def release_claims(call: Call, opened: list[OpenWrite]) -> Steps[None]:
-    """Release the claims that writes need no more, now that they are done."""
+    """Release the index claims that finished writes no longer need."""
     questions = [
         question
         for each in opened
@@ -191,7 +202,7 @@ def release_claims(call: Call, opened: list[OpenWrite]) -> Steps[None]:
 
 
 def _claims(call: Call, opened: OpenWrite, missing: Failure) -> list[Question]:
-    """Return the questions that claim the entries which a write lacks."""
+    """Build the requests that claim the index entries which a write is missing."""
     questions = []
     wall = call.connection.turns.env.wall
     expiry = missing.fields["Expiry"]
@@ -210,12 +221,12 @@ def _claims(call: Call, opened: OpenWrite, missing: Failure) -> list[Question]:
 
 
 def _releases(call: Call, opened: OpenWrite) -> list[Question]:
-    """Return the questions that release what a write needs no more, now that it is done."""
+    """Build the requests that release the claims which a finished write no longer needs."""
     answer = opened.answer
     released: list[tuple[int, bytes, bytes, str]] = []
     if isinstance(answer, Failure):
         if answer.status >= 500:
-            return []  # It may have been written.
+            return []  # The write may have been applied, so its claims must stay.
         released = [(*place, opened.token) for place in opened.claimed]
     elif answer is not None and ITEM_END in answer:
         opened.answer, _, encoded = answer.partition(ITEM_END)

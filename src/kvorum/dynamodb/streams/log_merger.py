@@ -1,7 +1,8 @@
-"""Reads the change logs of many partitions beside each other, by the times of their rows.
+"""Reads the Raft logs of many partitions, and merges their entries by timestamp.
 
-Those are by the clocks of the leaders, which differ. So the times only serve to tell changes about
-in the order in which they were made: where a reader is says its place in each log.
+The timestamps come from the clocks of different leaders, so they only give the approximate order in
+which the changes were made. A consumer's position is therefore not a time, but an index in each
+log.
 """
 
 from bisect import bisect_left
@@ -30,13 +31,13 @@ from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
 
 FOREVER: Final = 1 << 63
 
-Moment = tuple[int, int]  # a time and a partition: the order in which rows are read
+Moment = tuple[int, int]  # The sort key for merging entries: the timestamp and the partition.
 
 _time: Final = attrgetter("time")
 
 
 class Log:
-    """The log of one partition, as one request reads it."""
+    """One request's read position and buffered entries in the Raft log of one partition."""
 
     __slots__ = (
         "at_once", "bound", "end", "first", "has_more", "is_short", "is_sparse", "known", "looks",
@@ -45,42 +46,48 @@ class Log:
 
     def __init__(self, stream: StreamRecord, partition: int, passed: int = 0) -> None:
         self.partition = partition
-        self.first = stream.starts[partition]  # the first row of the stream; it may be gone
+        # The log index at which the stream starts. That entry may have been trimmed.
+        self.first = stream.starts[partition]
         self.end = stream.ends[partition] if stream.ends else LAST_ROW
-        self.row = self.first + passed  # the next one to be read
-        self.rows: deque[Row] = deque()  # which have been read, and are not told yet
-        self.known = -1  # a time; rows that are still to be read are not older
-        self.is_sparse = False  # What was read last were rows of other tables.
+        self.row = self.first + passed  # The index of the next entry to fetch.
+        self.rows: deque[Row] = deque()  # Entries that have been fetched but not delivered yet.
+        # A lower bound on the timestamps of the entries that have not been fetched yet.
+        self.known = -1
+        self.is_sparse = False  # Whether the last fetch found only entries of other tables.
         self.begin()
 
     def begin(self, at_once: int = 1) -> None:
-        """Look for new rows once more, so many at first."""
+        """Start a new round of fetches, the first of which asks for ``at_once`` entries."""
         self.at_once = at_once
         self.looks = 0
-        self.is_short = False  # It had fewer rows than asked for, most likely all that there are.
-        self.bound = self.end  # Rows behind it can wait.
-        self.has_more = self.row < self.end  # as far as is known
-        self.waits = False  # for a transaction
+        # Whether the last fetch returned fewer entries than requested, so that it probably reached
+        # the end of the log.
+        self.is_short = False
+        self.bound = self.end  # This round does not fetch entries at or after this index.
+        # Whether the log may have entries that have not been fetched yet.
+        self.has_more = self.row < self.end
+        self.waits = False  # Whether reading is blocked by a transaction's lock.
 
     @property
     def passed(self) -> int:
-        """The number of rows before the next one that may have something to tell."""
+        """The number of entries between the start of the stream and the next undelivered entry."""
         return (self.rows[0].number if self.rows else self.row) - self.first
 
     @property
     def reached(self) -> Moment:
-        """The moment that no row comes before which is still to be read."""
+        """A lower bound on the sort keys of the entries that have not been fetched yet."""
         return self.known, self.partition
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing can follow."""
+        """Whether the stream has ended in this log and all its entries have been delivered."""
         return not self.rows and self.row >= self.end
 
     def take_in(self, read: LeaderScanResult, end: int) -> list[Row]:
-        """Take what was read next, of the rows up to ``end``.
+        """Buffer and return the entries from a fetch that asked for entries up to ``end``.
 
-        Times do not go back, whatever the leaders' clocks did.
+        Timestamps are adjusted so that they never decrease, even if a leader's clock went
+        backwards.
         """
         rows = []
         for place, content in read.rows:
@@ -89,7 +96,7 @@ class Log:
         self.known = max(self.known, read.time)
         self.rows += rows
         self.is_sparse = not rows
-        self.at_once *= 2  # One log may have most of the changes.
+        self.at_once *= 2  # Fetch more next time, because one log may hold most of the changes.
         self.looks += 1
         reached, self.row = self.row, end_of(read)
         self.has_more = reached < self.row < self.bound
@@ -97,13 +104,16 @@ class Log:
         return rows
 
     def drop_behind(self, time: int) -> None:
-        """Drop rows that are later than a time. They may be large, and can be read again."""
+        """Discard the buffered entries later than ``time``.
+
+        They may be large, and can be refetched.
+        """
         while self.rows and self.rows[-1].time > time:
             last = self.rows.pop()
             self.row, self.known, self.has_more = last.number, last.time, True
 
     def go_to(self, passed: int) -> None:
-        """Go to where so many rows have passed."""
+        """Move to the position that is ``passed`` entries after the start of the stream."""
         row = self.first + passed
         while self.rows and self.rows[0].number < row:
             self.rows.popleft()
@@ -111,7 +121,7 @@ class Log:
             self.row = row
 
     def go_back(self, locked: Locked) -> None:
-        """Read from an item's lock on again, later."""
+        """Rewind to the entry that locked an item, so that a later round reads it again."""
         while self.rows and self.rows[-1].number >= locked.row:
             self.rows.pop()
         self.row, self.known = locked.row, locked.time
@@ -119,7 +129,7 @@ class Log:
 
 
 class LogReader:
-    """Reads the logs of a shard for one request."""
+    """Merges the logs of a shard for one request."""
 
     __slots__ = (
         "_call", "_env", "_is_exact", "_table", "has_gap", "logs", "may_have_gaps", "rows",
@@ -129,7 +139,9 @@ class LogReader:
         self, call: Call, table: Table, logs: Sequence[Log], may_have_gaps: bool, at_once: int
     ) -> None:
         self.logs = logs
-        self.may_have_gaps = may_have_gaps  # It begins with the oldest rows, which are just going.
+        # Gaps are allowed for a consumer that starts at the oldest entries, because these are being
+        # trimmed.
+        self.may_have_gaps = may_have_gaps
         self.has_gap = False
         self._is_exact = False
         self._call = call
@@ -139,14 +151,14 @@ class LogReader:
 
     @property
     def has_next(self) -> bool:
-        """Whether more rows are known to follow."""
+        """Whether more entries are known to follow."""
         return any(log.rows or (log.has_more and not log.is_short) for log in self.logs)
 
     def next(self, most: int, until: int, is_exact: bool = False) -> Steps[list[Row]]:
-        """Return the next rows by their times, and leave them where they are.
+        """Return up to ``limit`` next entries in timestamp order, without consuming them.
 
-        A log whose next item is locked by a transaction holds up no other. Nor does one that may
-        have a few more rows, unless the order has to be exact.
+        Unless ``is_exact`` is set, the other logs do not wait for a log that is blocked by a
+        transaction, or for one that has probably reached its end.
         """
         self._is_exact = is_exact
         yield from self._read(most, until)
@@ -158,7 +170,9 @@ class LogReader:
         )
 
     def read_to(self, ends: Mapping[Log, int]) -> Steps[None]:
-        """Read some more rows of those logs that have none left, up to these, excluded."""
+        """Fetch more entries for logs with empty buffers, each up to its index in ``ends``
+        (exclusive).
+        """
         asked = [(log, end) for log, end in ends.items() if not log.rows and log.row < end]
         asked = asked[: self.rows.at_once]
         reads = yield from self.rows.read([(log.partition, log.row, end) for log, end in asked])
@@ -167,7 +181,7 @@ class LogReader:
             log.take_in(read, end)
 
     def _unread(self) -> list[Log]:
-        """Return the logs that may have more of the next rows."""
+        """Return the logs from which more entries must be fetched to determine the next page."""
         is_any = not self._is_exact and any(log.rows for log in self.logs)
         return [
             log
@@ -176,7 +190,9 @@ class LogReader:
         ]
 
     def _read(self, most: int, until: int) -> Steps[None]:
-        """Read logs as far as the next rows are, and none of them beyond its present end."""
+        """Fetch enough entries to determine the next page, without going past any log's current
+        end.
+        """
         for log in self.logs:
             log.begin(2 + 2 * most // len(self.logs))
         before = FOREVER, 0
@@ -188,7 +204,8 @@ class LogReader:
                 for log in self.logs:
                     log.drop_behind(page[-1].time)
             if self._env.now >= until:
-                before = 0, -1  # But each log has to be asked once.
+                # Time is up, so fetch only from the logs that have not been read at all.
+                before = 0, -1
             asked = [log for log in self._unread() if log.reached < before][: self.rows.at_once]
             yield from self._bound([log for log in asked if log.looks == 1])
             asked = [log for log in asked if log.has_more]
@@ -209,7 +226,9 @@ class LogReader:
                 yield from self._stop(log, locked)
 
     def _bound(self, logs: Sequence[Log]) -> Steps[None]:
-        """Read no further than logs are now: other tables may be written to all the time."""
+        """Limit this round to the logs' current ends, because writes to other tables may never
+        stop.
+        """
         if logs:
             ends = yield from log_ends(self._call, [log.partition for log in logs])
             for log, end in zip(logs, ends, strict=True):
@@ -217,17 +236,19 @@ class LogReader:
                 log.has_more = log.row < log.bound
 
     def _check(self, log: Log, read: LeaderScanResult) -> None:
-        """Raise ``Failure`` if rows are gone that come next."""
+        """Record a gap if the next entries were trimmed, and raise ``Failure`` unless gaps are
+        allowed.
+        """
         if start_of(read) > log.row > log.first:
             self.has_gap = True
             if not self.may_have_gaps:
                 raise trimmed()
 
     def _stop(self, log: Log, items: Iterable[Locked]) -> Steps[None]:
-        """Have a log wait at the first item that a transaction still locks, if there is one.
+        """Block a log at the first of ``items`` that a transaction still has locked, if any.
 
-        Its change may be in no row. If that is decided, the item is unlocked: whoever has asked for
-        the transaction may be gone.
+        The transaction's change may not be in the log yet. If the transaction has been decided, the
+        item is unlocked here, because the node that ran the transaction may have crashed.
         """
         for locked in items:
             place = self._table.schema.key_of(locked.key)
@@ -243,10 +264,11 @@ class LogReader:
                 return
 
     def go_to(self, time: int, partition: int = -1, row: int = 0) -> Steps[None]:
-        """Go to the first changes since a time, as far as clocks can tell.
+        """Move each log to its first change at or after ``time``, as far as timestamps can tell.
 
-        With a partition, they are those behind a change of this time in a row of its log: equal
-        times are told in the order of partitions, and other clocks may differ.
+        If ``partition`` is given, continue from index ``row`` in that partition's log, where a
+        change was made at ``time``. The other logs are positioned with allowance for clock skew,
+        and entries with equal timestamps are ordered by partition.
         """
         clocks = [0, *self._call.connection.turns.node.clocks.offsets.values()]
         since = time if partition < 0 else time - (max(clocks) - min(clocks))
@@ -271,7 +293,7 @@ class LogReader:
             )
             for log, middle, read in zip(asked, middles, reads, strict=True):
                 start, end = start_of(read), end_of(read)
-                if start > middle:  # All before that are gone.
+                if start > middle:  # All earlier entries have been trimmed.
                     log.row = middle = start
                 earliest = since + (log.partition < partition)
                 older = bisect_left(read.rows, earliest, key=_time_of)
@@ -288,7 +310,7 @@ def _time_of(row: tuple[bytes, bytes]) -> int:
 
 
 def _page(rows: Iterable[Row], most: int, upto: Moment | None = None) -> list[Row]:
-    """Return the first rows, up to a moment, and as many as one answer has."""
+    """Return the first entries that fit into one response and do not sort after ``upto``."""
     page: list[Row] = []
     size = 0
     for row in rows:
@@ -301,7 +323,7 @@ def _page(rows: Iterable[Row], most: int, upto: Moment | None = None) -> list[Ro
 
 
 def trimmed() -> Failure:
-    """Return the failure of a request for changes that are gone."""
+    """Return the error for a request for changes that have been trimmed from the log."""
     return Failure(
         "TrimmedDataAccessException", "The data you are trying to access has been trimmed"
     )

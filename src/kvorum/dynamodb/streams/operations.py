@@ -1,7 +1,7 @@
-"""DynamoDB Streams: the changes of tables, for programs that follow them.
+"""The operations of the DynamoDB Streams API, with which consumers read a table's changes.
 
-The logs of many partitions are one shard, as programs expect of a small table:
-``shard_reader.py``.
+The logs of many partitions are presented as one shard, because that is what consumers expect of a
+small table (see ``shard_reader.py``).
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -29,10 +29,11 @@ from kvorum.dynamodb.tables.operations import arn_of
 from kvorum.dynamodb.tables.stream_specification import readable_streams
 from kvorum.model.users import Level
 
-LISTED_MAX: Final = 100  # streams or shards
-TABLES_READ: Final = 100  # at a time
-ITERATOR_SECONDS: Final = 900  # for which an iterator can be used
-LAST_NUMBER: Final = sequence_number(10**PAGE_DIGITS - 1, FIRST_RUN, 0)  # No record comes so far.
+LISTED_MAX: Final = 100  # Maximum number of streams or shards in one response.
+TABLES_READ: Final = 100  # Number of table descriptions that are read at a time.
+ITERATOR_SECONDS: Final = 900  # How long a shard iterator stays valid.
+# A sequence number that is higher than that of any record.
+LAST_NUMBER: Final = sequence_number(10**PAGE_DIGITS - 1, FIRST_RUN, 0)
 
 Arn = Annotated[str, Meta(min_length=37, max_length=1024)]
 ShardId = Annotated[str, Meta(min_length=28, max_length=65)]
@@ -73,18 +74,21 @@ class GetRecords(Shape):
 
 
 class Iterator(msgspec.Struct, array_like=True):
-    """A place in a shard, as a shard iterator has it."""
+    """The content of a shard iterator, which is a position in a shard."""
 
     table: str
     label: str
     shard: Annotated[int, Meta(ge=0)]
-    created: int  # in seconds since 1970
-    # Rows of each log, since the stream began.
+    created: int  # When the iterator was issued, in seconds since 1970.
+    # For each log, the number of entries consumed since the start of the stream.
     passed: list[Annotated[int, Meta(ge=0, le=LAST_ROW // 2)]]
-    page: int = -1  # row of the last page that is told; -1: an earlier release knew no pages
+    # The log index of the last delivered page, or -1 in an iterator from an earlier release, which
+    # had no pages.
+    page: int = -1
     is_fresh: bool = False
     at_once: Annotated[int, Meta(ge=1, le=LOGS_AT_ONCE)] = FEW_LOGS
-    cluster: bytes = b""  # whose logs these are; a restored stream has others
+    # The id of the cluster whose logs the position refers to. A restored stream has different logs.
+    cluster: bytes = b""
 
 
 _pack: Final = msgspec.msgpack.Encoder().encode
@@ -94,7 +98,7 @@ _unpack: Final = msgspec.msgpack.Decoder(Iterator).decode
 def _decoded(text: str) -> Iterator:
     try:
         return _unpack(urlsafe_b64decode(text.rpartition("|")[2]))
-    except (Base64Error, ValueError):  # msgspec's errors are of the latter.
+    except (Base64Error, ValueError):  # msgspec's errors are subclasses of ValueError.
         raise invalid("Invalid ShardIterator") from None
 
 
@@ -106,7 +110,7 @@ def _gone(why: str) -> Failure:
 
 
 def _find(call: Call, name: str, label: str) -> Steps[tuple[Table, StreamRecord]]:
-    """Return a stream with its table. Raises ``Failure``."""
+    """Return a stream and its table, which may be deleted. Raises ``Failure`` if not found."""
     try:
         table = yield from call.api.catalog.find(call, name, Level.READ, stream=label)
         for stream in readable_streams(table.streams, call.connection.turns.env.wall):
@@ -122,7 +126,7 @@ def _find(call: Call, name: str, label: str) -> Steps[tuple[Table, StreamRecord]
 
 
 def _names_in(arn: str) -> tuple[str, str]:
-    """Return the names of a table and of its stream. Raises ``Failure``."""
+    """Return the table name and the stream label in a stream ARN. Raises ``Failure`` if invalid."""
     name, _, label = arn.rpartition(":table/")[2].partition("/stream/")
     if not label:
         raise invalid(f"Invalid StreamArn: {arn}")
@@ -134,7 +138,7 @@ def _shard_id(stream: StreamRecord, shard: int) -> str:
 
 
 def _shard_named(stream: StreamRecord, name: str) -> int:
-    """Return the number of a shard. Raises ``Failure``."""
+    """Return the number of the shard with this id. Raises ``Failure`` if there is none."""
     for shard in shards_of(stream):
         if _shard_id(stream, shard) == name:
             return shard
@@ -142,7 +146,7 @@ def _shard_named(stream: StreamRecord, name: str) -> int:
 
 
 def _first_number(stream: StreamRecord, shard: int) -> str:
-    """Return a sequence number that is not higher than those of a shard's records."""
+    """Return a lower bound on the sequence numbers of a shard's records."""
     return sequence_number(int(stream.created * 1_000_000), partitions_of(stream, shard)[0], 0)
 
 
@@ -154,7 +158,7 @@ def _described_shard(stream: StreamRecord, shard: int) -> dict[str, Any]:
 
 
 def describe_stream(call: Call) -> Steps[bytes]:
-    """DescribeStream."""
+    """DescribeStream: return a stream's status and a page of its shards."""
     request = decode(DescribeStream, call.body)
     name, label = _names_in(request.stream_arn)
     table, stream = yield from _find(call, name, label)
@@ -184,7 +188,7 @@ def describe_stream(call: Call) -> Steps[bytes]:
 
 
 def list_streams(call: Call) -> Steps[bytes]:
-    """ListStreams."""
+    """ListStreams: list the readable streams, including those of recently deleted tables."""
     request = decode(ListStreams, call.body)
     limit = request.limit or LISTED_MAX
     start = request.exclusive_start_stream_arn
@@ -192,7 +196,7 @@ def list_streams(call: Call) -> Steps[bytes]:
     catalog = call.api.catalog
     records: list[TableRecord] = []
     wanted = None if request.table_name is None else table_named(request.table_name)
-    if wanted or after[0]:  # The latter may have more streams.
+    if wanted or after[0]:  # The table at which the previous page ended may have more streams.
         _, record = yield from catalog.read(call, wanted or after[0], Level.READ)
         records = [] if record is None else [record]
     found = _listed(call, records, after)
@@ -204,7 +208,8 @@ def list_streams(call: Call) -> Steps[bytes]:
         found += _listed(call, records, after)
         name = records[-1].name
     deleted = _listed(call, (yield from records_of(call, wanted)), after)
-    found += [each for each in deleted if each not in found]  # A failed delete leaves both.
+    # After a failed DeleteTable, a stream can appear in both lists.
+    found += [each for each in deleted if each not in found]
     found.sort(key=itemgetter("TableName", "StreamLabel"))
     answer: dict[str, Any] = {"Streams": found[:limit]}
     if len(found) > limit:
@@ -215,7 +220,9 @@ def list_streams(call: Call) -> Steps[bytes]:
 def _listed(
     call: Call, records: Iterable[TableRecord], after: tuple[str, str]
 ) -> list[dict[str, str]]:
-    """Return the streams of some tables that come after one in the list."""
+    """List the streams of these tables that sort after ``after``, a table name and
+    a stream label.
+    """
     return [
         {
             "StreamArn": f"{arn_of(call, record.name)}/stream/{stream.label}",
@@ -228,11 +235,11 @@ def _listed(
     ]
 
 
-# Places in a shard.
+# Shard iterators.
 
 
 def get_shard_iterator(call: Call) -> Steps[bytes]:
-    """GetShardIterator."""
+    """GetShardIterator: return an iterator for the requested position in a shard."""
     request = decode(GetShardIterator, call.body)
     name, label = _names_in(request.stream_arn)
     table, stream = yield from _find(call, name, label)
@@ -262,10 +269,13 @@ def get_shard_iterator(call: Call) -> Steps[bytes]:
 
 
 def _iterator_of(call: Call, reader: ShardReader, name: str, label: str, shard: int) -> str:
-    """Return where a reader is. Like the service's, it begins with the ARN of the stream."""
+    """Encode a reader's position as a shard iterator. As in AWS, it starts with the
+    stream's ARN.
+    """
     turns = call.connection.turns
     begin = name, label, shard, turns.env.wall // 1_000_000, reader.passed
-    if not reader.has_order:  # Nodes of an earlier release have to read it, too.
+    # Use the old format, because nodes of an earlier release must be able to decode it.
+    if not reader.has_order:
         return urlsafe_b64encode(_pack(begin)).decode()
     place = reader.page, reader.is_fresh, reader.at_once, turns.node.ring.cluster_id
     packed = urlsafe_b64encode(_pack(Iterator(*begin, *place))).decode()
@@ -276,7 +286,7 @@ def _iterator_of(call: Call, reader: ShardReader, name: str, label: str, shard: 
 
 
 def get_records(call: Call) -> Steps[bytes]:
-    """GetRecords. The answer has what there is, perhaps nothing."""
+    """GetRecords: return the records that are available now, which may be none."""
     request = decode(GetRecords, call.body)
     iterator = _decoded(request.shard_iterator)
     env = call.connection.turns.env

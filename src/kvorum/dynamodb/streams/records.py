@@ -1,8 +1,9 @@
-"""The records of a stream, made from the rows of a partition's change log.
+"""Builds stream records from the entries of a partition's Raft log.
 
-Every write of an item is a row, which also has the value that was there before. So a row becomes a
-record if clients would see another item behind it. A transaction writes its items twice: with a
-lock, which shows nothing, and with what was decided (``dynamodb/store/locks.py``).
+Every write of an item is a Raft entry, which also contains the item's previous value. An entry
+yields a stream record if it changes the item that clients see. A transaction writes each item
+twice: first with a lock, which is not a visible change, and then with the outcome (see
+``dynamodb/store/locks.py``).
 """
 
 from collections.abc import Iterable
@@ -31,28 +32,31 @@ NEW_IMAGES: Final = ("NEW_IMAGE", "NEW_AND_OLD_IMAGES")
 OLD_IMAGES: Final = ("OLD_IMAGE", "NEW_AND_OLD_IMAGES")
 BY_EXPIRY: Final = {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
 EVENT_ID_BYTES: Final = 16
-# Of a sequence number, which has 40 at most.
-PAGE_DIGITS: Final = 16  # says which page tells the change (``shard_order.py``)
+# A sequence number has at most 40 digits, and consists of a page, a run and a log index.
+PAGE_DIGITS: Final = 16  # Identifies the page that contains the change (see ``shard_order.py``).
 RUN_DIGITS: Final = 5
 ROW_DIGITS: Final = 19
-# Earlier releases had the time of a change and its partition in the places of page and run.
-FIRST_RUN: Final = 70_000  # is higher than any partition
+# In sequence numbers from earlier releases, the page field holds a timestamp and the run field
+# holds a partition.
+# Higher than any partition number, so that the two formats can be told apart.
+FIRST_RUN: Final = 70_000
 
 
 class Locked(NamedTuple):
     """An item that a transaction is about to change."""
 
     row: int
-    time: int  # of the row, in microseconds since 1970
+    time: int  # The timestamp of the entry that locked the item, in microseconds since 1970.
     key: Item
     lock: Lock
 
 
 class Row(NamedTuple):
-    """A row of a log."""
+    """A Raft log entry that was fetched for a stream."""
 
-    time: int  # not before that of the row before it
-    place: bytes  # its engine key
+    # The entry's timestamp, adjusted so that it is not before that of the previous entry.
+    time: int
+    place: bytes  # The entry's engine key.
     content: bytes
 
     @property
@@ -70,7 +74,7 @@ def sequence_number(page: int, run: int, row: int) -> str:
 
 
 def place_of_number(number: str) -> tuple[int, int, int]:
-    """Return the page, run and row in a sequence number. Raises ``ValueError``."""
+    """Return the page, run and log index in a sequence number. Raises ``ValueError`` if invalid."""
     if not (number.isascii() and number.isdigit()):
         raise ValueError(number)
     behind_page = RUN_DIGITS + ROW_DIGITS
@@ -82,7 +86,7 @@ def place_of_number(number: str) -> tuple[int, int, int]:
 
 
 def locked_in(rows: Iterable[Row], schema: KeySchema) -> list[Locked]:
-    """Return the items that these rows of a log leave locked for a change, in their order."""
+    """Return the items that are still locked for a change after these entries, in log order."""
     locked: dict[bytes, Locked] = {}
     for row in rows:
         for key, copy in changes_of(row.content):
@@ -99,14 +103,14 @@ def locked_in(rows: Iterable[Row], schema: KeySchema) -> list[Locked]:
 
 
 def may_tell(row: bytes) -> bool:
-    """Return whether a row can have something to tell, as refusals and mere locks have not."""
+    """Return whether an entry may yield a record. Rejected writes and locks never do."""
     return any(lock_of(value_in(copy)) is None for _, copy in changes_of(row))
 
 
 def records_of(
     rows: Iterable[tuple[str, Row]], stream: StreamRecord, schema: KeySchema, region: str
 ) -> list[Raw]:
-    """Return what clients are told of rows, which come with their sequence numbers."""
+    """Build the stream records for log entries, which are paired with their sequence numbers."""
     records = []
     for number, (_, place, row) in rows:
         old = _shown(value_in(previous_record_of(row)))
@@ -132,7 +136,7 @@ def records_of(
 
 
 def value_in(copy: bytes) -> bytes | None:
-    """Return the value of a copy; None if there is none."""
+    """Return the value in a stored record, or None if the record is empty or a tombstone."""
     if not copy:
         return None
     value = Value(record_of(copy)[HEAD_BYTES:])
@@ -140,7 +144,7 @@ def value_in(copy: bytes) -> bytes | None:
 
 
 def _shown(value: bytes | None) -> Item | None:
-    """Return the item that clients see; None if there is none."""
+    """Return the item that clients see for a stored value, or None if there is none."""
     if value is not None and lock_of(value) is not None:
         value = unlocked(value, False)
     return decode_item(value) if value else None
@@ -153,7 +157,7 @@ def _differ(old: Item | None, new: Item | None) -> bool:
 
 
 def _told(view: str, schema: KeySchema, old: Item | None, new: Item | None) -> dict[str, Any]:
-    """Return what a stream with this view tells of a change."""
+    """Return the keys and item images that a stream of this view type reports for a change."""
     shown = {"Keys": schema.only(new or old or {})}
     if new is not None and view in NEW_IMAGES:
         shown["NewImage"] = new

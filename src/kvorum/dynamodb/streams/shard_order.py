@@ -1,14 +1,16 @@
-"""The order in which a shard tells changes, written down once for all who follow it.
+"""The order in which a shard delivers its changes, stored once for all consumers.
 
-The clocks of the nodes differ and are set, so they cannot say which of two changes in different
-partitions comes first. Who is the first to tell changes therefore writes down in which order, and
-only then tells them. Everybody else tells them in the same order, with the same sequence numbers,
-and what is told later always has higher ones.
+Node clocks differ and can be adjusted, so they cannot decide which of two changes in different
+partitions comes first. The first request that reads some changes therefore stores their order
+before it delivers them. All other consumers receive the changes in that order and with the same
+sequence numbers, and later changes always get higher numbers.
 
-A *page* says what one such answer told: runs of rows in the logs of partitions. It is the value
-of a key of its own for each shard, in the table with the descriptions. Who replaces it has to know
-it, so there is one order. Earlier pages stand in the log of that key's partition, as the changes
-themselves stand in theirs, and go with them. Nothing is written for a stream that nobody reads.
+A *page* records the changes of one such response, as *runs* of consecutive entries in the
+partitions' Raft logs. Each shard has a key in the catalog table whose value is the latest page. The
+value is replaced by compare-and-set, so there is only one order. A page is identified by the index
+of the Raft entry that wrote it. Earlier pages are read from the Raft log of that key's partition,
+and are trimmed in the same way as the changes themselves. Nothing is written for a stream without
+consumers.
 """
 
 from typing import Final, NamedTuple
@@ -25,30 +27,36 @@ from kvorum.dynamodb.tables.stream_specification import KEPT_SECONDS
 from kvorum.features.atomic.raft.entry import changes_of, parse_log_key
 from kvorum.model.records.causal_context import context_clock
 
-SHARD_PARTITIONS: Final = 1024  # whose logs are one shard
+SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
 DAY: Final = 86_400_000_000
-WHOLE_EVERY: Final = 16  # pages, of which one says what all before it have told
-SPARSE: Final = 600_000_000  # microseconds between pages that all say so
+# At least one in this many pages is a checkpoint, which records the position in every log.
+WHOLE_EVERY: Final = 16
+# A page that follows its predecessor by more than this time is always a checkpoint.
+SPARSE: Final = 600_000_000
 
 
-# Rows of a log: its place in the shard, the rows of the stream before them, and how many they are.
+# Consecutive entries of one log: the log's number within the shard, the offset from the start of
+# the stream, and the number of entries.
 Run = tuple[int, int, int]
 
 
 class Page(msgspec.Struct, array_like=True):
-    """Changes in the order in which they are told, as it is stored."""
+    """The stored order of a batch of changes."""
 
-    base: int  # The sequence numbers of a page begin with the sum of this and its row.
-    first: int  # row of the shard's first page; 0: this is it
-    before: int  # row of the page before this one; 0: there is none
-    time: int  # of the last change, in microseconds since 1970
+    # The sequence numbers of a page start with the sum of this value and the page's log index.
+    base: int
+    first: int  # The log index of the shard's first page, or 0 if this is the first page.
+    before: int  # The log index of the previous page, or 0 if there is none.
+    time: int  # The timestamp of the page's last change, in microseconds since 1970.
     runs: list[Run]
-    since: int = 0  # so many pages before this one is the last that has ``passed``
-    passed: list[int] = []  # by log: the rows that this page and those before it have told
+    since: int = 0  # Number of pages since the last checkpoint.
+    # In a checkpoint: for each log, the number of entries covered by this page and all earlier
+    # pages.
+    passed: list[int] = []
 
 
 class Placed(NamedTuple):
-    """A page, and the row that has written it."""
+    """A page, together with the index of the Raft entry that wrote it."""
 
     row: int
     page: Page
@@ -60,14 +68,16 @@ _decode: Final = msgspec.json.Decoder(Page).decode
 
 
 class Order:
-    """The order of one shard."""
+    """Reads and appends the pages of one shard."""
 
     __slots__ = ("_call", "_key", "_partition", "_place", "_rows", "_table", "partitions")
 
     def __init__(self, call: Call, table: bytes, name: str, partitions: range) -> None:
-        """``table`` has the descriptions; ``name`` is that of the shard, for ever."""
+        """``table`` is the id of the catalog table, and ``name`` identifies the
+        shard permanently.
+        """
         node = call.connection.turns.node
-        self.partitions = partitions  # whose logs are the shard
+        self.partitions = partitions  # The partitions whose logs form the shard.
         self._call = call
         self._table = table
         self._place = f"order {name}".encode(), b""
@@ -76,7 +86,7 @@ class Order:
         self._rows = RowReader(call, table)
 
     def last(self) -> Steps[Placed]:
-        """Return the last page; ``NO_PAGE`` if there is none."""
+        """Return the latest page, or ``NO_PAGE`` if there is none."""
         question = self._call.get(self._table, self._place)
         (context,), (stored,) = yield from self._call.ask_versions([question])
         return (
@@ -86,14 +96,16 @@ class Order:
     def append(
         self, last: Placed, time: int, runs: list[Run], passed: list[int]
     ) -> Steps[Placed | None]:
-        """Write down what is told behind the last page; return None if somebody else was first.
+        """Append a page after ``last``. Return None if the caller must read the latest page again.
 
-        ``passed`` has, by log, the rows that are told then.
+        That is usually because another request appended a page first. ``passed`` is the number of
+        entries in each log that are covered once the page is appended.
         """
         before = last.page
         is_whole = before.since + 1 >= WHOLE_EVERY or time - before.time > SPARSE
         page = Page(
-            # Numbers of earlier releases begin with the time of a change by any node's clock.
+            # Start a day ahead, to exceed the sequence numbers of earlier releases, which begin
+            # with a timestamp from any node's clock.
             before.base or self._call.connection.turns.env.wall + DAY,
             before.first or last.row,
             last.row,
@@ -112,16 +124,16 @@ class Order:
                 raise
             return None
         row = context_clock(context)
-        # An answer that comes from a second leader does not name the row.
+        # After a leader change, the response may not include the log index.
         return Placed(row, page, stored) if row else None
 
     def forget(self, ended: float) -> Steps[None]:
-        """Let the last page expire once the stream cannot be read any more."""
+        """Make the latest page expire after the stream has become unreadable."""
         until = encode(int(ended + 2 * KEPT_SECONDS) * 1_000_000)
         yield from self._call.ask([self._call.change(self._table, self._place, FORGET, until)])
 
     def at(self, row: int, last: Placed) -> Steps[Placed | None]:
-        """Return the page that a row has written; None if it is gone."""
+        """Return the page that was written at a log index, or None if it has been trimmed."""
         if row == last.row:
             return last
         if not 0 < last.page.first <= row < last.row:
@@ -130,7 +142,9 @@ class Order:
         return next(iter(self._pages_in(read.rows)), None)
 
     def behind(self, row: int, last: Placed) -> Steps[list[Placed]]:
-        """Return some pages behind that of a row, the next ones that are still there."""
+        """Return one or more of the next pages after a log index, skipping any that
+        were trimmed.
+        """
         if last.page.before == row:
             return [last]
         start = max(row + 1, last.page.first)
@@ -143,7 +157,9 @@ class Order:
         return [last]
 
     def last_before(self, time: int, last: Placed) -> Steps[int]:
-        """Return the row of the last page that tells nothing since a time; 0 if there is none."""
+        """Return the log index of the last page that ends before ``time``, or 0 if
+        there is none.
+        """
         found, low, high = 0, last.page.first or last.row, last.row
         while low < high:
             middle = (low + high) // 2
@@ -164,9 +180,9 @@ class Order:
         return found
 
     def told_with(self, placed: Placed, last: Placed) -> Steps[list[int] | None]:
-        """Return, by log, the rows that a page and those before it have told.
+        """Return for each log the number of entries covered by a page and all earlier pages.
 
-        Return None if too many of these pages are gone.
+        Return None if the pages back to the previous checkpoint are no longer all available.
         """
         pages: list[Page] = []
         found: Placed | None = placed
@@ -192,21 +208,24 @@ def shards_of(stream: StreamRecord) -> range:
 
 
 def partitions_of(stream: StreamRecord, shard: int) -> range:
-    """Return the partitions whose logs are a shard."""
+    """Return the partitions whose logs form a shard."""
     first = shard * SHARD_PARTITIONS
     return range(len(stream.starts))[first : first + SHARD_PARTITIONS]
 
 
 def order_of(call: Call, table: bytes, stream: StreamRecord, shard: int) -> Steps[Order]:
-    """Return the order in which a shard tells the changes of one of kvorum's tables."""
+    """Return the order of one shard of a stream. ``table`` is the id of the storage table."""
     descriptions = yield from call.api.catalog.table_of_all(call)
-    cluster = call.connection.turns.node.ring.cluster_id  # Who restores its data begins anew.
+    # The cluster id is part of the name, so that a restored cluster starts a new order.
+    cluster = call.connection.turns.node.ring.cluster_id
     name = f"{cluster.hex()} {table.hex()} {stream.label} {shard}"
     return Order(call, descriptions, name, partitions_of(stream, shard))
 
 
 def forget_orders(call: Call, table: str, stream: StreamRecord) -> Steps[None]:
-    """Let the orders of a stream expire that has ended; ``table`` is in hex."""
+    """Make the shard orders of an ended stream expire. ``table`` is the storage
+    table's id in hex.
+    """
     for shard in shards_of(stream):
         order = yield from order_of(call, bytes.fromhex(table), stream, shard)
         yield from order.forget(stream.ended)

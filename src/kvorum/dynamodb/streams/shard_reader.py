@@ -1,12 +1,13 @@
-"""Tells the changes of a shard, the logs of many partitions, to a program that follows them.
+"""Delivers the changes of a shard, which spans the logs of many partitions, to a consumer.
 
-A program is behind one page of the shard's order (``shard_order.py``), and has passed some rows of
-each log. It is told what later pages have of the rows that it has not passed. Where there is no
-later page, the next changes become one.
+A consumer's position consists of the last page that it has received (see ``shard_order.py``) and
+the number of entries that it has consumed in each log. The consumer receives the unconsumed entries
+of the later pages. If there is no later page, the next changes are appended as a new page.
 
-Who wants to go on from changes that are gone begins with the oldest ones instead. By the service's
-documentation that is an error. But there a shard ends after hours, and others follow it, so that
-programs take the error for its end and wait for those. Here a shard has no end.
+A consumer that asks to start at changes that have been trimmed starts at the oldest available
+changes instead. AWS documents this case as an error. However, an AWS shard closes after a few hours
+and has successors, so consumers treat the error as the end of the shard and wait for the
+successors. A kvorum shard has no successors, so they would wait forever.
 """
 
 from collections import deque
@@ -31,13 +32,13 @@ from kvorum.dynamodb.streams.records import (
 from kvorum.dynamodb.streams.shard_order import Order, Placed, Run
 from kvorum.features.atomic.raft.entry import term_and_time
 
-RECORDS_MAX: Final = 1000  # in one answer
-READING: Final = 1_000_000  # microseconds for which one request looks for the next record
-PAUSE_SECONDS: Final = 0.01  # while a transaction is under way
-CLOCKS_DIFFER: Final = 60_000_000  # microseconds at most, nearly always
-LOOKS: Final = 4  # at the content of a row, until it is told
+RECORDS_MAX: Final = 1000  # Maximum number of records in one response.
+READING: Final = 1_000_000  # How long one request searches for the next record.
+PAUSE_SECONDS: Final = 0.01  # How long to wait before checking again on a running transaction.
+CLOCKS_DIFFER: Final = 60_000_000  # A generous bound on the clock skew between nodes.
+LOOKS: Final = 4  # Number of passes over an entry's content that it takes to build a record.
 
-Numbered = tuple[str, Row]  # a row with its sequence number
+Numbered = tuple[str, Row]  # A log entry with its sequence number.
 
 
 class ShardReader:
@@ -59,18 +60,22 @@ class ShardReader:
         is_fresh: bool = True,
         at_once: int = FEW_LOGS,
     ) -> None:
-        """Begin behind a page, with these numbers of rows passed; else with the oldest changes."""
+        """Start after ``page`` with ``passed`` entries of each log consumed, or at the oldest
+        changes.
+        """
         told = passed or [0] * len(order.partitions)
         logs = [Log(stream, *each) for each in zip(order.partitions, told, strict=True)]
-        # By log: the rows of before there was an order, whose numbers are of an earlier release.
+        # For each log, the number of legacy entries. These predate the shard order, and keep the
+        # sequence numbers of an earlier release.
         self._first = [
             stream.ordered[log.partition] - log.first if stream.ordered else 0 for log in logs
         ]
-        self.has_order = stream.cluster != ""  # Else all rows are such.
+        self.has_order = stream.cluster != ""  # Without an order, all entries are legacy entries.
         if not self.has_order:
             self._first = [LAST_ROW] * len(logs)
-        self.page = page  # row of the last one that is told; 0: none
-        # Nothing was told yet. So whatever is gone was never promised.
+        self.page = page  # The log index of the last delivered page, or 0 if there is none.
+        # Whether the consumer has received nothing yet. If so, trimmed entries are skipped without
+        # an error.
         self.is_fresh = is_fresh
         self._call = call
         self._env = call.connection.turns.env
@@ -81,23 +86,23 @@ class ShardReader:
 
     @property
     def passed(self) -> list[int]:
-        """By partition, the rows of its log that are told, or have nothing to tell."""
+        """For each log, the number of entries that have been delivered or skipped."""
         return [log.passed for log in self._logs.logs]
 
     @property
     def at_once(self) -> int:
-        """The number of logs that can be asked for together next."""
+        """The number of logs that the next request should read in parallel."""
         return self._logs.rows.at_once
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing can follow."""
+        """Whether the stream has ended and all its records have been delivered."""
         return all(log.is_over for log in self._logs.logs)
 
     def read_records(self, most: int) -> Steps[list[Raw]]:
-        """Return the next records, as many as one answer has.
+        """Return up to ``limit`` next records, as many as fit into one response.
 
-        Raises ``Failure`` if some are gone.
+        Raises ``Failure`` if the next records have been trimmed.
         """
         logs, until = self._logs, self._env.now + READING
         records: list[Raw] = []
@@ -147,13 +152,15 @@ class ShardReader:
 
     @property
     def _has_old(self) -> bool:
-        """Whether there are rows of an earlier release that are not passed."""
+        """Whether there are unconsumed legacy entries, which predate the shard order."""
         return any(map(lt, self.passed, self._first))
 
     def _take_old(self, most: int, until: int) -> Steps[list[Numbered]]:
-        """Pass the next rows that have the numbers of an earlier release, by their times.
+        """Consume the next legacy entries in timestamp order, and give them their old sequence
+        numbers.
 
-        While more of them can come, they have to be older than the search for others.
+        While the stream has no order, new legacy entries can still appear. Only entries from before
+        this search began are returned, so that no older entry can turn up later.
         """
         logs, begun = self._logs.logs, self._env.wall
         ends = [log.end for log in logs]
@@ -171,14 +178,16 @@ class ShardReader:
             for row in rows
         ]
 
-    # Changes that nobody was told yet.
+    # Changes that have no order yet.
 
     def _write_down(self, last: Placed, rows: list[Row]) -> Steps[list[Numbered]]:
-        """Make rows the next page, and pass them. Do nothing if somebody else was first."""
+        """Append entries as the next page and consume them, unless another request
+        appends first.
+        """
         logs, begin = self._logs.logs, self._order.partitions[0]
         telling = [row for row in rows if may_tell(row.content)]
         runs: list[Run] = []
-        places: list[int] = []  # of the runs that the rows are in
+        places: list[int] = []  # For each entry, the number of the run that contains it.
         for row in telling:
             place = row.partition - begin
             passed = row.number - logs[place].first
@@ -210,11 +219,12 @@ class ShardReader:
     # Changes whose order is known.
 
     def _follow(self, last: Placed, told: list[Numbered], most: int, until: int) -> Steps[None]:
-        """Pass the next rows of the pages up to the last one, which ``told`` takes."""
+        """Consume the next entries of the pages up to ``last``, and append them to ``output``."""
         has_room = True
         while has_room and self.page != last.row and self._env.now < until:
             if last.row < self.page:
-                raise trimmed()  # The order has begun anew.
+                # The stored order has restarted, so the consumer's page no longer exists.
+                raise trimmed()
             pages = yield from self._order.behind(self.page, last)
             if pages[0].page.before == self.page:
                 has_room = yield from self._tell(pages, told, most, until)
@@ -224,7 +234,10 @@ class ShardReader:
     def _tell(
         self, pages: list[Placed], told: list[Numbered], most: int, until: int
     ) -> Steps[bool]:
-        """Pass the next rows of pages; return whether there is room for more."""
+        """Append the next entries of ``pages`` to ``output``.
+
+        Return whether there is room for more.
+        """
         left = deque(
             (placed, place, self._logs.logs[run[0]], run[1] + run[2])
             for placed in pages
@@ -253,7 +266,7 @@ class ShardReader:
         return True
 
     def _skip(self, pages: list[Placed], last: Placed) -> Steps[None]:
-        """Go on with the first page that is left, as those before it are gone."""
+        """Continue at the oldest available page, because the pages before it have been trimmed."""
         self._logs.has_gap = True
         if not self.is_fresh:
             raise trimmed()
@@ -268,10 +281,11 @@ class ShardReader:
         self._go_behind(left[0].page.before, map(max, told, self.passed))
 
     def _told_with(self, placed: Placed, last: Placed) -> Steps[list[int]]:
-        """Return, by log, the rows that a page and those before it have told."""
+        """Return for each log the number of entries covered by a page and all earlier pages."""
         told = yield from self._order.told_with(placed, last)
         if told is None:
-            # Nobody has read the stream for a day. Clocks tell what is left of the time before.
+            # The earlier pages were trimmed, because the stream had no consumer for a day. Estimate
+            # the positions from timestamps.
             yield from self._logs.go_to(placed.page.time)
             told = self.passed
             for log, first, count in placed.page.runs:
@@ -283,10 +297,10 @@ class ShardReader:
             log.go_to(rows)
         self.page = page
 
-    # Places to begin at.
+    # Seeking to a start position.
 
     def go_to_latest(self) -> Steps[None]:
-        """Go behind all changes that there are. Those that nobody was told get their order now."""
+        """Move past all existing changes, appending pages for those that have no order yet."""
         until = self._env.now + READING
         while self.has_order:
             last = yield from self._order.last()
@@ -296,26 +310,31 @@ class ShardReader:
             if not rows:
                 break
             yield from self._write_down(last, rows)
-        if any(log.has_more and not log.waits for log in self._logs.logs):  # Not in all this time.
+        # Time ran out, so jump to the ends of the logs.
+        if any(log.has_more and not log.waits for log in self._logs.logs):
             ends = yield from log_ends(self._call, self._order.partitions)
             for log, end in zip(self._logs.logs, ends, strict=True):
                 log.go_to(max(log.passed, min(end, log.end) - log.first))
             yield from self.enter()
 
     def go_to_time(self, time: int) -> Steps[None]:
-        """Go to the first changes since a time."""
+        """Move to the first changes at or after ``time``."""
         yield from self._logs.go_to(time)
         yield from self.enter()
-        if self.has_order and not self.page:  # Spare it most pages that tell it nothing.
+        # Skip most of the pages that contain only earlier changes.
+        if self.has_order and not self.page:
             last = yield from self._order.last()
             self.page = yield from self._order.last_before(time - CLOCKS_DIFFER, last)
 
     def go_to_number(self, number: str, is_behind: bool) -> Steps[None]:
-        """Go to the record with a sequence number, or behind it. Raises ``ValueError``."""
+        """Move to the record with a sequence number, or just after it.
+
+        Raises ``ValueError`` if invalid.
+        """
         page, place, row = place_of_number(number)
         if row >= LAST_ROW:
             raise ValueError(number)
-        if place < FIRST_RUN:  # It is of an earlier release, which had no pages.
+        if place < FIRST_RUN:  # The number is from an earlier release, which had no pages.
             yield from self._logs.go_to(page, place, row + is_behind)
             yield from self.enter()
             return
@@ -331,9 +350,10 @@ class ShardReader:
         self._go_behind(placed.page.before, told)
 
     def enter(self) -> Steps[None]:
-        """Begin where the logs are, whatever others were told.
+        """Join the shard order at the current log positions, regardless of other consumers.
 
-        What nobody was told of the rows before that becomes one page, log by log.
+        Entries before these positions that have no order yet are appended as one page, with one run
+        for each log.
         """
         mine = self.passed
         while any(map(gt, mine, self._first)):
@@ -357,7 +377,7 @@ class ShardReader:
 
 
 def _take_back(told: list[int], runs: list[Run]) -> None:
-    """Have the rows that are told, by log, be those before some runs."""
+    """Rewind the log positions to where they were before ``runs``."""
     for log, first, _ in reversed(runs):
         told[log] = first
 

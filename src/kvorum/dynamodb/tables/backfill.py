@@ -1,18 +1,20 @@
 """The backfill: a pass over all items that gives them their index entries and expiry times.
 
 A table needs a backfill when it gets an index, when time to live is enabled or disabled, and after
-a restore or a failover (``dynamodb/store/lineage.py``). Writes keep up to date the items that they change, so one
-pass is enough. It runs in steps, each of which saves its position in the table's description, so
-that any node can continue it. ``maintenance.py`` runs the steps in the background. Requests about a
-small table run them too, so that the table is ready when a test or a deployment tool asks.
+a restore or a failover (see ``dynamodb/store/lineage.py``). One pass is enough, because ordinary
+writes maintain the items that they change. The pass runs in steps, each of which saves its position
+in the table's description, so that any node can continue it. ``maintenance.py`` runs the steps in
+the background. Requests about a small table run them too, so that the table is ready when a test or
+a deployment tool checks.
 
 Nodes cache descriptions, so for a few seconds after a change another node may still write items
 without the new index or expiry. A pass counts only if it starts after the change has *settled*.
 Until then, a request that needs the result makes a complete pass of its own and saves nothing.
 
-A repair ends with a *cleanup*, once the claims from before it are old enough to be released. The
-cleanup checks all items once more, because anti-entropy may have brought some from a third region,
-and then removes orphaned entries. Reads do not wait for it, because they ignore orphaned entries.
+A repair ends with a *cleanup*, once the claims that predate the repair are old enough to be
+released. The cleanup checks all items again, because anti-entropy may have brought some from a
+third region, and then removes orphaned entries. Reads do not wait for the cleanup, because they
+ignore orphaned entries.
 """
 
 from collections.abc import Sequence
@@ -33,16 +35,20 @@ from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_c
 from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.users import Level
 
-SHARE: Final = 2_000_000  # Microseconds that one step takes.
-PATIENCE: Final = 20_000_000  # Microseconds that a read waits for an incomplete index.
-SMALL: Final = 1_000  # Items up to which a request for a table's status runs the backfill.
-LARGE: Final = 100_000  # Items from which a read of an incomplete index fails without waiting.
-WAIT_SECONDS: Final = 0.05  # Between checks whether another call has finished its step.
-RETRY_SECONDS: Final = 0.5  # Before writes are retried that were throttled or met a transaction.
-RETRIES_MAX: Final = 3  # Consecutive attempts in which no write succeeds.
+SHARE: Final = 2_000_000  # The duration of one backfill step.
+PATIENCE: Final = 20_000_000  # How long a read waits for an incomplete index.
+# A request for a table's status runs the backfill itself if the table has at most this many items.
+SMALL: Final = 1_000
+# A read of an incomplete index fails without waiting if the table has at least this many items.
+LARGE: Final = 100_000
+WAIT_SECONDS: Final = 0.05  # Interval between checks whether another call has finished its step.
+# Delay before retrying writes that were throttled or blocked by a transaction.
+RETRY_SECONDS: Final = 0.5
+# A step fails after this many consecutive attempts in which no write succeeds.
+RETRIES_MAX: Final = 3
 
 
-# What requests do.
+# Backfill work that is done on behalf of a request.
 
 
 def index_of(call: Call, table: Table, name: str) -> Steps[Index]:
@@ -65,9 +71,8 @@ def index_of(call: Call, table: Table, name: str) -> Steps[Index]:
         if _is_readable(record, name) or env.now >= deadline:
             break
     table = yield from catalog.open(call, record)
-    catalog.forget(
-        table.name
-    )  # Before the change has settled, the result holds for this call only.
+    # Do not cache the table: until the change has settled, the result is valid only for this call.
+    catalog.forget(table.name)
     return table.index(name)
 
 
@@ -92,14 +97,16 @@ def fill_if_small(call: Call, record: TableRecord) -> Steps[TableRecord]:
 
 
 def _assist(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
-    """Work on the backfill for a request; return the description as it holds for that request."""
+    """Work on the backfill for a request, and return the description that is valid for that
+    request.
+    """
     if _is_settled(call, record):
         return (yield from run_step(call, record, min(duration, SHARE))) or record
     position = yield from _visit_items(call, record, "", duration)
     return _filled_to(record, None) if position is None else record
 
 
-# Steps.
+# Backfill and cleanup steps.
 
 
 def is_due(call: Call, record: TableRecord) -> bool:
@@ -121,7 +128,7 @@ def progress_of(record: TableRecord) -> object:
 
 
 def run_step(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord | None]:
-    """Run the step that ``is_due`` for about ``duration`` microseconds, and save its progress.
+    """Run the step that is due for about ``duration`` microseconds, and save its progress.
 
     Return the new description, or None if another call has advanced or changed the work meanwhile.
     """
@@ -144,7 +151,7 @@ def run_step(call: Call, record: TableRecord, duration: int) -> Steps[TableRecor
 
 
 def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord:
-    """Return the stored description, whose settings may be newer, with the progress of a step."""
+    """Copy a step's progress into the stored description, whose settings may be newer."""
     indexes = [
         msgspec.structs.replace(index, filled_to=other.filled_to)
         for index, other in zip(stored.indexes, advanced.indexes, strict=True)
@@ -161,7 +168,9 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
 
 
 def _is_settled(call: Call, record: TableRecord) -> bool:
-    """Return whether every node writes items according to this description by now."""
+    """Return whether enough time has passed for every node to write according to
+    this description.
+    """
     turns = call.connection.turns
     changes = [each.created for each in record.indexes if each.filled_to is not None]
     if record.expiry_filled_to is not None:
@@ -222,12 +231,12 @@ class _Findings:
 
     def __init__(self) -> None:
         self.writes: list[Write] = []
-        self.claims: list[Claim] = []  # Their entries should exist already.
+        self.claims: list[Claim] = []  # Claims whose index entries should exist already.
         self.locks: list[tuple[Place, Lock]] = []
 
 
 def _visit_items(call: Call, record: TableRecord, start: str, duration: int) -> Steps[str | None]:
-    """Bring items up to date from ``start`` on; return the position reached, or None at the end."""
+    """Update the items from ``start`` on. Return the position reached, or None at the end."""
     env = call.connection.turns.env
     table = yield from call.api.catalog.open(call, record)
     is_cleanup = not record.needs_backfill
@@ -261,7 +270,7 @@ def _examine(
     found = _Findings()
     for value in values:
         lock = lock_of(value)
-        # Either version of a locked item may be the one that stays.
+        # Examine both versions of a locked item, because either may become the final one.
         versions = [value] if lock is None else [unlocked(value, False), lock.new]
         write = place = None
         for version in filter(None, versions):
@@ -286,7 +295,7 @@ def _examine(
 
 
 def _rewrite(call: Call, writes: list[Write]) -> Steps[None]:
-    """Write items again unchanged, which gives them their index entries and expiry times."""
+    """Rewrite items unchanged, which gives them their index entries and expiry times."""
     attempts = 0
     while writes:
         answers = yield from write_all(call, writes)

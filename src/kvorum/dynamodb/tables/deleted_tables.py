@@ -1,7 +1,8 @@
-"""Deleted tables, whose streams can be read for a day longer.
+"""Keeps the streams of deleted tables readable for another day.
 
-Kvorum's table goes at once, with all items. What a stream tells stands in the logs of the
-partitions, which keep it anyway. So only a description of each stream has to stay.
+The storage table is dropped immediately, with all its items. A stream's changes are in the
+partitions' Raft logs, which retain them anyway, so only a description of each stream has to be
+kept.
 """
 
 from typing import Final
@@ -17,14 +18,14 @@ from kvorum.dynamodb.tables.stream_specification import KEPT_SECONDS, readable_s
 from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.protocol.requests.range_chunks import end_of_key
 
-DELETED: Final = b"deleted"  # the partition key of all these descriptions, beside those of tables
+DELETED: Final = b"deleted"  # The partition key of these descriptions in the catalog table.
 
 
 class DeletedTable(msgspec.Struct):
     """The stored description of a deleted table with one of its streams."""
 
     record: TableRecord
-    table_id: str  # of kvorum's table, in hex
+    table_id: str  # The id of the former storage table, in hex.
 
 
 _decode: Final = msgspec.json.Decoder(DeletedTable).decode
@@ -35,23 +36,27 @@ def _place(name: str, label: str) -> tuple[bytes, bytes]:
 
 
 def delete(call: Call, stored: bytes | None, record: TableRecord) -> Steps[None]:
-    """Delete a table with this description, as it is ``stored``; keep those of its streams."""
+    """Delete a table if its description still equals ``stored``, and keep its
+    stream descriptions.
+    """
     catalog = call.api.catalog
     settings = call.connection.turns.node.registry.by_name(record.stored_in)
     streams = readable_streams(record.streams, call.connection.turns.env.wall)
     if settings is None:
-        streams = []  # Nobody has ever opened the table.
+        streams = []  # The storage table was never created, so there are no changes to read.
     table_id = "" if settings is None else settings.id.hex()
     for stream in streams:
-        yield from _keep(call, record, table_id, stream)  # If that fails, the table stays.
+        # This comes first, so that the table is not deleted if it fails.
+        yield from _keep(call, record, table_id, stream)
     yield from catalog.replace(call, record.name, stored, None)
     yield from catalog.drop(call, record)
     if streams and not streams[-1].ended:
-        yield from _keep(call, record, table_id, streams[-1])  # Until then others may have written.
+        # Save the stream's end again, because other clients may have written until the drop.
+        yield from _keep(call, record, table_id, streams[-1])
 
 
 def _keep(call: Call, record: TableRecord, table_id: str, stream: StreamRecord) -> Steps[None]:
-    """Store the description of a stream for a day. If it is enabled, it ends here."""
+    """Store a stream's description for a day. A stream that is still enabled ends now."""
     if not stream.ended:
         ended = call.connection.turns.env.wall / 1_000_000
         ends = yield from log_ends(call)
@@ -66,7 +71,7 @@ def _keep(call: Call, record: TableRecord, table_id: str, stream: StreamRecord) 
 
 
 def table_with(call: Call, name: str, label: str) -> Steps[Table | None]:
-    """Return a deleted table by its name and the label of its stream; None if there is none."""
+    """Return the deleted table with this name and stream label, or None if there is none."""
     settings = call.connection.turns.node.registry.by_name(CATALOG)
     if settings is None:
         return None
@@ -77,14 +82,17 @@ def table_with(call: Call, name: str, label: str) -> Steps[Table | None]:
     record, (stream,) = deleted.record, deleted.record.streams
     if not _is_here(call, record):
         return None
-    if not stream.cluster:  # An earlier release has given all its changes their numbers.
+    # The stream is from an earlier release, so all its changes keep their old sequence numbers.
+    if not stream.cluster:
         streams = [msgspec.structs.replace(stream, ordered=stream.ends)]
         record = msgspec.structs.replace(record, streams=streams)
     return Table(record, bytes.fromhex(deleted.table_id), [], 0)
 
 
 def records_of(call: Call, name: str | None) -> Steps[list[TableRecord]]:
-    """Return the deleted tables of a name, or all, each with one stream."""
+    """Return the deleted tables with this name, or all if it is None, with one
+    record per stream.
+    """
     node = call.connection.turns.node
     settings = node.registry.by_name(CATALOG)
     if settings is None:
@@ -105,6 +113,6 @@ def records_of(call: Call, name: str | None) -> Steps[list[TableRecord]]:
 
 
 def _is_here(call: Call, record: TableRecord) -> bool:
-    """Return whether the stream of a deleted table is in this cluster's logs, and not restored."""
+    """Return whether a deleted table's stream is in this cluster's logs, and not from a backup."""
     ring, (stream,) = call.connection.turns.node.ring, record.streams
     return stream.cluster in ("", ring.cluster_id.hex()) and len(stream.starts) == ring.partitions

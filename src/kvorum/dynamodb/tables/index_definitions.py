@@ -1,4 +1,4 @@
-"""What secondary indexes a request may ask for, and how they are described."""
+"""Validates the definitions of secondary indexes, and describes indexes in responses."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -23,14 +23,17 @@ from kvorum.dynamodb.tables.throughput import (
 
 LOCAL_MAX: Final = 5
 GLOBAL_MAX: Final = 20
-INCLUDED_MAX: Final = 100  # attributes that all indexes of a table include together
-PARTS_MAX: Final = 4  # attributes in each key of a global index
+INCLUDED_MAX: Final = 100  # Maximum total number of NonKeyAttributes over all indexes of a table.
+# Maximum number of attributes in the partition key, or in the sort key, of a global index.
+PARTS_MAX: Final = 4
 
 Wish = LocalSecondaryIndex | GlobalSecondaryIndex
 
 
 def index_records(wish: CreateTable, keys: list[str], billing: str) -> list[IndexRecord]:
-    """Return the indexes that a new table shall have. Raises ``Failure``."""
+    """Validate the indexes of a CreateTable request and return their records.
+    Raises ``Failure``.
+    """
     local, shared = wish.local_secondary_indexes, wish.global_secondary_indexes
     for kind, given in (("Local", local), ("Global", shared)):
         if given is not None and not given:
@@ -58,7 +61,7 @@ def index_records(wish: CreateTable, keys: list[str], billing: str) -> list[Inde
 
 
 def check_defined(schema: list[KeySchemaElement], defined: list[str]) -> None:
-    """Refuse keys of a table or index whose types the request does not define."""
+    """Raise ``Failure`` if a key attribute is missing from the request's AttributeDefinitions."""
     own = [each.attribute_name for each in schema]
     if set(own) <= set(defined) and len(own) <= len(defined):
         return
@@ -73,7 +76,7 @@ def check_defined(schema: list[KeySchemaElement], defined: list[str]) -> None:
 def index_record(
     wish: Wish, number: int, keys: list[str], billing: str, others: Sequence[IndexRecord]
 ) -> IndexRecord:
-    """Return one index that a table with these keys and other indexes shall have."""
+    """Validate one index against the table's keys and other indexes, and return its record."""
     name = wish.index_name
     if any(name == other.name for other in others):
         raise invalid_parameter(f"Duplicate index name: {name}")
@@ -123,7 +126,7 @@ def index_record(
 
 
 def keys_of(schema: list[KeySchemaElement]) -> list[str]:
-    """Return the names of keys, the partition key first. Raises ``Failure``."""
+    """Validate a KeySchema and return the attribute names, with the partition key first."""
     if schema[0].key_type != "HASH":
         raise invalid("Invalid KeySchema: The first KeySchemaElement is not a HASH key type")
     if len(schema) == 2:
@@ -137,9 +140,10 @@ def keys_of(schema: list[KeySchemaElement]) -> list[str]:
 
 
 def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
-    """Return the names of a global index's keys, and how many of them are the partition key.
+    """Return a global index's key attribute names, and how many of them form the partition key.
 
-    Each of its two keys may consist of several attributes. Raises ``Failure``.
+    Both the partition key and the sort key may consist of several attributes. Raises ``Failure`` if
+    the schema is invalid.
     """
     kinds = [each.key_type for each in schema]
     hashes = kinds.count("HASH")
@@ -185,7 +189,7 @@ def described_keys(keys: list[str], hashes: int = 1) -> list[dict[str, str]]:
 def described_index(
     index: IndexRecord, arn: str, size: tuple[int, int], status: str, now: float
 ) -> dict[str, Any]:
-    """Return what clients are told of an index; ``arn`` and ``status`` are those of its table."""
+    """Describe an index for a response. ``arn`` and ``status`` are those of its table."""
     projection: dict[str, Any] = {"ProjectionType": index.projection}
     if index.attributes:
         projection["NonKeyAttributes"] = index.attributes

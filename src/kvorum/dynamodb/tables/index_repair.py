@@ -1,8 +1,9 @@
 """Compares an index with its table: restores missing entries and removes orphaned ones.
 
 Both run while clients write. Adding a claim is always safe, because readers ignore an entry that
-its item does not call for. A claim is released only if its item does not use it and it is so old
-that the write which made it can no longer arrive (``dynamodb/store/index_maintenance.py`` describes claims).
+does not match its item. A claim is released only if its item does not use it, and it is so old that
+the write which made it can no longer arrive. ``dynamodb/store/index_maintenance.py`` explains
+claims.
 """
 
 from collections.abc import Sequence
@@ -24,21 +25,22 @@ from kvorum.dynamodb.store.index_maintenance import LEFT_AFTER, Entry, Place, di
 from kvorum.dynamodb.store.locks import lock_of
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 
-# Entries that are compared at once. Each may lead to an item of 400 KB.
+# Number of entries that are compared at once. It is small because each may point to an item of 400
+# KB.
 PAGE_ENTRIES: Final = ASKED_AT_ONCE
 
 
 class Claim(NamedTuple):
     """A claim that a stored item relies on."""
 
-    index_id: bytes  # The id of kvorum's table with the entries.
+    index_id: bytes  # The id of the storage table that holds the index entries.
     place: Place
     key: Item  # The primary key of the item.
     token: str
 
 
 def restore_claims(call: Call, claims: Sequence[Claim]) -> Steps[None]:
-    """Make those of the claims again that their indexes lack."""
+    """Recreate any of these claims that are missing from their indexes."""
     entries = yield from call.ask([call.get(each.index_id, each.place) for each in claims])
     wall = call.connection.turns.env.wall
     yield from call.ask(
@@ -63,7 +65,8 @@ def remove_orphans(
     until = env.now + duration
     start = bytes.fromhex(position)
     while True:
-        # Unlike a slice, a listing has the partition keys, without which no entry can be changed.
+        # List the keys instead of scanning, because a scan omits the partition keys that are needed
+        # to change an entry.
         page: KeysAnswer = yield from call.tell(KeysQuery(0, index.id, b"", start, PAGE_ENTRIES))
         if page.text:
             raise Failure("ServiceUnavailable", page.text)
@@ -113,5 +116,6 @@ def _unused_tokens(
     if value is not None and place_of(index.schema, decode_item(value), digest) == place:
         used = tokens_of(value).get(index.number)
         if used not in entry.claims:
-            return []  # The other claims are all that keeps the item in the index.
+            # The item's own claim is missing, so only the other claims keep the item in the index.
+            return []
     return [token for token, at in entry.claims.items() if token != used and at < wall - LEFT_AFTER]

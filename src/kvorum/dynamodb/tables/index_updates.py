@@ -17,7 +17,7 @@ from kvorum.dynamodb.tables.throughput import ON_DEMAND, UNITS_MAX, limited, pro
 
 
 def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
-    """Refuse updates of indexes that no table can have."""
+    """Raise ``Failure`` for index updates that would be invalid for any table."""
     names: list[str] = []
     for update in updates:
         given = [each for each in (update.update, update.create, update.delete) if each is not None]
@@ -37,9 +37,9 @@ def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
 def with_updates(
     record: TableRecord, wish: UpdateTable, now: float, complete: Collection[str]
 ) -> TableRecord:
-    """Return a table with the changes of its global indexes. Raises ``Failure``.
+    """Apply a request's global index updates to a table description. Raises ``Failure``.
 
-    ``complete`` are the names of indexes that have just been found so.
+    ``complete`` names the indexes that the caller has just found to be fully backfilled.
     """
     updates = wish.global_secondary_index_updates or []
     changed = [each for each in updates if each.update is None]
@@ -113,7 +113,7 @@ def _with_update(
 def _with_units(
     record: TableRecord, index: IndexRecord, wish: UpdateGlobalSecondaryIndexAction, now: float
 ) -> IndexRecord:
-    """Return an index with other throughput."""
+    """Return the index with the requested throughput settings."""
     on_demand = limited(index.on_demand, wish.on_demand_throughput, record.billing)
     units = wish.provisioned_throughput
     if units is None:

@@ -1,9 +1,9 @@
-"""Runs the backfills and index repairs of all tables in the background (``backfill.py``).
+"""Runs the backfills and index repairs of all tables in the background (see ``backfill.py``).
 
 Every node that serves the API does this. The pending work and its progress are stored in the table
 descriptions, so a node keeps nothing that a restart could lose. Nodes need no lease either: a step
-may safely run twice, a node that another one overtakes leaves the table alone, and any node takes
-over a table whose work has not advanced between two polls.
+can safely run twice, a node stops working on a table when another node overtakes it, and any node
+takes over a table whose work has not advanced between two polls.
 """
 
 from collections import Counter
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from kvorum.dynamodb.service import DynamoApi
 
 TICK_SECONDS: Final = 1.0  # Each tick starts a round, unless the previous round is still running.
-POLL_INTERVAL: Final = 5_000_000  # Microseconds between reads of all descriptions.
+POLL_INTERVAL: Final = 5_000_000  # Interval between reads of all table descriptions.
 PAGE_TABLES: Final = 100
-ALL_TABLES: Final = "*"  # Stands for a table's name when the descriptions cannot be read.
+ALL_TABLES: Final = "*"  # Logged in place of a table name when the descriptions cannot be read.
 
 
 class Maintenance:
-    """The background work of the API at one node. Each round runs one step for each table."""
+    """The API's background work on one node. Each round runs one step for each scheduled table."""
 
     def __init__(self, api: "DynamoApi") -> None:
         self._api = api
@@ -37,9 +37,11 @@ class Maintenance:
         self._steps: Counter[str] = (
             Counter()
         )  # Running steps by table, including those of requests.
-        self._progress: dict[str, object] = {}  # Of the tables with pending work, at the last poll.
-        self._failures: dict[str, str] = {}  # The last logged reason, by table.
-        self._lineage: Lineage | None = None  # At the last successful poll.
+        # The progress of each table that had pending work at the last poll.
+        self._progress: dict[str, object] = {}
+        # The last failure that was logged for each table, so that it is not logged repeatedly.
+        self._failures: dict[str, str] = {}
+        self._lineage: Lineage | None = None  # The lineage at the last successful poll.
         self._poll_at = 0
         self._is_in_round = False
 
@@ -94,7 +96,10 @@ class Maintenance:
         return b""
 
     def _logging_failures(self, call: Call, name: str, steps: Steps[None]) -> Steps[None]:
-        """Run the work of one table. If it fails, the others continue and a later poll retries."""
+        """Run one table's work and log any failure.
+
+        Other tables continue, and a later poll retries.
+        """
         try:
             yield from steps
         except AssertionError:
@@ -112,7 +117,9 @@ class Maintenance:
             self._failures.pop(name, None)
 
     def _poll(self, call: Call) -> Steps[None]:
-        """Schedule the tables with pending work that no other node is seen to advance."""
+        """Schedule the tables that have pending work, unless another node is making progress on
+        them.
+        """
         catalog = self._api.catalog
         self._poll_at = self._turns.env.now + POLL_INTERVAL
         lineage = catalog.lineage

@@ -49,13 +49,14 @@ Wish = TypeVar("Wish", CreateTable, UpdateTable)
 ACCOUNT: Final = "000000000000"
 LISTED_MAX: Final = 100
 TAGS_MAX: Final = 50
-EXPIRY_SETTLED: Final = 3600  # seconds between changes of the attribute that items expire by
-# What is not told of a table that goes.
+# Minimum interval between two changes of a table's time-to-live setting.
+EXPIRY_SETTLED: Final = 3600
+# Members that are omitted from the description of a table that is being deleted.
 GONE_FIRST: Final = (
     "AttributeDefinitions", "KeySchema", "CreationDateTime", "LocalSecondaryIndexes",
     "GlobalSecondaryIndexes", "SSEDescription",
 )  # fmt: skip
-# Settings of the service that have an effect there, and none here.
+# Parameters that have an effect in AWS. kvorum rejects them, because it cannot provide that effect.
 NOT_OFFERED: Final = (
     "GlobalTableSourceArn", "GlobalTableWitnessUpdates", "ReplicaUpdates", "ResourcePolicy",
     "VectorIndexUpdates", "VectorIndexes",
@@ -63,12 +64,12 @@ NOT_OFFERED: Final = (
 
 
 def read(call: Call, kind: type[T]) -> Steps[T]:
-    """Return the request that a call has sent. Raises ``Failure``."""
+    """Decode and validate the body of a call. Raises ``Failure`` if it is invalid."""
     return (yield from call.apart(call.body, partial(decode, kind, call.body)))
 
 
 def _read_wish(call: Call, kind: type[Wish]) -> Steps[Wish]:
-    """Return what a table shall be, if all of that is offered. Raises ``Failure``."""
+    """Decode a CreateTable or UpdateTable request, and reject unsupported parameters."""
     wish = yield from read(call, kind)
     given = msgspec.json.decode(call.body or b"{}")
     for name in NOT_OFFERED:
@@ -78,7 +79,9 @@ def _read_wish(call: Call, kind: type[Wish]) -> Steps[Wish]:
 
 
 def checked_name(name: str | None, is_new: bool = False) -> str:
-    """Return the name of a table in a request about tables. Raises ``Failure``."""
+    """Validate the TableName of a table operation, which may be an ARN, and return
+    the plain name.
+    """
     if name is None:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     name = table_named(name)
@@ -90,11 +93,11 @@ def checked_name(name: str | None, is_new: bool = False) -> str:
     return name
 
 
-# What a table is told to be.
+# Validating and describing table settings.
 
 
 def _check_billing(wish: TableWish, billing: str) -> None:
-    """Refuse a throughput that does not fit the billing mode of the table from now on."""
+    """Raise ``Failure`` if the requested throughput does not fit the table's new billing mode."""
     throughput = wish.provisioned_throughput
     if billing == ON_DEMAND:
         if throughput is not None:
@@ -112,7 +115,7 @@ def _check_billing(wish: TableWish, billing: str) -> None:
 
 
 def _check_keys(wish: CreateTable) -> list[str]:
-    """Return the names of a table's keys. Raises ``Failure`` for keys that no table can have."""
+    """Validate a new table's key schema, and return the names of its key attributes."""
     missing = [
         f"Value null at '{name}' failed to satisfy constraint: Member must not be null"
         for name, given in (
@@ -138,7 +141,7 @@ def _types_of_keys(
     keys: list[str],
     indexes: list[IndexRecord],
 ) -> dict[str, str]:
-    """Return the types of key attributes. Raises ``Failure`` if others are defined, too."""
+    """Return the types of the key attributes. Raises ``Failure`` if a definition is unused."""
     defined = [each.attribute_name for each in definitions]
     used = list(dict.fromkeys([*keys, *[name for index in indexes for name in index.keys]]))
     if len(defined) > len(used):
@@ -153,7 +156,7 @@ def _types_of_keys(
 
 
 def _with(record: TableRecord, wish: TableWish, now: float, is_new: bool = False) -> TableRecord:
-    """Return a description with the settings that are given. Raises ``Failure``."""
+    """Apply a request's settings to a table description. Raises ``Failure`` if they are invalid."""
     billing = wish.billing_mode or record.billing
     changes: dict[str, Any] = {
         "on_demand": limited(record.on_demand, wish.on_demand_throughput, billing, is_new)
@@ -188,7 +191,7 @@ def _with(record: TableRecord, wish: TableWish, now: float, is_new: bool = False
 
 
 def described(call: Call, record: TableRecord, status: str) -> dict[str, Any]:
-    """Return what clients are told of a table."""
+    """Build the TableDescription of a response."""
     catalog = call.api.catalog
     records, size = catalog.size_of(record.stored_in)
     now = call.connection.turns.env.wall / 1_000_000
@@ -247,7 +250,7 @@ def arn_of(call: Call, name: str) -> str:
 
 
 def create_table(call: Call) -> Steps[bytes]:
-    """CreateTable."""
+    """CreateTable: store the table's description, and create its storage tables."""
     wish = yield from _read_wish(call, CreateTable)
     name = checked_name(wish.table_name, is_new=True)
     billing = wish.billing_mode or "PROVISIONED"
@@ -289,7 +292,7 @@ def _already_exists(name: str) -> Failure:
 
 
 def describe_table(call: Call) -> Steps[bytes]:
-    """DescribeTable."""
+    """DescribeTable: describe a table, after running any pending index backfill if it is small."""
     record = yield from _named(call)
     if any(each.filled_to is not None for each in record.indexes):
         record = yield from fill_if_small(call, record)
@@ -297,7 +300,9 @@ def describe_table(call: Call) -> Steps[bytes]:
 
 
 def delete_table(call: Call) -> Steps[bytes]:
-    """DeleteTable."""
+    """DeleteTable: delete a table with its items and indexes. Its streams stay
+    readable for a day.
+    """
     name = checked_name((yield from read(call, NamedTable)).table_name)
     for _ in range(UPDATE_ATTEMPTS - 1):
         try:
@@ -325,7 +330,7 @@ def _delete(call: Call, name: str) -> Steps[bytes]:
 
 
 def update_table(call: Call) -> Steps[bytes]:
-    """UpdateTable."""
+    """UpdateTable: change a table's settings, global indexes or stream."""
     wish = yield from _read_wish(call, UpdateTable)
     name = checked_name(wish.table_name)
     check_specification(wish.stream_specification)
@@ -374,7 +379,8 @@ def update_table(call: Call) -> Steps[bytes]:
         yield from forget_orders(call, table.id.hex(), record.streams[-1])
     told = described(call, record, "UPDATING")
     now = call.connection.turns.env.wall / 1_000_000
-    # Other units come while the table is UPDATING, those of another billing mode at once.
+    # As in AWS, report the old throughput while the table is UPDATING, unless the billing mode has
+    # changed.
     so_far = old if old.billing == record.billing else record
     told["ProvisionedThroughput"] = described_units(so_far, now)
     for index in old.indexes:
@@ -392,7 +398,7 @@ def update_table(call: Call) -> Steps[bytes]:
 
 
 def list_tables(call: Call) -> Steps[bytes]:
-    """ListTables."""
+    """ListTables: return a page of table names in sorted order."""
     request = yield from read(call, request_types.ListTables)
     limit = request.limit or LISTED_MAX
     after = request.exclusive_start_table_name or ""
@@ -407,7 +413,7 @@ def list_tables(call: Call) -> Steps[bytes]:
 def change(
     call: Call, name: str, changed: Callable[[TableRecord], TableRecord]
 ) -> Steps[TableRecord]:
-    """Change the description of a table; return the new one. Raises ``Failure``."""
+    """Update a table's description, which needs admin rights, and return it. Raises ``Failure``."""
     return (yield from call.api.catalog.update(call, name, Level.ADMIN, changed))
 
 
@@ -424,7 +430,9 @@ def _named(call: Call) -> Steps[TableRecord]:
 
 
 def update_time_to_live(call: Call) -> Steps[bytes]:
-    """UpdateTimeToLive. A backfill applies the change to the existing items."""
+    """UpdateTimeToLive: enable or disable expiry. A backfill applies the change to
+    existing items.
+    """
     request = yield from read(call, request_types.UpdateTimeToLive)
     wanted = request.time_to_live_specification
 
@@ -452,7 +460,7 @@ def update_time_to_live(call: Call) -> Steps[bytes]:
 
 
 def describe_time_to_live(call: Call) -> Steps[bytes]:
-    """DescribeTimeToLive."""
+    """DescribeTimeToLive: report a table's time-to-live attribute and status."""
     record = yield from _named(call)
     if record.expiry_filled_to is not None:
         record = yield from fill_if_small(call, record)
@@ -465,12 +473,13 @@ def describe_time_to_live(call: Call) -> Steps[bytes]:
 
 
 def _may_be_in_tags(character: str) -> bool:
-    # Some letters consist of several characters, which are marks but for the first.
+    # Marks (category M) are allowed, because some letters consist of a base character and combining
+    # marks.
     return character in "+-=._:/" or character.isspace() or category(character)[0] in "LMN"
 
 
 def with_tags(tags: dict[str, str], added: list[request_types.Tag]) -> dict[str, str]:
-    """Return the tags of a table with some more. Raises ``Failure``."""
+    """Return ``tags`` with more tags added. Raises ``Failure`` if they are invalid or too many."""
     if any(tag.key.startswith("aws:") for tag in added):
         raise invalid("Tag keys that begin with aws: are reserved")
     for character in "".join([tag.key + tag.value for tag in added]):

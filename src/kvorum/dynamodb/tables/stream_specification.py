@@ -1,8 +1,9 @@
-"""What streams a table may be told to have, and how they are described.
+"""Validates and applies a table's StreamSpecification, and describes its streams.
 
-A stream has the changes between two rows of each partition's log. So nothing is written for it
-until somebody reads it (``dynamodb/streams/shard_order.py``): leaders keep what was there before a change in its
-row anyway (``features/atomic/raft/entry.py``), for a day.
+A stream consists of the changes between two indexes in each partition's Raft log. Leaders store the
+previous value in each Raft entry anyway (see ``features/atomic/raft/entry.py``), and keep the
+entries for a day. Nothing extra is therefore written for a stream until a consumer reads it (see
+``dynamodb/streams/shard_order.py``).
 """
 
 from typing import Any, Final
@@ -14,11 +15,11 @@ from kvorum.dynamodb.errors import invalid, invalid_parameter
 from kvorum.dynamodb.schema.request_types import StreamSpecification
 from kvorum.dynamodb.store.catalog import StreamRecord, TableRecord
 
-KEPT_SECONDS: Final = 86_400  # for which a stream can be read once it is disabled
+KEPT_SECONDS: Final = 86_400  # How long a stream stays readable after it is disabled.
 
 
 def check_specification(wish: StreamSpecification | None) -> None:
-    """Refuse a view type without a stream, and a stream without one."""
+    """Raise ``Failure`` unless a view type is given exactly when the stream is enabled."""
     if wish is None or wish.stream_enabled == (wish.stream_view_type is not None):
         return
     raise invalid_parameter(
@@ -31,13 +32,16 @@ def check_specification(wish: StreamSpecification | None) -> None:
 def with_stream(
     call: Call, record: TableRecord, wish: StreamSpecification, ends: list[int]
 ) -> TableRecord:
-    """Return a table whose stream begins or ends at these rows. Raises ``Failure``."""
+    """Return the description with a stream started or ended at the log indexes ``ends``.
+
+    Raises ``Failure`` if the stream is already enabled or already disabled.
+    """
     wall = call.connection.turns.env.wall
     now = wall // 1000 / 1000
     enabled = record.streams[-1] if record.streams and not record.streams[-1].ended else None
     streams = readable_streams(record.streams, wall)
     if call.is_repeated and wish.stream_view_type == (enabled.view if enabled else None):
-        return record  # The same call has come before.
+        return record  # An earlier attempt of this call has already made the change.
     if wish.stream_enabled:
         if enabled is not None:
             raise invalid(f"Table already has an enabled stream: TableName: {record.name}")
@@ -51,13 +55,13 @@ def with_stream(
 
 
 def readable_streams(streams: list[StreamRecord], wall: int) -> list[StreamRecord]:
-    """Return those streams of a table that can be read at a time, the oldest first."""
+    """Return the streams that are still readable at time ``wall``, oldest first."""
     ended_before = wall / 1_000_000 - KEPT_SECONDS
     return [each for each in streams if not each.ended or each.ended > ended_before]
 
 
 def described_streams(record: TableRecord, table_arn: str) -> dict[str, Any]:
-    """Return what the description of a table says of its streams."""
+    """Return the members of a TableDescription that describe the table's latest stream."""
     if not record.streams:
         return {}
     latest = record.streams[-1]

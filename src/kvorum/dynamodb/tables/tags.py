@@ -1,4 +1,4 @@
-"""Tags of tables, which programs that manage tables set and read."""
+"""Operations on table tags, which infrastructure tools set and read."""
 
 import re
 from collections.abc import Callable
@@ -19,7 +19,7 @@ _ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[a-z0-9-]+:[0-9]+:table/([A-Z
 
 
 def name_in(arn: str) -> str:
-    """Return the name of the table that an ARN stands for. Raises ``Failure``."""
+    """Return the table name in an ARN. Raises ``Failure`` if it is not a table ARN."""
     found = _ARN.fullmatch(arn)
     if found is None:
         raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
@@ -47,7 +47,7 @@ def _change_tags(
 
 
 def tag_resource(call: Call) -> Steps[bytes]:
-    """TagResource."""
+    """TagResource: add tags to a table, or replace their values."""
     request = decode(request_types.TagResource, call.body)
     if not request.tags:
         raise invalid("Atleast one Tag needs to be provided as Input.")
@@ -59,7 +59,7 @@ def tag_resource(call: Call) -> Steps[bytes]:
 
 
 def untag_resource(call: Call) -> Steps[bytes]:
-    """UntagResource."""
+    """UntagResource: remove tags from a table."""
     request = decode(request_types.UntagResource, call.body)
     if not request.tag_keys:
         raise invalid("Atleast one Tag Key needs to be provided as Input.")
@@ -71,7 +71,7 @@ def untag_resource(call: Call) -> Steps[bytes]:
 
 
 def list_tags_of_resource(call: Call) -> Steps[bytes]:
-    """ListTagsOfResource."""
+    """ListTagsOfResource: return all tags of a table."""
     request = decode(request_types.ListTagsOfResource, call.body)
     _, record = yield from call.api.catalog.read(call, name_in(request.resource_arn), Level.READ)
     if record is None:

@@ -1,4 +1,6 @@
-"""Units a second that tables and indexes are given: kept and shown, without effect."""
+"""Throughput settings of tables and indexes. They are validated and reported, but
+have no effect.
+"""
 
 from typing import Any, Final, TypeVar
 
@@ -13,15 +15,16 @@ from kvorum.dynamodb.schema.request_types import (
 from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
-WARM: Final = {"ReadUnitsPerSecond": 12_000, "WriteUnitsPerSecond": 4000}  # on demand, at first
-UNLIMITED: Final = -1  # takes a limit away
+# The initial warm throughput of an on-demand table.
+WARM: Final = {"ReadUnitsPerSecond": 12_000, "WriteUnitsPerSecond": 4000}
+UNLIMITED: Final = -1  # Requesting this value removes an on-demand limit.
 UNITS_MAX: Final = 1_000_000_000_000
-DAY: Final = 86_400  # seconds
+DAY: Final = 86_400
 Record = TypeVar("Record", TableRecord, IndexRecord)
 
 
 def check_bounds(wish: ProvisionedThroughput, index: str = "") -> None:
-    """Refuse more units than anybody gets, for a table or for one of its indexes."""
+    """Raise ``Failure`` if the throughput requested for a table or index exceeds AWS's maximum."""
     for name, units in (
         ("ReadCapacityUnits", wish.read_capacity_units),
         ("WriteCapacityUnits", wish.write_capacity_units),
@@ -32,7 +35,10 @@ def check_bounds(wish: ProvisionedThroughput, index: str = "") -> None:
 
 
 def provisioned(record: Record, wish: ProvisionedThroughput, now: float) -> Record:
-    """Return a table or index with other units. Raises ``Failure`` if they are those it has."""
+    """Return a table or index with new provisioned throughput.
+
+    Raises ``Failure`` if it is unchanged.
+    """
     read, write = wish.read_capacity_units, wish.write_capacity_units
     if (read, write) == (record.read_units, record.write_units):
         kind = "table" if isinstance(record, TableRecord) else "index"
@@ -53,7 +59,7 @@ def provisioned(record: Record, wish: ProvisionedThroughput, now: float) -> Reco
 
 
 def _decreases(record: TableRecord | IndexRecord, now: float) -> int:
-    """Return how often a table or index was given less on this day."""
+    """Return how often the throughput of a table or index has been decreased today."""
     return record.decreases if record.lowered // DAY == now // DAY else 0
 
 
@@ -72,9 +78,9 @@ def described_units(record: TableRecord | IndexRecord, now: float) -> dict[str, 
 
 
 def warmed(record: Record, wish: WarmThroughput | None, is_new: bool = False) -> dict[str, int]:
-    """Return the units a second that a table or index shall be ready for. Raises ``Failure``.
+    """Return a table's or index's new warm throughput. Raises ``Failure`` if it would decrease.
 
-    ``is_new`` says that it is a table that does not exist yet.
+    ``is_new`` is true for a table that is being created.
     """
     if wish is None:
         return record.warm
@@ -106,7 +112,7 @@ def described_warmth(record: TableRecord | IndexRecord, status: str = "ACTIVE") 
 def limited(
     held: dict[str, int], wish: OnDemandThroughput | None, billing: str, is_new: bool = False
 ) -> dict[str, int]:
-    """Return the limits after a wish for others; ``held`` are those so far. Raises ``Failure``."""
+    """Return the on-demand limits after applying a request. Raises ``Failure`` if it is invalid."""
     if billing != ON_DEMAND:
         held = {}
     if wish is None:

@@ -1,8 +1,9 @@
-"""Operations about features of the service that kvorum does not have, or has in another way.
+"""Operations on AWS features that kvorum lacks, or provides in a different way.
 
-What describes such a feature, or switches it off, succeeds. What needs it is refused with an error
-that the clients of the service know. Point-in-time recovery can be switched on, as Terraform does
-it for many tables: the wish is kept and shown, but never a moment that could be restored.
+Operations that describe or disable such a feature succeed. Operations that need the feature fail
+with an error that AWS clients know. Point-in-time recovery can be enabled, because Terraform
+configurations often do so. The setting is stored and reported, but no restorable time is ever
+reported.
 """
 
 from typing import Any, Final
@@ -19,12 +20,14 @@ from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.tags import name_in
 from kvorum.model.users import MONITOR, Level
 
-RECOVERY_DAYS: Final = 35  # unless a request names others
+RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
 BACKUPS: Final = "kvorum backup copies all tables of a cluster; this API makes no backups"
 
 
 def _record(call: Call, given: str | None, missing: str = TABLE_GONE) -> Steps[TableRecord]:
-    """Return a table that a request is about. Raises ``Failure``, named ``missing`` without one."""
+    """Return a table's description. If there is none, raise the ``Failure`` named
+    by ``missing``.
+    """
     name = checked_name(given)
     _, record = yield from call.api.catalog.read(call, name, Level.READ)
     if record is None:
@@ -33,7 +36,7 @@ def _record(call: Call, given: str | None, missing: str = TABLE_GONE) -> Steps[T
 
 
 def _no_table(name: str) -> Failure:
-    """Return the failure of a request about the backups of a missing table."""
+    """Return the error that backup operations report for a missing table."""
     return Failure("TableNotFoundException", f"Table not found: {name}")
 
 
@@ -41,13 +44,13 @@ def _no_table(name: str) -> Failure:
 
 
 def describe_continuous_backups(call: Call) -> Steps[bytes]:
-    """DescribeContinuousBackups."""
+    """DescribeContinuousBackups: report the stored point-in-time recovery setting."""
     request = decode(request_types.NamedTable, call.body)
     return _described((yield from _record(call, request.table_name, "TableNotFoundException")))
 
 
 def update_continuous_backups(call: Call) -> Steps[bytes]:
-    """UpdateContinuousBackups."""
+    """UpdateContinuousBackups: store the point-in-time recovery setting, which has no effect."""
     request = decode(request_types.UpdateContinuousBackups, call.body)
     wish = request.point_in_time_recovery_specification
     days = wish.recovery_period_in_days or RECOVERY_DAYS
@@ -64,33 +67,33 @@ def update_continuous_backups(call: Call) -> Steps[bytes]:
 
 
 def _described(record: TableRecord) -> bytes:
-    """Return what is told of the backups of a table: there is no moment to restore."""
+    """Build a table's ContinuousBackupsDescription, which never includes a restorable time."""
     recovery: dict[str, Any] = {"PointInTimeRecoveryStatus": "DISABLED"}
     if record.recovery_days:
         recovery = {
             "PointInTimeRecoveryStatus": "ENABLED",
             "RecoveryPeriodInDays": record.recovery_days,
         }
-    # The service says so of every table.
+    # AWS reports continuous backups as enabled for every table.
     told = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
     return encode({"ContinuousBackupsDescription": told})
 
 
 def create_backup(call: Call) -> Steps[bytes]:
-    """CreateBackup."""
+    """CreateBackup: always fails, because backups are made with ``kvorum backup``."""
     request = decode(request_types.CreateBackup, call.body)
     yield from _record(call, request.table_name, "TableNotFoundException")
     raise Failure("ContinuousBackupsUnavailableException", BACKUPS)
 
 
 def restore_table_to_point_in_time(call: Call) -> Steps[bytes]:
-    """RestoreTableToPointInTime."""
+    """RestoreTableToPointInTime: always fails, because there is no point-in-time recovery."""
     yield from ()
     raise Failure("PointInTimeRecoveryUnavailableException", BACKUPS)
 
 
 def _empty_list(member: str) -> Operation:
-    """Return an operation whose answer is an empty list."""
+    """Return an operation that responds with an empty list named ``member``."""
 
     def listed(call: Call) -> Steps[bytes]:
         yield from ()
@@ -104,12 +107,12 @@ def _empty_list(member: str) -> Operation:
 
 
 def describe_contributor_insights(call: Call) -> Steps[bytes]:
-    """DescribeContributorInsights."""
+    """DescribeContributorInsights: always reports that insights are disabled."""
     return _insights(call)
 
 
 def update_contributor_insights(call: Call) -> Steps[bytes]:
-    """UpdateContributorInsights."""
+    """UpdateContributorInsights: accepts disabling insights, and rejects enabling them."""
     return _insights(call)
 
 
@@ -126,26 +129,26 @@ def _insights(call: Call) -> Steps[bytes]:
 
 
 def put_resource_policy(call: Call) -> Steps[bytes]:
-    """PutResourcePolicy."""
+    """PutResourcePolicy: always fails, because access rights are managed with ``kvorum user``."""
     yield from _resource(call)
     raise invalid("kvorum does not offer resource policies: kvorum user gives rights on tables")
 
 
 def get_resource_policy(call: Call) -> Steps[bytes]:
-    """GetResourcePolicy."""
+    """GetResourcePolicy: always reports that there is no policy."""
     arn = yield from _resource(call)
     text = f"Resource-based policy not found for the provided ResourceArn: {arn}"
     raise Failure("PolicyNotFoundException", text)
 
 
 def delete_resource_policy(call: Call) -> Steps[bytes]:
-    """DeleteResourcePolicy."""
+    """DeleteResourcePolicy: succeeds without effect, because there is never a policy."""
     yield from _resource(call)
     return b"{}"
 
 
 def _resource(call: Call) -> Steps[str]:
-    """Return the ARN that a request names. Raises ``Failure`` if its table is not there."""
+    """Return the ARN that a request names. Raises ``Failure`` if its table does not exist."""
     arn = decode(request_types.NamedResource, call.body).resource_arn
     yield from _record(call, name_in(arn.partition("/stream/")[0]))
     return arn
