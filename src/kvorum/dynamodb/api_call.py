@@ -78,7 +78,9 @@ FEW: Final = 3
 PACE: Final = 300 << 20
 _REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
 TABLE_GONE: Final = "ResourceNotFoundException"
-UNEXPECTED: Final = "The node could not carry out the request; its log says why"
+UNEXPECTED: Final = (
+    "The request failed because of an internal error. See the node's log for details"
+)
 
 
 class Call(Exchange):
@@ -348,7 +350,7 @@ class Call(Exchange):
             raise error
         # Pure work cannot corrupt the node's state, so even an AssertionError must not stop the
         # node.
-        raise RuntimeError("work in a thread has failed") from error
+        raise RuntimeError("a computation in a worker thread failed") from error
 
     def cancel(self) -> None:
         super().cancel()
@@ -568,16 +570,20 @@ def internal_connection(api: "DynamoApi") -> HttpConnection:
 def unpacked(encoding: bytes, body: bytes) -> bytes:
     """Decompress a request body. Raises ``Failure`` or ``HttpProblem`` if that is impossible."""
     if encoding != b"gzip":
-        raise Failure("SerializationException", "The only Content-Encoding is gzip")
+        raise Failure(
+            "SerializationException", "Unsupported Content-Encoding: only gzip is supported"
+        )
     packer = zlib.decompressobj(GZIP_WINDOW)
     try:
         found = packer.decompress(body, BODY_BYTES_MAX + 1)
     except zlib.error as error:
         raise Failure("SerializationException", f"The body is not valid gzip: {error}") from None
     if len(found) > BODY_BYTES_MAX:
-        raise HttpProblem("too_large", f"unpacked, the body has more than {BODY_BYTES_MAX} bytes")
+        raise HttpProblem(
+            "too_large", f"the decompressed body is larger than {BODY_BYTES_MAX} bytes"
+        )
     if not packer.eof:
-        raise Failure("SerializationException", "The body is cut short")
+        raise Failure("SerializationException", "The gzip data in the request body is truncated")
     return found
 
 

@@ -454,5 +454,5 @@ def change_table(value: bytes | None, argument: bytes) -> Changed:
     """
     expected, wanted = msgspec.msgpack.decode(argument)
     if value != expected:
-        raise Failure(TABLE_CHANGED, "The table has been changed meanwhile")
+        raise Failure(TABLE_CHANGED, "The table was changed by a concurrent request. Try again")
     return Changed(wanted)

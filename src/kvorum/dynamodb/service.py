@@ -51,7 +51,11 @@ def _describe_endpoints(call: Call) -> Steps[bytes]:
 def _unknown(call: Call) -> Steps[bytes]:
     yield from ()
     name = call.asked_for
-    text = f"There is no operation {name} here" if name else "X-Amz-Target names no operation"
+    text = (
+        f"kvorum does not support the operation {name}"
+        if name
+        else ("The X-Amz-Target header is missing or does not name an operation")
+    )
     raise Failure("UnknownOperationException", text)
 
 

@@ -45,8 +45,8 @@ def signature_of(headers: Headers, digest: str, now: float) -> Signature:
     scope = _SCOPE.fullmatch(parts["Credential"])
     if scope is None or scope[3] != date[:8]:
         raise _invalid(
-            "Credential should be LOGIN/YYYYMMDD/REGION/dynamodb/aws4_request, with the day of"
-            " X-Amz-Date"
+            "Credential must have the form ACCESS_KEY_ID/YYYYMMDD/REGION/dynamodb/aws4_request, "
+            "and its date must match X-Amz-Date"
         )
     _check_time(date, now)
     names = parts["SignedHeaders"].split(";")

@@ -355,7 +355,8 @@ class Catalog:
             working_name = f"{name[:90]}.restoring-"
             if any(each.name.startswith(working_name) for each in self._node.registry.tables()):
                 raise Failure(
-                    "ServiceUnavailable", "The table is being restored. Try again when that is done"
+                    "ServiceUnavailable",
+                    "The table is being restored. Try again when the restore has finished",
                 )
             wish = TableCreate.of(name, {"resolution": "atomic"}, [])
             answer: TableAnswer = yield from call.tell(wish)

@@ -72,7 +72,11 @@ class RowReader:
                     if isinstance(each, Failure):
                         raise each
             if read is None:
-                raise Failure("InternalServerError", "No owner of a partition has its next changes")
+                raise Failure(
+                    "InternalServerError",
+                    "No replica of one of the stream's partitions has the next changes yet. "
+                    "Try again",
+                )
             best.append(read)
         return best
 

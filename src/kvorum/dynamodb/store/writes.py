@@ -186,7 +186,10 @@ def _carry_out_long(call: Call, opened: OpenWrite) -> Steps[bytes | Failure | No
             return answer
         work = partial(outcome_of, *opened.asked, answer.fields["Value"])
         outcome = yield from call.in_thread(work)
-    return Failure("ServiceUnavailable", "Others keep changing the item; try again")
+    return Failure(
+        "ServiceUnavailable",
+        "The item is being changed too often by concurrent requests. Try again",
+    )
 
 
 def release_claims(call: Call, opened: list[OpenWrite]) -> Steps[None]:

@@ -248,7 +248,7 @@ def get_shard_iterator(call: Call) -> Steps[bytes]:
     reader = ShardReader(call, table, stream, (yield from order_of(call, table.id, stream, shard)))
     kind, number = request.shard_iterator_type, request.sequence_number
     if number is not None and not kind.endswith("SEQUENCE_NUMBER"):
-        raise invalid(f"SequenceNumber does not go with the ShardIteratorType {kind}")
+        raise invalid(f"SequenceNumber cannot be used with the ShardIteratorType {kind}")
     if kind == "LATEST" or (stream.ends and number == LAST_NUMBER):
         yield from reader.go_to_latest()
     elif kind == "AT_TIMESTAMP":

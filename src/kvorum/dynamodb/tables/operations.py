@@ -74,7 +74,7 @@ def _read_wish(call: Call, kind: type[Wish]) -> Steps[Wish]:
     given = msgspec.json.decode(call.body or b"{}")
     for name in NOT_OFFERED:
         if given.get(name):
-            raise invalid(f"kvorum does not offer {name}: leave it out")
+            raise invalid(f"kvorum does not support {name}. Remove it from the request")
     return wish
 
 
@@ -485,8 +485,8 @@ def with_tags(tags: dict[str, str], added: list[request_types.Tag]) -> dict[str,
     for character in "".join([tag.key + tag.value for tag in added]):
         if not _may_be_in_tags(character):
             raise invalid(
-                "Tags consist of letters, digits, white space and + - = . _ : / and not of"
-                f" {character!r}"
+                "Tags may contain only letters, digits, white space and + - = . _ : /, but not "
+                f"{character!r}"
             )
     made = tags | {tag.key: tag.value for tag in added}
     if len(made) > TAGS_MAX:

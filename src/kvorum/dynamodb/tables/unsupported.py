@@ -21,7 +21,9 @@ from kvorum.dynamodb.tables.tags import name_in
 from kvorum.model.users import MONITOR, Level
 
 RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
-BACKUPS: Final = "kvorum backup copies all tables of a cluster; this API makes no backups"
+BACKUPS: Final = (
+    "Backups are not available through the DynamoDB API. Use kvorum backup to back up the cluster"
+)
 
 
 def _record(call: Call, given: str | None, missing: str = TABLE_GONE) -> Steps[TableRecord]:
@@ -123,7 +125,7 @@ def _insights(call: Call) -> Steps[bytes]:
     if index is not None and all(each.name != index for each in record.indexes):
         raise not_found(f"{record.name}/index/{index}")
     if request.contributor_insights_action == "ENABLE":
-        raise invalid("kvorum does not offer contributor insights: leave them disabled")
+        raise invalid("kvorum does not support Contributor Insights, so they cannot be enabled")
     told = {"TableName": record.name, "ContributorInsightsStatus": "DISABLED"}
     return encode(told | ({} if index is None else {"IndexName": index}))
 
@@ -131,7 +133,9 @@ def _insights(call: Call) -> Steps[bytes]:
 def put_resource_policy(call: Call) -> Steps[bytes]:
     """PutResourcePolicy: always fails, because access rights are managed with ``kvorum user``."""
     yield from _resource(call)
-    raise invalid("kvorum does not offer resource policies: kvorum user gives rights on tables")
+    raise invalid(
+        "kvorum does not support resource policies. Use kvorum user to grant rights on tables"
+    )
 
 
 def get_resource_policy(call: Call) -> Steps[bytes]:
