@@ -9,8 +9,8 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.dynamodb.api_call import Call, Steps
-from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
+from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 
@@ -62,7 +62,7 @@ def walk(nodes: Nodes, low: bytes, high: bytes, most: int) -> list[bytes]:
         found.extend(key for key, _ in read.rows)
         return len(found) >= most
 
-    for _ in walk_ring(cast(Call, cast(Any, nodes)), OWN, low, high, take):
+    for _ in walk_ring(cast(ApiCall, cast(Any, nodes)), OWN, low, high, take):
         pass
     return found
 
@@ -85,7 +85,7 @@ def test_each_record_comes_once_and_in_order(
         for partition, (count, every) in crowds.items()
         for number in range(count)
     }
-    low, high = (place_on_ring(min(segment + more, segments), segments) for more in (0, 1))
+    low, high = (ring_segment_start(min(segment + more, segments), segments) for more in (0, 1))
     wanted = [key for key in sorted(records) if low <= key < high and records[key] == OWN]
     nodes = Nodes(records)
     found = walk(nodes, low, high, most)
@@ -97,5 +97,5 @@ def test_each_record_comes_once_and_in_order(
 def test_a_full_page_of_a_large_table_reads_little_more_than_it_has() -> None:
     records = {position(partition, n): OWN for partition in range(PARTITIONS) for n in range(300)}
     nodes = Nodes(records)
-    assert len(walk(nodes, place_on_ring(0, 1), place_on_ring(1, 1), 1000)) < 1000 + SLICE
+    assert len(walk(nodes, ring_segment_start(0, 1), ring_segment_start(1, 1), 1000)) < 1000 + SLICE
     assert nodes.read < 2000

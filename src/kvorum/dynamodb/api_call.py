@@ -56,9 +56,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
-Operation: TypeAlias = Callable[["Call"], Steps[bytes]]
+Operation: TypeAlias = Callable[["ApiCall"], Steps[bytes]]
 # A request to the local node: a function that builds the frame for a given request number.
-Question: TypeAlias = Callable[[int], bytes]
+NodeRequest: TypeAlias = Callable[[int], bytes]
 
 BODY_BYTES_MAX: Final = 16 << 20
 GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib expect a gzip stream.
@@ -66,24 +66,24 @@ FIRST_ATTEMPT: Final = b"attempt=1"
 JSON_TYPE: Final = b"application/x-amz-json-1.0"
 PUT_ID_BYTES: Final = 16
 # Processing more bytes than this without yielding would delay the event loop.
-LARGE: Final = 1 << 20
+LARGE_WORK_BYTES: Final = 1 << 20
 INVALID_TOKEN: Final = "The security token included in the request is invalid"
 # Access rights refer to a DynamoDB table by its name with this prefix.
 RIGHTS_PREFIX: Final = "dynamodb."
 # Maximum number of requests that a call sends to the node before it yields to the event loop.
-ASKED_AT_ONCE: Final = 32
+REQUESTS_PER_YIELD: Final = 32
 # The lower limit that applies at the start of a call, and while its responses are large.
-FEW: Final = 3
+LARGE_REQUESTS_PER_YIELD: Final = 3
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
-PACE: Final = 300 << 20
+BYTES_PER_SECOND: Final = 300 << 20
 _REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
-TABLE_GONE: Final = "ResourceNotFoundException"
-UNEXPECTED: Final = (
+RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
+INTERNAL_ERROR_MESSAGE: Final = (
     "The request failed because of an internal error. See the node's log for details"
 )
 
 
-class Call(Exchange):
+class ApiCall(Exchange):
     """One API call in progress.
 
     The call's operation builds requests with ``get_request``, ``scan_request`` and
@@ -91,20 +91,20 @@ class Call(Exchange):
     """
 
     __slots__ = (
-        "_answers",
         "_arrived",
         "_arrived_wall",
-        "_asked",
-        "_asked_at_once",
-        "_awaited",
         "_began",
         "_call_id",
         "_caller",
-        "_handled",
         "_headers",
         "_operation",
-        "_port",
+        "_requests_per_yield",
+        "_requests_sent",
+        "_response_connection",
+        "_responses",
+        "_responses_pending",
         "_steps",
+        "_work_bytes",
         "_writes",
         "api",
         "counts",
@@ -126,7 +126,7 @@ class Call(Exchange):
         self._operation = operation
         # The connection to which the node sends its responses. It is the client's connection,
         # unless ``outlive_connection`` has replaced it.
-        self._port = connection
+        self._response_connection = connection
         # The earliest time at which the request may have arrived, by the monotonic clock and by the
         # wall clock.
         self._arrived = 0
@@ -137,13 +137,15 @@ class Call(Exchange):
         self._caller: Caller | None = None
         self._call_id = b""
         self._writes = 0
-        self._answers: dict[int, Any] = {}
-        self._awaited = 0
-        self._asked_at_once = FEW
-        self._asked = 0  # Number of requests sent since the call last yielded to the event loop.
+        self._responses: dict[int, Any] = {}
+        self._responses_pending = 0
+        self._requests_per_yield = LARGE_REQUESTS_PER_YIELD
+        self._requests_sent = (
+            0  # Number of requests sent since the call last yielded to the event loop.
+        )
         # Bytes processed since the call last yielded. Slow work counts as an equivalent number of
         # bytes.
-        self._handled = 0
+        self._work_bytes = 0
 
     # Running the operation.
 
@@ -152,10 +154,10 @@ class Call(Exchange):
         self._began = env.now
         self._arrived, self._arrived_wall = env.now - waited, env.wall - waited
         is_plain = self.api.access is None and b"content-encoding" not in self._headers
-        self._steps = self._operation(self) if is_plain else self._opened()
-        self._go_on()
+        self._steps = self._operation(self) if is_plain else self._prepare_and_run()
+        self._run_next_step()
 
-    def _opened(self) -> Steps[bytes]:
+    def _prepare_and_run(self) -> Steps[bytes]:
         """Authenticate the caller, decompress the body, and run the operation."""
         access, connection = self.api.access, self.connection
         # While a cluster is being switched to TLS, it also accepts unencrypted requests without
@@ -165,17 +167,17 @@ class Call(Exchange):
             and connection.proven_name() is not None
             and (b"authorization" in self._headers or access.is_required)
         ):
-            yield from self._identify(access)
+            yield from self._authenticate(access)
         encoding = self._headers.get(b"content-encoding", b"identity").lower()
         if encoding != b"identity":
-            self.body = unpacked(encoding, self.body)
+            self.body = decompress_body(encoding, self.body)
         return (yield from self._operation(self))
 
-    def _identify(self, access: Access) -> Steps[None]:
+    def _authenticate(self, access: Access) -> Steps[None]:
         def digest() -> str:
             return sha256(self.body).hexdigest()
 
-        is_large = len(self.body) > LARGE
+        is_large = len(self.body) > LARGE_WORK_BYTES
         hashed = (yield from self.in_thread(digest)) if is_large else digest()
         now = self.connection.turns.env.wall / 1_000_000
         login, is_by = signature_of(self._headers, hashed, now)
@@ -198,9 +200,9 @@ class Call(Exchange):
         if level == Level.ADMIN:
             access.note(self._caller, self._operation.__name__, name)
 
-    def _go_on(self) -> None:
+    def _run_next_step(self) -> None:
         if self._steps is None:
-            self._answers.clear()
+            self._responses.clear()
             return  # The client has disconnected in the meantime.
         try:
             next(self._steps)
@@ -208,7 +210,7 @@ class Call(Exchange):
             self._count("ok")
             self._end()
             if not self.done:  # An operation with a large response has already written it.
-                self.finish(answer_of(self.api, 200, end.value))
+                self.finish(build_response(self.api, 200, end.value))
         except Failure as failure:
             self._fail(failure)
         except HttpProblem as problem:
@@ -218,12 +220,12 @@ class Call(Exchange):
             raise  # A broken invariant stops the node.
         except Exception as error:
             self.connection.report_fault(error)
-            self._fail(Failure("InternalServerError", UNEXPECTED))
+            self._fail(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
 
     def _fail(self, failure: Failure, status: int = 0) -> None:
         self._count(failure.outcome, failure.name)
         self._end()
-        self.finish(failure_of(self.api, failure, status))
+        self.finish(error_response(self.api, failure, status))
 
     def _count(self, outcome: str, error: str = "") -> None:
         if self.counts is not None:
@@ -232,7 +234,7 @@ class Call(Exchange):
 
     def _end(self) -> None:
         self._steps = None
-        if self._port is not self.connection:
+        if self._response_connection is not self.connection:
             self.api.uninterruptible_calls -= 1
 
     def outlive_connection(self) -> None:
@@ -242,8 +244,8 @@ class Call(Exchange):
         or index entries behind. The node discards responses that are addressed to a closed
         connection, so the call switches to an internal connection.
         """
-        if self._port is self.connection:
-            self._port = internal_connection(self.api)
+        if self._response_connection is self.connection:
+            self._response_connection = internal_connection(self.api)
             self.api.uninterruptible_calls += 1
 
     @property
@@ -252,85 +254,92 @@ class Call(Exchange):
         env = self.connection.turns.env
         return max(env.now - self._arrived, env.wall - self._arrived_wall)
 
-    def _share(self, size: int) -> Steps[None]:
+    def _count_work(self, size: int) -> Steps[None]:
         """Count processed bytes, and yield to the event loop if there have been many."""
-        self._handled += size
-        if self._handled > LARGE:
+        self._work_bytes += size
+        if self._work_bytes > LARGE_WORK_BYTES:
             yield from self.pause(0)
 
     def on_answer(self, number: int, frame: bytes) -> None:
-        self._handled += len(frame)
-        self._take(number, frame[LENGTH_BYTES:])
+        self._work_bytes += len(frame)
+        self._on_response(number, frame[LENGTH_BYTES:])
 
     def on_message(self, message: Control) -> None:
-        self._take(getattr(message, "request", 0), message)
+        self._on_response(getattr(message, "request", 0), message)
 
-    def _take(self, number: int, answer: Any) -> None:
-        self._answers[number] = answer
-        self._awaited -= 1
-        if not self._awaited:
-            self._go_on()
+    def _on_response(self, number: int, response: Any) -> None:
+        self._responses[number] = response
+        self._responses_pending -= 1
+        if not self._responses_pending:
+            self._run_next_step()
 
-    def _wait(self, questions: Sequence[Question]) -> Steps[list[Any]]:
+    def _send_and_wait(self, requests: Sequence[NodeRequest]) -> Steps[list[Any]]:
         """Send requests to the node, wait for all responses, and return them in request order."""
-        connection = self._port
-        if len(questions) == 1:  # Fast path for the common case.
-            if self._is_due:
+        connection = self._response_connection
+        if len(requests) == 1:  # Fast path for the common case.
+            if self._should_yield:
                 yield from self.pause(0)
-            self._awaited = 1
+            self._responses_pending = 1
             number = connection.number_request(self)
-            self._send(questions[0](number))
+            self._send(requests[0](number))
             yield
-            return [self._answers.pop(number)]
-        if not questions:
+            return [self._responses.pop(number)]
+        if not requests:
             return []
-        numbers = [connection.number_request(self) for _ in questions]
-        self._awaited = len(questions)
-        for number, question in zip(numbers, questions, strict=True):
-            if self._is_due:
+        numbers = [connection.number_request(self) for _ in requests]
+        self._responses_pending = len(requests)
+        for number, request in zip(numbers, requests, strict=True):
+            if self._should_yield:
                 yield from self.pause(0)  # This also lets the first responses arrive.
-            self._send(question(number))
+            self._send(request(number))
             # A small request can still cause work on a large item from the call's body.
-            self._handled += len(self.body) // len(questions)
+            self._work_bytes += len(self.body) // len(requests)
         yield
-        answers, self._answers = self._answers, {}
+        answers, self._responses = self._responses, {}
         return [answers[number] for number in numbers]
 
     @property
-    def _is_due(self) -> bool:
+    def _should_yield(self) -> bool:
         """Whether this call has caused so much work that it should yield to the event loop."""
-        return self._handled > LARGE // FEW or self._asked >= self._asked_at_once
+        return (
+            self._work_bytes > LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
+            or self._requests_sent >= self._requests_per_yield
+        )
 
     def _send(self, frame: bytes) -> None:
-        self._asked += 1
+        self._requests_sent += 1
         begun = perf_counter()
-        self.connection.turns.node.on_client(self._port, frame[LENGTH_BYTES:])
+        self.connection.turns.node.on_client(self._response_connection, frame[LENGTH_BYTES:])
         # A small request can touch a large item, so count the elapsed time as well.
-        self._handled += len(frame) + int((perf_counter() - begun) * PACE)
+        self._work_bytes += len(frame) + int((perf_counter() - begun) * BYTES_PER_SECOND)
 
     def pause(self, seconds: float) -> Steps[None]:
         """Yield to the event loop for ``seconds``, so that other requests can run."""
         self.connection.turns.loop.call_later(seconds, self._resume)
         yield
-        self._asked_at_once = FEW if self._handled > LARGE // FEW else ASKED_AT_ONCE
-        self._asked = self._handled = 0
+        self._requests_per_yield = (
+            LARGE_REQUESTS_PER_YIELD
+            if self._work_bytes > LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
+            else REQUESTS_PER_YIELD
+        )
+        self._requests_sent = self._work_bytes = 0
 
     def _resume(self) -> None:
         self.connection.turns.begin()
-        self._go_on()
+        self._run_next_step()
 
-    def apart(self, content: bytes, work: Callable[[], T], times: int = 1) -> Steps[T]:
+    def compute(self, content: bytes, work: Callable[[], T], times: int = 1) -> Steps[T]:
         """Return the result of the pure function ``work``, using a thread if ``content`` is large.
 
         ``times`` is the number of passes that ``work`` makes over ``content``. A ``Failure`` that
         ``work`` raises is passed on.
         """
         size = times * len(content)
-        if size <= LARGE:
-            size = max(size, times * content.count(b'"') * (LARGE // QUOTES_MAX))
-        if size > LARGE:
+        if size <= LARGE_WORK_BYTES:
+            size = max(size, times * content.count(b'"') * (LARGE_WORK_BYTES // QUOTES_MAX))
+        if size > LARGE_WORK_BYTES:
             return (yield from self.in_thread(work))
-        yield from self._share(size)
+        yield from self._count_work(size)
         return work()
 
     def in_thread(self, work: Callable[[], T]) -> Steps[T]:
@@ -338,11 +347,11 @@ class Call(Exchange):
 
         A ``Failure`` that ``work`` raises is passed on.
         """
-        self._awaited = 1
+        self._responses_pending = 1
         # Request number 0 is never used for a request to the node.
-        self.api.in_thread(work, partial(self._take, 0))
+        self.api.in_thread(work, partial(self._on_response, 0))
         yield
-        done: Future[T] = self._answers.pop(0)
+        done: Future[T] = self._responses.pop(0)
         error = done.exception()
         if error is None:
             return done.result()
@@ -357,13 +366,13 @@ class Call(Exchange):
         if self.counts is not None:
             self.counts.add("disconnected")
             self.counts = None
-        if self._port is self.connection:
+        if self._response_connection is self.connection:
             self._steps = None
             self._leave_queue()
 
-    def alone(self, steps: Steps[T]) -> Steps[T]:
+    def run_exclusively(self, steps: Steps[T]) -> Steps[T]:
         """Run ``steps`` after all earlier calls of this method on this node have finished."""
-        queue = self.api.one_by_one
+        queue = self.api.exclusive_calls
         queue.append(self)
         try:
             if queue[0] is not self:
@@ -376,7 +385,7 @@ class Call(Exchange):
         """Leave the queue of ``run_exclusively`` if this call is in it, and resume
         the next call.
         """
-        queue = self.api.one_by_one
+        queue = self.api.exclusive_calls
         if self not in queue:
             return
         was_first = queue[0] is self
@@ -390,7 +399,7 @@ class Call(Exchange):
         for part in parts:
             size += len(part)
             checksum = zlib.crc32(part, checksum)
-            yield from self._share(len(part))
+            yield from self._count_work(len(part))
         if self.version_1_0 or self.api.closing:
             self.close = True
         connection = self.connection
@@ -399,62 +408,62 @@ class Call(Exchange):
             % (
                 STATUS_LINES[200],
                 self.api.date_line(),
-                fields_of(self.api, checksum),
+                response_headers(self.api, checksum),
                 size,
                 b"Connection: close\r\n" if self.close else b"",
             )
         )
         for part in parts:
             connection.write(part)
-            yield from self._share(len(part))
+            yield from self._count_work(len(part))
         self.done = True
         if not connection.advancing:
             connection.advance()
 
     # Requests that an operation can send to the node.
 
-    def ask(self, questions: Sequence[Question]) -> Steps[list[bytes | None]]:
+    def send_all(self, requests: Sequence[NodeRequest]) -> Steps[list[bytes | None]]:
         """Send requests to the node and return the resulting values, with None for a missing value.
 
         Raises ``Failure`` if any request is refused.
         """
-        payloads = yield from self._wait(questions)
+        payloads = yield from self._send_and_wait(requests)
         return [value_of(payload) for payload in payloads]
 
-    def ask_versions(
-        self, questions: Sequence[Question]
+    def send_all_with_contexts(
+        self, requests: Sequence[NodeRequest]
     ) -> Steps[tuple[list[bytes], list[bytes | None]]]:
         """Like ``send_all``, but return each value's context too, which identifies its version."""
-        payloads = yield from self._wait(questions)
+        payloads = yield from self._send_and_wait(requests)
         values = [value_of(payload) for payload in payloads]
         return [context_of(payload) for payload in payloads], values
 
-    def try_all(self, questions: Sequence[Question]) -> Steps[list[bytes | Failure | None]]:
+    def try_send_all(self, requests: Sequence[NodeRequest]) -> Steps[list[bytes | Failure | None]]:
         """Like ``send_all``, but return the ``Failure`` of a refused request
         instead of raising it.
         """
-        payloads = yield from self._wait(questions)
-        found: list[bytes | Failure | None] = []
+        payloads = yield from self._send_and_wait(requests)
+        results: list[bytes | Failure | None] = []
         for payload in payloads:
-            if self._handled > LARGE:
+            if self._work_bytes > LARGE_WORK_BYTES:
                 yield from self.pause(0)
-            self._handled += len(payload)
+            self._work_bytes += len(payload)
             try:
-                found.append(value_of(payload))
+                results.append(value_of(payload))
             except Failure as failure:
-                found.append(failure)
-        return found
+                results.append(failure)
+        return results
 
-    def get(self, table: bytes, key: tuple[bytes, bytes]) -> Question:
+    def get_request(self, table: bytes, key: tuple[bytes, bytes]) -> NodeRequest:
         """Build a request that reads one value."""
         partition_key, sort_key = key
         return lambda number: get_frame(number, 0, table, partition_key, sort_key, 0, DEFAULT)
 
-    def slice(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> Question:
+    def scan_request(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> NodeRequest:
         """Build a request that reads the next records between two engine keys of one partition."""
         return lambda number: get_frame(number, SLICE, table, start, end, reverse, DEFAULT)
 
-    def change(
+    def change_request(
         self,
         table: bytes,
         key: tuple[bytes, bytes],
@@ -462,7 +471,7 @@ class Call(Exchange):
         argument: bytes,
         put_id: bytes = b"",
         age: int = 0,
-    ) -> Question:
+    ) -> NodeRequest:
         """Build a request that makes the leader apply one of its functions to a value.
 
         With a ``put_id`` from ``next_put_id``, the change is applied once, no matter how often the
@@ -492,7 +501,7 @@ class Call(Exchange):
             DEFAULT,
             DEFAULT,
             0,
-            AGAIN if self.is_repeated else 0,
+            AGAIN if self.is_retry else 0,
         )
 
     @property
@@ -501,12 +510,12 @@ class Call(Exchange):
         return self._headers.get(b"host", b"").decode("latin-1")
 
     @property
-    def asked_for(self) -> str:
+    def operation_name(self) -> str:
         """The name of the operation, from the ``X-Amz-Target`` header."""
         return self._headers.get(b"x-amz-target", b"").partition(b".")[2].decode("latin-1")
 
     @property
-    def is_repeated(self) -> bool:
+    def is_retry(self) -> bool:
         """Whether the client has marked this request as a retry of an earlier attempt."""
         attempt = self._headers.get(b"amz-sdk-request", FIRST_ATTEMPT)
         return attempt.partition(b";")[0] != FIRST_ATTEMPT
@@ -514,8 +523,8 @@ class Call(Exchange):
     @property
     def region(self) -> str:
         """The AWS region for which the client signed the request."""
-        found = _REGION.search(self._headers.get(b"authorization", b""))
-        return found[1].decode() if found is not None else "us-east-1"
+        match = _REGION.search(self._headers.get(b"authorization", b""))
+        return match[1].decode() if match is not None else "us-east-1"
 
     def new_put_id(self) -> bytes:
         """Return a random put id, for a write that is safe to repeat."""
@@ -541,20 +550,20 @@ class Call(Exchange):
             return self._call_id
         return blake2b(self._call_id, digest_size=PUT_ID_BYTES, key=b"%d" % self._writes).digest()
 
-    def tell(self, message: Any) -> Steps[Any]:
+    def send_control(self, message: Any) -> Steps[Any]:
         """Send a control message to the node and return the response.
 
         Raises ``Failure`` if refused.
         """
 
-        def question(number: int) -> bytes:
+        def build_frame(number: int) -> bytes:
             message.request = number
             return encode(message)
 
-        (answer,) = yield from self._wait([question])
-        if isinstance(answer, ControlRefused):
-            raise refusal_of(answer.code, answer.text)
-        return answer
+        (response,) = yield from self._send_and_wait([build_frame])
+        if isinstance(response, ControlRefused):
+            raise failure_for_code(response.code, response.text)
+        return response
 
 
 def internal_connection(api: "DynamoApi") -> HttpConnection:
@@ -567,24 +576,24 @@ def internal_connection(api: "DynamoApi") -> HttpConnection:
     return connection
 
 
-def unpacked(encoding: bytes, body: bytes) -> bytes:
+def decompress_body(encoding: bytes, body: bytes) -> bytes:
     """Decompress a request body. Raises ``Failure`` or ``HttpProblem`` if that is impossible."""
     if encoding != b"gzip":
         raise Failure(
             "SerializationException", "Unsupported Content-Encoding: only gzip is supported"
         )
-    packer = zlib.decompressobj(GZIP_WINDOW)
+    decompressor = zlib.decompressobj(GZIP_WINDOW)
     try:
-        found = packer.decompress(body, BODY_BYTES_MAX + 1)
+        decompressed = decompressor.decompress(body, BODY_BYTES_MAX + 1)
     except zlib.error as error:
         raise Failure("SerializationException", f"The body is not valid gzip: {error}") from None
-    if len(found) > BODY_BYTES_MAX:
+    if len(decompressed) > BODY_BYTES_MAX:
         raise HttpProblem(
             "too_large", f"the decompressed body is larger than {BODY_BYTES_MAX} bytes"
         )
-    if not packer.eof:
+    if not decompressor.eof:
         raise Failure("SerializationException", "The gzip data in the request body is truncated")
-    return found
+    return decompressed
 
 
 def value_of(payload: bytes) -> bytes | None:
@@ -601,7 +610,7 @@ def value_of(payload: bytes) -> bytes | None:
         if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
             name, message, fields = msgspec.json.decode(text)
             raise Failure(name, message, **fields)
-        raise refusal_of(failure_code(payload), text.decode("utf-8", "replace"))
+        raise failure_for_code(failure_code(payload), text.decode("utf-8", "replace"))
     raise Failure("InternalServerError", text.decode("utf-8", "replace"))
 
 
@@ -612,12 +621,12 @@ def context_of(payload: bytes) -> bytes:
     return payload[start : start + context]
 
 
-def refusal_of(code: int, text: str) -> Failure:
+def failure_for_code(code: int, text: str) -> Failure:
     """Translate an error code of the node into a DynamoDB error, which SDKs retry if it is
     transient.
     """
     if code == UNKNOWN_TABLE:
-        return Failure(TABLE_GONE, "Requested resource not found")
+        return Failure(RESOURCE_NOT_FOUND, "Requested resource not found")
     if code == THROTTLED:
         return Failure("ThrottlingException", "Rate of requests exceeds the allowed throughput.")
     if code == OVERLOADED:
@@ -625,22 +634,22 @@ def refusal_of(code: int, text: str) -> Failure:
     return Failure("InternalServerError", text)
 
 
-def answer_of(api: "DynamoApi", status: int, body: bytes) -> Answer:
+def build_response(api: "DynamoApi", status: int, body: bytes) -> Answer:
     """Build a response with the headers that AWS SDKs check."""
-    return Answer(status, fields_of(api, zlib.crc32(body)), body)
+    return Answer(status, response_headers(api, zlib.crc32(body)), body)
 
 
-def fields_of(api: "DynamoApi", checksum: int) -> bytes:
+def response_headers(api: "DynamoApi", checksum: int) -> bytes:
     """Return the header lines of a response whose body has the given CRC-32."""
-    api.answered += 1
+    api.last_request_id += 1
     return b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n" % (
-        api.answered,
+        api.last_request_id,
         checksum,
-        api.page_fields,
+        api.cors_headers,
         JSON_TYPE,
     )
 
 
-def failure_of(api: "DynamoApi", failure: Failure, status: int = 0) -> Answer:
+def error_response(api: "DynamoApi", failure: Failure, status: int = 0) -> Answer:
     """Build the error response for a failure. A nonzero ``status`` overrides its HTTP status."""
-    return answer_of(api, status or failure.status, msgspec.json.encode(failure.document()))
+    return build_response(api, status or failure.status, msgspec.json.encode(failure.document()))

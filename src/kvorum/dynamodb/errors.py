@@ -13,7 +13,7 @@ _PREFIXES: Final = {
         "IncompleteSignature", "InvalidSignature", "UnrecognizedClient",
     )
 }  # fmt: skip
-_OTHERS: Final = "com.amazonaws.dynamodb.v20120810#"
+_DEFAULT_PREFIX: Final = "com.amazonaws.dynamodb.v20120810#"
 # Error codes that differ from the exception's name without the suffix "Exception" (see
 # ``Failure.code``).
 _CODES: Final = {"ValidationException": "ValidationError", "ThrottlingException": "ThrottlingError"}
@@ -59,10 +59,10 @@ class Failure(Exception):
     def document(self) -> dict[str, Any]:
         """Return the JSON body of the error response."""
         is_capital = self.name in _CAPITALIZED or "Item" in self.fields
-        text = "Message" if is_capital else "message"
-        kind = _PREFIXES.get(self.name, _OTHERS) + self.name
-        told = {text: self.message} if self.message else {}
-        return {"__type": kind, **told, **self.fields}
+        message_key = "Message" if is_capital else "message"
+        kind = _PREFIXES.get(self.name, _DEFAULT_PREFIX) + self.name
+        message_field = {message_key: self.message} if self.message else {}
+        return {"__type": kind, **message_field, **self.fields}
 
 
 def invalid(message: str) -> Failure:
@@ -84,7 +84,7 @@ def malformed(message: str) -> Failure:
     return failure
 
 
-def counted(failure: Failure) -> Failure:
+def with_error_count(failure: Failure) -> Failure:
     """Return a failure in the form in which PutItem, UpdateItem and DeleteItem report it.
 
     For a malformed request, AWS starts the message with the number of validation errors. It then
@@ -92,8 +92,8 @@ def counted(failure: Failure) -> Failure:
     """
     if not failure.is_malformed:
         return failure
-    told = failure.__cause__ if isinstance(failure.__cause__, Failure) else failure
-    return invalid(f"1 validation error detected: {told.message}")
+    cause = failure.__cause__ if isinstance(failure.__cause__, Failure) else failure
+    return invalid(f"1 validation error detected: {cause.message}")
 
 
 def condition_failed(item: dict[str, Any] | None = None) -> Failure:

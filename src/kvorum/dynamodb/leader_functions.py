@@ -29,23 +29,23 @@ from kvorum.dynamodb.schema.incremental_json import decode_item as decode_json
 from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem, Write
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store import locks
-from kvorum.dynamodb.store.consumed_capacity import consumed, write_units
+from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, write_units
 from kvorum.dynamodb.store.index_maintenance import (
+    ENTRIES_MISSING,
     ITEM_END,
-    MISSING,
-    Entry,
     IndexedWrite,
+    IndexEntry,
     IndexKeys,
     Tokens,
     check_keys,
-    check_total,
+    check_total_size,
     claim,
     expiry_of,
     expiry_of_entry,
-    follow,
+    reconcile_claims,
     release,
 )
-from kvorum.dynamodb.store.locks import LOCKED, Lock, LockWish, lock_of, locked, unlocked
+from kvorum.dynamodb.store.locks import LOCKED, Lock, LockRequest, lock_of, locked, unlocked
 from kvorum.errors import BAD_CONTEXT, CONFLICT
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed, Function
 from kvorum.protocol.replicas.version_writer import NotWritten
@@ -64,22 +64,24 @@ LOCK_ITEM: Final = b"dynamodb.lock"
 UNLOCK_ITEM: Final = b"dynamodb.unlock"
 STORE_OUTCOME: Final = b"dynamodb.outcome"
 DECIDE: Final = b"dynamodb.decide"
-FORGET: Final = b"dynamodb.forget"
+SET_EXPIRY: Final = b"dynamodb.forget"
 TABLE_CHANGED: Final = "ResourceInUseException"
 UNSUPPORTED_KEY: Final = (
     "The update expression attempted to update the secondary index key to unsupported type"
 )
 # An update that has only these clauses does not create a missing item.
-REMOVING: Final = ("REMOVE", "DELETE")
-LONG: Final = "LongWork"
+REMOVING_CLAUSES: Final = ("REMOVE", "DELETE")
+LONG_WORK: Final = "LongWork"
 # Maximum number of bytes that a function may process on the leader's event loop.
-LOOKED_AT_MAX: Final = 4 << 20
-COMPARED_AT_ONCE: Final = 5  # This many comparisons take about as long as copying the value once.
+INLINE_BYTES_MAX: Final = 4 << 20
+COMPARISONS_PER_COPY: Final = (
+    5  # This many comparisons take about as long as copying the value once.
+)
 _EXPRESSION: Final = re.compile(rb'"(Condition|Update)Expression":"([^"]*)')
 # An outcome that matches no value, so that the leader responds with the current value.
 NO_OUTCOME: Final = msgspec.msgpack.encode([b"", None, None])
 # The functions that the leader may reject with ``LONG_WORK``.
-_LOOKING_THROUGH: Final = (
+_POTENTIALLY_SLOW: Final = (
     PUT_ITEM, DELETE_ITEM, UPDATE_ITEM, CHECK_ITEM, WRITE_INDEXED, LOCK_ITEM,
 )  # fmt: skip
 
@@ -87,9 +89,9 @@ encode: Final = msgspec.json.Encoder().encode
 # Encodes equal documents identically regardless of key order, because some SDKs shuffle the keys.
 encode_in_order: Final = msgspec.json.Encoder(order="deterministic").encode
 _decode_tokens: Final = msgspec.json.Decoder(Tokens).decode
-decode_entry: Final = msgspec.json.Decoder(Entry).decode
+decode_entry: Final = msgspec.json.Decoder(IndexEntry).decode
 _functions: Final[dict[bytes, Function]] = {}
-Own = TypeVar("Own", bound=Callable[..., Changed])
+LeaderFunctionT = TypeVar("Own", bound=Callable[..., Changed])
 
 
 def json_of(value: bytes) -> bytes:
@@ -111,28 +113,28 @@ def tokens_of(value: bytes) -> Tokens:
 def register_functions() -> None:
     """Make this module's functions available to the nodes in this process."""
     FUNCTIONS.update(_functions)
-    FUNCTIONS.update({name: _unless_long(_functions[name]) for name in _LOOKING_THROUGH})
+    FUNCTIONS.update({name: _rejecting_long_work(_functions[name]) for name in _POTENTIALLY_SLOW})
 
 
-def _unless_long(function: Function) -> Function:
+def _rejecting_long_work(function: Function) -> Function:
     def called(value: bytes | None, argument: bytes) -> Changed:
-        times = _times(argument)
+        times = _estimate_passes(argument)
         for json in (argument, value or b""):
-            if times * len(json) > LOOKED_AT_MAX or has_many_values(json, times):
-                raise _refusal(Failure(LONG, ""))
+            if times * len(json) > INLINE_BYTES_MAX or has_many_values(json, times):
+                raise _refusal(Failure(LONG_WORK, ""))
         return function(value, argument)
 
     return called
 
 
-def _times(argument: bytes) -> int:
+def _estimate_passes(argument: bytes) -> int:
     """Estimate how many times the expressions of a write copy or traverse the whole item."""
     times = 1
     for kind, text in _EXPRESSION.findall(argument):
         if kind == b"Update":
             times += text.count(b"=") + text.count(b"list_append")
         else:
-            times += max(text.count(b":"), text.count(b"=")) // COMPARED_AT_ONCE
+            times += max(text.count(b":"), text.count(b"=")) // COMPARISONS_PER_COPY
     return times
 
 
@@ -149,19 +151,21 @@ def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
     return msgspec.msgpack.encode([xxh3_128_digest(value or b""), changed, refusal])
 
 
-def by_leader(name: bytes, meets_locks: bool = False) -> Callable[[Own], Own]:
+def leader_function(
+    name: bytes, meets_locks: bool = False
+) -> Callable[[LeaderFunctionT], LeaderFunctionT]:
     """Return a decorator that registers a leader function under ``name``.
 
     A ``Failure`` that the function raises reaches the client. Unless ``accepts_locked`` is set, a
     locked item is rejected with ``LOCKED`` before the function runs.
     """
 
-    def register(function: Own) -> Own:
+    def register(function: LeaderFunctionT) -> LeaderFunctionT:
         def called(value: bytes | None, argument: bytes) -> Changed:
             try:
                 lock = None if meets_locks else lock_of(value)
                 if lock is not None:
-                    raise Failure(LOCKED, "", **locks.told(lock))
+                    raise Failure(LOCKED, "", **locks.conflict_fields(lock))
                 return function(value, argument)
             except Failure as failure:
                 raise _refusal(failure) from None
@@ -173,11 +177,11 @@ def by_leader(name: bytes, meets_locks: bool = False) -> Callable[[Own], Own]:
 
 
 def _refusal(failure: Failure) -> NotWritten:
-    told: list[Any] = [failure.name, failure.message, failure.fields]
+    details: list[Any] = [failure.name, failure.message, failure.fields]
     # These errors are not final: the calling node removes the cause, and then sends the same put
     # again.
-    code = BAD_CONTEXT if failure.name in (MISSING, LOCKED, LONG) else CONFLICT
-    return NotWritten(code, encode(told).decode())
+    code = BAD_CONTEXT if failure.name in (ENTRIES_MISSING, LOCKED, LONG_WORK) else CONFLICT
+    return NotWritten(code, encode(details).decode())
 
 
 # Parsing of writes, shared by the node that validates a write and the leader that applies it.
@@ -202,7 +206,7 @@ def update_of(update: UpdateItem, places: Places) -> Update | None:
     return None
 
 
-class _Change:
+class _WriteEvaluation:
     """A write request together with the current item, as the leader evaluates it."""
 
     __slots__ = ("indexes", "old", "places", "write")
@@ -219,10 +223,10 @@ class _Change:
         if condition is None:
             return
         if not condition.holds(self.old or {}):
-            tells = self.write.return_values_on_condition_check_failure == "ALL_OLD"
-            raise condition_failed(self.old if tells else None)
+            returns_old_item = self.write.return_values_on_condition_check_failure == "ALL_OLD"
+            raise condition_failed(self.old if returns_old_item else None)
 
-    def answer(self, new: Item | None, attributes: Item | None) -> bytes:
+    def response(self, new: Item | None, attributes: Item | None) -> bytes:
         """Build the body of the response to the write."""
         answer: dict[str, Any] = {}
         if attributes:
@@ -234,7 +238,9 @@ class _Change:
                 each.name: (each.is_global, self._units_in(each, new)) for each in self.indexes
             }
             changed = {name: each for name, each in units.items() if each[1]}
-            capacity = consumed(wanted, self.write.table_name, write_units(size), changed)
+            capacity = consumed_capacity_of(
+                wanted, self.write.table_name, write_units(size), changed
+            )
             if capacity is not None:
                 answer["ConsumedCapacity"] = capacity
         if self.write.return_item_collection_metrics == "SIZE":
@@ -260,16 +266,20 @@ class _Change:
 
     def _units_in(self, index: IndexKeys, new: Item | None) -> float:
         """Return the write capacity units that this write consumes in an index."""
-        before, after = index.shown_of(self.old), index.shown_of(new)
+        before, after = index.project(self.old), index.project(new)
         if before == after:
             return 0.0
-        units = [write_units(size_of(each)) for each in (before, after) if each is not None]
+        units = [
+            write_units(size_of(projected))
+            for projected in (before, after)
+            if projected is not None
+        ]
         if before and after and all(before[name] == after[name] for name in index.schema.names):
             return max(units)
         return sum(units)  # Changing the index key costs a delete and a put.
 
 
-@by_leader(REPLACE_ITEM)
+@leader_function(REPLACE_ITEM)
 def replace_item(
     value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()
 ) -> Changed:
@@ -277,38 +287,38 @@ def replace_item(
     return Changed(argument, b"{}")
 
 
-@by_leader(PUT_ITEM)
+@leader_function(PUT_ITEM)
 def put_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Apply a PutItem request."""
     put = decode(PutItem, argument)
-    change = _Change(put, value, indexes)
+    change = _WriteEvaluation(put, value, indexes)
     change.check()
     attributes = change.old if put.return_values == "ALL_OLD" else None
-    return Changed(encode(put.item), change.answer(put.item, attributes))
+    return Changed(encode(put.item), change.response(put.item, attributes))
 
 
-@by_leader(DELETE_ITEM)
+@leader_function(DELETE_ITEM)
 def delete_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Apply a DeleteItem request."""
     delete = decode(DeleteItem, argument)
-    change = _Change(delete, value, indexes)
+    change = _WriteEvaluation(delete, value, indexes)
     change.check()
     attributes = change.old if delete.return_values == "ALL_OLD" else None
-    return Changed(None, change.answer(None, attributes))
+    return Changed(None, change.response(None, attributes))
 
 
-@by_leader(UPDATE_ITEM)
+@leader_function(UPDATE_ITEM)
 def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Apply an UpdateItem request."""
     request = decode(UpdateItem, argument)
-    change = _Change(request, value, indexes)
+    change = _WriteEvaluation(request, value, indexes)
     change.check()
     old = change.old
     update = update_of(request, change.places)
     if update is None or not update.changes:
         new = old or request.key
-    elif old is None and all(each.clause in REMOVING for each in update.changes):
-        return Changed(None, change.answer(None, None))
+    elif old is None and all(action.clause in REMOVING_CLAUSES for action in update.changes):
+        return Changed(None, change.response(None, None))
     else:
         new = update.apply(old or request.key, len(value or b"") + len(argument))
     attributes: Item | None = None
@@ -321,10 +331,10 @@ def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
             attributes = update.old_parts(old)
         case "UPDATED_NEW" if update is not None:
             attributes = update.new_parts(new)
-    return Changed(encode(new), change.answer(new, attributes))
+    return Changed(encode(new), change.response(new, attributes))
 
 
-@by_leader(TOUCH_ITEM)
+@leader_function(TOUCH_ITEM)
 def touch_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Rewrite an item unchanged.
 
@@ -333,21 +343,21 @@ def touch_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys
     return Changed(value, b"{}")
 
 
-@by_leader(CHECK_ITEM)
+@leader_function(CHECK_ITEM)
 def check_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Check the condition of a write without changing the item."""
-    change = _Change(decode(DeleteItem, argument), value, indexes)
+    change = _WriteEvaluation(decode(DeleteItem, argument), value, indexes)
     change.check()
-    return Changed(value, change.answer(change.old, None))
+    return Changed(value, change.response(change.old, None))
 
 
-_PLAIN: Final = {
+_ITEM_FUNCTIONS: Final = {
     REPLACE_ITEM: replace_item, PUT_ITEM: put_item, DELETE_ITEM: delete_item,
     UPDATE_ITEM: update_item, TOUCH_ITEM: touch_item, CHECK_ITEM: check_item,
 }  # fmt: skip
 
 
-@by_leader(WRITE_INDEXED)
+@leader_function(WRITE_INDEXED)
 def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     """Write an item of a table that has indexes or a time to live.
 
@@ -355,7 +365,7 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     """
     write = msgspec.msgpack.decode(argument, type=IndexedWrite)
     old, tokens = json_of(value or b""), tokens_of(value or b"")
-    new, answer, _ = _PLAIN[write.function](old or None, write.argument, write.indexes)
+    new, answer, _ = _ITEM_FUNCTIONS[write.function](old or None, write.argument, write.indexes)
     item = decode_json(new) if new else None
     if item is not None and write.function != TOUCH_ITEM:
         for index in write.indexes:
@@ -363,37 +373,37 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
                 # The values in the request itself were validated earlier.
                 raise invalid(UNSUPPORTED_KEY)
             check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
-        check_total(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
-    kept, released = follow(write, decode_json(old) if old else None, tokens, item)
-    if new is not None and kept:
-        new += ITEM_END + encode(kept)
+        check_total_size(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
+    new_tokens, released = reconcile_claims(write, decode_json(old) if old else None, tokens, item)
+    if new is not None and new_tokens:
+        new += ITEM_END + encode(new_tokens)
     if released:
         answer += ITEM_END + encode(released)
     return Changed(new, answer, expiry_of(item, write.expiry, write.at))
 
 
-@by_leader(LOCK_ITEM, meets_locks=True)
+@leader_function(LOCK_ITEM, meets_locks=True)
 def lock_item(value: bytes | None, argument: bytes) -> Changed:
     """Lock an item for a transaction, and store the result of the write in the lock."""
-    wish = msgspec.msgpack.decode(argument, type=LockWish)
-    held = lock_of(value)
-    if held is not None and held.decision == wish.decision:
-        return Changed(value, held.answer)
-    if held is not None:
-        raise Failure(LOCKED, "", **locks.told(held))
+    request = msgspec.msgpack.decode(argument, type=LockRequest)
+    existing = lock_of(value)
+    if existing is not None and existing.decision == request.decision:
+        return Changed(value, existing.answer)
+    if existing is not None:
+        raise Failure(LOCKED, "", **locks.conflict_fields(existing))
     old_expiry = 0
-    if wish.function == WRITE_INDEXED:
-        write = msgspec.msgpack.decode(wish.argument, type=IndexedWrite)
+    if request.function == WRITE_INDEXED:
+        write = msgspec.msgpack.decode(request.argument, type=IndexedWrite)
         if value is not None:
             old_expiry = expiry_of(decode_item(value), write.expiry, write.at)
-        new, answer, new_expiry = write_indexed(value, wish.argument)
+        new, answer, new_expiry = write_indexed(value, request.argument)
     else:
-        new, answer, new_expiry = _PLAIN[wish.function](value, wish.argument)
-    lock = Lock(wish.decision, wish.at, new, answer, new_expiry, old_expiry)
+        new, answer, new_expiry = _ITEM_FUNCTIONS[request.function](value, request.argument)
+    lock = Lock(request.decision, request.at, new, answer, new_expiry, old_expiry)
     return Changed(locked(value, lock), answer)
 
 
-@by_leader(UNLOCK_ITEM, meets_locks=True)
+@leader_function(UNLOCK_ITEM, meets_locks=True)
 def unlock_item(value: bytes | None, argument: bytes) -> Changed:
     """Remove a lock, keeping the new item on commit or the old one on abort.
 
@@ -407,18 +417,18 @@ def unlock_item(value: bytes | None, argument: bytes) -> Changed:
     return Changed(unlocked(value, is_committed), lock.answer, expiry)
 
 
-@by_leader(STORE_OUTCOME, meets_locks=True)
+@leader_function(STORE_OUTCOME, meets_locks=True)
 def store_outcome(value: bytes | None, argument: bytes) -> Changed:
     """Apply the result of ``outcome_of``, provided that the value has not changed since."""
-    known, changed, refusal = msgspec.msgpack.decode(argument)
-    if not known or known != xxh3_128_digest(value or b""):
-        raise Failure(LONG, "", Value=value)
+    expected_digest, changed, refusal = msgspec.msgpack.decode(argument)
+    if not expected_digest or expected_digest != xxh3_128_digest(value or b""):
+        raise Failure(LONG_WORK, "", Value=value)
     if refusal is not None:
         raise NotWritten(*refusal)
     return Changed(*changed)
 
 
-@by_leader(DECIDE)
+@leader_function(DECIDE)
 def decide(value: bytes | None, argument: bytes) -> Changed:
     """Record a transaction's decision unless one exists already, and return the
     recorded decision.
@@ -426,13 +436,13 @@ def decide(value: bytes | None, argument: bytes) -> Changed:
     return Changed(value or argument, value or argument)
 
 
-@by_leader(FORGET)
-def forget_decision(value: bytes | None, argument: bytes) -> Changed:
+@leader_function(SET_EXPIRY)
+def set_expiry(value: bytes | None, argument: bytes) -> Changed:
     """Set the expiry time of a value, for example of a commit record that is no longer needed."""
     return Changed(value, b"", msgspec.json.decode(argument))
 
 
-@by_leader(CLAIM_ENTRY)
+@leader_function(CLAIM_ENTRY)
 def claim_entry(value: bytes | None, argument: bytes) -> Changed:
     """Add a claim to an index entry, creating the entry if necessary."""
     key, token, at = msgspec.json.decode(argument)
@@ -440,19 +450,23 @@ def claim_entry(value: bytes | None, argument: bytes) -> Changed:
     return Changed(encode(entry), expiry=expiry_of_entry(entry))
 
 
-@by_leader(RELEASE_ENTRY)
+@leader_function(RELEASE_ENTRY)
 def release_entry(value: bytes | None, argument: bytes) -> Changed:
     """Remove claims from an index entry, and delete the entry if none remain."""
-    left = release(decode_entry(value) if value else None, msgspec.json.decode(argument))
-    return Changed(None) if left is None else Changed(encode(left), expiry=expiry_of_entry(left))
+    remaining = release(decode_entry(value) if value else None, msgspec.json.decode(argument))
+    return (
+        Changed(None)
+        if remaining is None
+        else Changed(encode(remaining), expiry=expiry_of_entry(remaining))
+    )
 
 
-@by_leader(CHANGE_TABLE)
+@leader_function(CHANGE_TABLE)
 def change_table(value: bytes | None, argument: bytes) -> Changed:
     """Replace a table description if it still equals the one that the caller read
     (compare-and-set).
     """
-    expected, wanted = msgspec.msgpack.decode(argument)
+    expected, replacement = msgspec.msgpack.decode(argument)
     if value != expected:
         raise Failure(TABLE_CHANGED, "The table was changed by a concurrent request. Try again")
-    return Changed(wanted)
+    return Changed(replacement)

@@ -6,7 +6,7 @@ from functools import partial
 import msgspec
 
 from kvorum.dynamodb import tool_operations
-from kvorum.dynamodb.api_call import Call, Operation
+from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.service import OPERATIONS, DynamoApi
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
@@ -87,26 +87,26 @@ class NativeCalls:
         self._run(client, operation, headers, query.body, caller, respond)
 
     def drop_if_unused(
-        self, client: ClientPort, wish: TableDrop, drop: Callable[[ClientPort, TableDrop], None]
+        self, client: ClientPort, request: TableDrop, drop: Callable[[ClientPort, TableDrop], None]
     ) -> None:
         """Call ``drop`` if no DynamoDB table uses the storage table, and refuse otherwise.
 
         An interrupted DeleteTable or restore can leave such an unused table behind.
         """
 
-        def decide(status: int, body: bytes) -> None:
+        def on_checked(status: int, body: bytes) -> None:
             try:
                 if status != 200:
                     message = msgspec.json.decode(body).get("message", "")
                     raise (BadRequest if status < 500 else QuorumNotMet)(
-                        f"table {wish.name!r} was not dropped: {message}"
+                        f"table {request.name!r} was not dropped: {message}"
                     )
-                drop(client, wish)
+                drop(client, request)
             except Refused as error:
-                client.refuse(wish.request, error)
+                client.refuse(request.request, error)
 
         # The caller's right to drop the table has been checked already.
-        self._run(client, tool_operations.check_unused, {}, wish.name.encode(), None, decide)
+        self._run(client, tool_operations.check_unused, {}, request.name.encode(), None, on_checked)
 
     def _run(
         self,
@@ -117,13 +117,13 @@ class NativeCalls:
         caller: Caller | None,
         on_response: OnResponse,
     ) -> None:
-        most = self._turns.node.config.requests_in_flight_per_client_max
-        if client.in_flight >= most or not self._api.keep_body(len(body)):
+        limit = self._turns.node.config.requests_in_flight_per_client_max
+        if client.in_flight >= limit or not self._api.keep_body(len(body)):
             raise Overloaded(TOO_MANY_IN_FLIGHT)
         client.begin_request()
         self.open_count += 1
         connection = _SingleCall(self._api, partial(self._finish, client, on_response))
-        call = Call(self._api, connection, headers, operation)
+        call = ApiCall(self._api, connection, headers, operation)
         call.body, call.body_bytes = body, len(body)
         # The connection is already authenticated, so the call needs no signature.
         call._caller = caller

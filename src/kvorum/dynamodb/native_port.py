@@ -34,19 +34,19 @@ class NativePort(Feature):
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
         self._registry = turns.node.registry
-        self._core_questions = dict(turns.node.request_handlers)
+        self._core_handlers = dict(turns.node.request_handlers)
         self._has_calls = False
 
     @classmethod
     def add_to(cls, turns: Turns) -> None:
         """Add this feature and the API's leader functions to a node that has no connections yet."""
         register_functions()
-        part = cls(turns)
-        turns.node.features.append(part)
-        turns.node.request_handlers.update(part.request_handlers())
+        feature = cls(turns)
+        turns.node.features.append(feature)
+        turns.node.request_handlers.update(feature.request_handlers())
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        core = self._core_questions
+        core = self._core_handlers
         return {
             # Each operation checks the rights on the tables that its body names.
             DynamoQuery: RequestHandler(self._on_operation, anybody),
@@ -83,7 +83,7 @@ class NativePort(Feature):
         if not name.startswith(PREFIX) or self._registry.by_name(name) is not None:
             return False
         stored = (parse_storage_name(table.name) for table in self._registry.tables())
-        return any(each is not None and PREFIX + each.table == name for each in stored)
+        return any(parsed is not None and PREFIX + parsed.table == name for parsed in stored)
 
     def _on_table_query(self, client: ClientPort, query: TableQuery) -> None:
         """Look up a table. Don't advise creating it if the name is that of a DynamoDB table."""
@@ -100,36 +100,37 @@ class NativePort(Feature):
             raise UnknownTable(
                 f"there is no table {name!r}; the DynamoDB table of that name is {PREFIX}{name}"
             )
-        self._core_questions[TableQuery].handle(client, query)
+        self._core_handlers[TableQuery].handle(client, query)
 
-    def _on_table_create(self, client: ClientPort, wish: TableCreate) -> None:
+    def _on_table_create(self, client: ClientPort, request: TableCreate) -> None:
         """Create a table, unless its name would hide a DynamoDB table from the commands."""
-        if not is_storage_name(wish.name) and self._means_dynamodb_table(wish.name):
-            raise BadRequest(f"{wish.name} is the name of a DynamoDB table; choose another name")
-        self._core_questions[TableCreate].handle(client, wish)
+        if not is_storage_name(request.name) and self._means_dynamodb_table(request.name):
+            raise BadRequest(f"{request.name} is the name of a DynamoDB table; choose another name")
+        self._core_handlers[TableCreate].handle(client, request)
 
-    def _on_table_set(self, client: ClientPort, wish: TableSet) -> None:
+    def _on_table_set(self, client: ClientPort, request: TableSet) -> None:
         """Change a table's settings. For a storage table, only the rate limits can be changed."""
-        settings = self._storage_table(wish.name)
+        settings = self._storage_table(request.name)
         if settings is not None:
             changed = [
                 option
                 for option in ("ttl_seconds", "max_record_bytes", "max_siblings")
-                if wish.options.get(option, getattr(settings, option)) != getattr(settings, option)
+                if request.options.get(option, getattr(settings, option))
+                != getattr(settings, option)
             ]
-            if wish.new_name or changed:
+            if request.new_name or changed:
                 raise BadRequest(
-                    f"table {wish.name!r} belongs to the DynamoDB API, so its "
+                    f"table {request.name!r} belongs to the DynamoDB API, so its "
                     f"{', '.join(changed) or 'name'} cannot be changed; only limits can. To let "
                     "items expire, call UpdateTimeToLive"
                 )
-        self._core_questions[TableSet].handle(client, wish)
+        self._core_handlers[TableSet].handle(client, request)
 
-    def _on_table_drop(self, client: ClientPort, wish: TableDrop) -> None:
+    def _on_table_drop(self, client: ClientPort, request: TableDrop) -> None:
         """Drop a table, unless it is a storage table that a DynamoDB table still uses."""
-        drop = self._core_questions[TableDrop].handle
+        drop = self._core_handlers[TableDrop].handle
         # The API drops a storage table only after it has removed it from the description.
-        if self._storage_table(wish.name) is None or self._calls.is_api(client):
-            drop(client, wish)
+        if self._storage_table(request.name) is None or self._calls.is_api(client):
+            drop(client, request)
         else:
-            self._calls.drop_if_unused(client, wish, drop)
+            self._calls.drop_if_unused(client, request, drop)

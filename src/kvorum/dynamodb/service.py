@@ -11,7 +11,7 @@ from typing import Final, Self
 from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
 from kvorum.counters import DynamoCounts
-from kvorum.dynamodb.api_call import Call, Operation, Steps, failure_of
+from kvorum.dynamodb.api_call import ApiCall, Operation, Steps, error_response
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import batch, operations, query, transactions
 from kvorum.dynamodb.leader_functions import encode
@@ -33,24 +33,24 @@ from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
 
-def _describe_limits(call: Call) -> Steps[bytes]:
+def _describe_limits(call: ApiCall) -> Steps[bytes]:
     """DescribeLimits: return the default quotas of an AWS account."""
     yield from ()
-    most = {"AccountMaxReadCapacityUnits": 80_000, "AccountMaxWriteCapacityUnits": 80_000}
+    account_limits = {"AccountMaxReadCapacityUnits": 80_000, "AccountMaxWriteCapacityUnits": 80_000}
     return encode(
-        most | {"TableMaxReadCapacityUnits": 40_000, "TableMaxWriteCapacityUnits": 40_000}
+        account_limits | {"TableMaxReadCapacityUnits": 40_000, "TableMaxWriteCapacityUnits": 40_000}
     )
 
 
-def _describe_endpoints(call: Call) -> Steps[bytes]:
+def _describe_endpoints(call: ApiCall) -> Steps[bytes]:
     """DescribeEndpoints: return the address to which the client sent this request."""
     yield from ()
     return encode({"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": 1440}]})
 
 
-def _unknown(call: Call) -> Steps[bytes]:
+def _unknown(call: ApiCall) -> Steps[bytes]:
     yield from ()
-    name = call.asked_for
+    name = call.operation_name
     text = (
         f"kvorum does not support the operation {name}"
         if name
@@ -92,22 +92,22 @@ SERVICES: Final = {
     b"DynamoDBStreams_20120810": streams.OPERATIONS,
 }
 # HTTP errors that are not the client's fault. They are reported so that SDKs retry.
-PASSING: Final = ("stopping", "overloaded", "request_timeout")
+TRANSIENT_PROBLEMS: Final = ("stopping", "overloaded", "request_timeout")
 # The metric label for unknown operations and for requests that the HTTP layer rejects.
 UNKNOWN_OPERATION: Final = "unknown"
 REQUEST_ID_BYTES: Final = 25
-PLAIN: Final = b"Content-Type: text/plain\r\n"
-PAGE_FIELDS: Final = (
+PLAIN_TEXT: Final = b"Content-Type: text/plain\r\n"
+CORS_HEADERS: Final = (
     b"Access-Control-Allow-Origin: %b\r\n"
     b"Access-Control-Expose-Headers: x-amzn-RequestId,x-amz-crc32,Date\r\n"
 )
-PAGES_REFUSED: Final = Answer(
+ORIGIN_REFUSED: Final = Answer(
     403,
-    PLAIN,
+    PLAIN_TEXT,
     b"The node's setting dynamodb_cors_origin names the origin whose web pages may call this port,"
     b" or * for all\n",
 )
-NOTHING_HERE: Final = Answer(404, PLAIN, b"DynamoDB's API takes POST requests at /\n")
+UNKNOWN_PATH: Final = Answer(404, PLAIN_TEXT, b"DynamoDB's API takes POST requests at /\n")
 
 
 class DynamoApi(HttpServer):
@@ -125,15 +125,15 @@ class DynamoApi(HttpServer):
         self.uninterruptible_calls = 0
         self.access = turns.accepted.access  # None if the cluster has no users.
         # The calls in ``ApiCall.run_exclusively``. The first is running and the others are waiting.
-        self.one_by_one: list[Call] = []
+        self.exclusive_calls: list[ApiCall] = []
         # The request id counter starts at a random value, so that ids differ between nodes and
         # restarts.
-        self.answered = int.from_bytes(turns.env.entropy(REQUEST_ID_BYTES))
+        self.last_request_id = int.from_bytes(turns.env.entropy(REQUEST_ID_BYTES))
         # CORS header lines that are added to every response, so that the allowed web pages can read
         # it.
-        self.page_fields = b""
+        self.cors_headers = b""
         if config.dynamodb_cors_origin:
-            self.page_fields = PAGE_FIELDS % config.dynamodb_cors_origin.encode()
+            self.cors_headers = CORS_HEADERS % config.dynamodb_cors_origin.encode()
 
     @classmethod
     def of_node(cls, node: RunningNode, address: Address) -> Self:
@@ -155,13 +155,15 @@ class DynamoApi(HttpServer):
     def answer_problem(self, problem: HttpProblem) -> Answer:
         failure, status = self.failure_for(problem)
         self._counts_of(UNKNOWN_OPERATION).add(failure.outcome, failure.name)
-        return failure_of(self, failure, status)
+        return error_response(self, failure, status)
 
     def failure_for(self, problem: HttpProblem) -> tuple[Failure, int]:
         """Translate an HTTP error into a DynamoDB error and a status, which is 0
         for the default.
         """
-        name = "ServiceUnavailable" if problem.code in PASSING else "SerializationException"
+        name = (
+            "ServiceUnavailable" if problem.code in TRANSIENT_PROBLEMS else "SerializationException"
+        )
         kind = FAILURES[problem.code]
         text = f"{kind.title}: {problem.detail}"
         if problem.code == "misdirected":
@@ -181,24 +183,24 @@ class DynamoApi(HttpServer):
         if method in (b"GET", b"HEAD"):
             host = headers.get(b"host", b"")
             if url != b"/":
-                return Fixed(connection, NOTHING_HERE)
-            return Fixed(connection, Answer(200, PLAIN, b"healthy: %b" % host))
+                return Fixed(connection, UNKNOWN_PATH)
+            return Fixed(connection, Answer(200, PLAIN_TEXT, b"healthy: %b" % host))
         if method == b"OPTIONS" and b"origin" in headers:
-            return Fixed(connection, self._answer_page(headers))
+            return Fixed(connection, self._preflight_response(headers))
         service, _, name = headers.get(b"x-amz-target", b"").partition(b".")
         operation = SERVICES.get(service, {}).get(name)
-        call = Call(self, connection, headers, operation or _unknown)
+        call = ApiCall(self, connection, headers, operation or _unknown)
         call.counts = self._counts_of(UNKNOWN_OPERATION if operation is None else name.decode())
         return call
 
-    def _answer_page(self, headers: Headers) -> Answer:
+    def _preflight_response(self, headers: Headers) -> Answer:
         """Respond to a CORS preflight request, which asks whether a web page may call this port."""
         if self.config.dynamodb_cors_origin not in ("*", headers[b"origin"].decode("latin-1")):
-            return PAGES_REFUSED
-        fields = self.page_fields + b"Access-Control-Max-Age: 172800\r\n"
+            return ORIGIN_REFUSED
+        fields = self.cors_headers + b"Access-Control-Max-Age: 172800\r\n"
         for kind in (b"Method", b"Headers", b"Private-Network"):
-            asked = headers.get(b"access-control-request-" + kind.lower())
-            if asked is not None:
+            requested = headers.get(b"access-control-request-" + kind.lower())
+            if requested is not None:
                 plural = b"s" if kind == b"Method" else b""
-                fields += b"Access-Control-Allow-%b%b: %b\r\n" % (kind, plural, asked)
+                fields += b"Access-Control-Allow-%b%b: %b\r\n" % (kind, plural, requested)
         return Answer(200, fields)

@@ -19,10 +19,12 @@ from kvorum.http.headers import Headers
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 # Headers that must be signed, so that a request cannot be replayed to another host or as another
 # operation.
-SIGNED: Final = ("host", "x-amz-target")
-APART_MAX: Final = 15 * 60  # Maximum difference between the clocks of the client and the node.
+REQUIRED_SIGNED_HEADERS: Final = ("host", "x-amz-target")
+CLOCK_SKEW_MAX_SECONDS: Final = (
+    15 * 60
+)  # Maximum difference between the clocks of the client and the node.
 # Number of cached signing keys. There is one for each access key, day and region.
-KEPT: Final = 1000
+SIGNING_KEYS_CACHED: Final = 1000
 _SCOPE: Final = re.compile(r"(.+)/(([0-9]{8})/[^/]+/dynamodb/aws4_request)")
 
 
@@ -41,7 +43,7 @@ def signature_of(headers: Headers, digest: str, now: float) -> Signature:
     """
     header = headers.get(b"authorization", b"").decode("latin-1").strip()
     date = headers.get(b"x-amz-date", b"").decode("latin-1")
-    parts = _parts(header, date)
+    parts = _parse_authorization(header, date)
     scope = _SCOPE.fullmatch(parts["Credential"])
     if scope is None or scope[3] != date[:8]:
         raise _invalid(
@@ -50,22 +52,22 @@ def signature_of(headers: Headers, digest: str, now: float) -> Signature:
         )
     _check_time(date, now)
     names = parts["SignedHeaders"].split(";")
-    for name in SIGNED:
+    for name in REQUIRED_SIGNED_HEADERS:
         if name not in names:
             raise _invalid(f"'{name}' must be a 'SignedHeader' in the AWS Authorization.")
-    shown = [f"{name}:{_shown(headers, name)}" for name in names]
-    request = "\n".join(["POST", "/", "", *shown, "", parts["SignedHeaders"], digest])
+    canonical_headers = [f"{name}:{_canonical_header_value(headers, name)}" for name in names]
+    request = "\n".join(["POST", "/", "", *canonical_headers, "", parts["SignedHeaders"], digest])
     hashed = sha256(request.encode("latin-1")).hexdigest()
     text = "\n".join([ALGORITHM, date, scope[2], hashed]).encode("latin-1")
 
     def is_by(key: str) -> bool:
-        own = hmac.digest(_signing_key(key, scope[2]), text, "sha256").hex()
-        return hmac.compare_digest(own.encode(), parts["Signature"].encode("latin-1"))
+        expected = hmac.digest(_signing_key(key, scope[2]), text, "sha256").hex()
+        return hmac.compare_digest(expected.encode(), parts["Signature"].encode("latin-1"))
 
     return Signature(scope[1], is_by)
 
 
-def _parts(header: str, date: str) -> dict[str, str]:
+def _parse_authorization(header: str, date: str) -> dict[str, str]:
     """Parse the parameters of the ``Authorization`` header. Raises ``Failure`` if
     any is missing.
     """
@@ -88,7 +90,7 @@ def _parts(header: str, date: str) -> dict[str, str]:
     return parts
 
 
-def _shown(headers: Headers, name: str) -> str:
+def _canonical_header_value(headers: Headers, name: str) -> str:
     return " ".join(headers.get(name.encode("latin-1"), b"").decode("latin-1").split())
 
 
@@ -99,16 +101,18 @@ def _check_time(date: str, now: float) -> None:
     except ValueError:
         text = f"Date must be in ISO-8601 'basic format'. Got '{date}'."
         raise Failure("IncompleteSignatureException", text) from None
-    if abs(signed - now) > APART_MAX:
-        here = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%SZ")
-        raise _invalid(f"Signature expired: {date} is over 15 min. from {here}, the node's time")
+    if abs(signed - now) > CLOCK_SKEW_MAX_SECONDS:
+        node_time = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%SZ")
+        raise _invalid(
+            f"Signature expired: {date} is over 15 min. from {node_time}, the node's time"
+        )
 
 
 def _invalid(text: str) -> Failure:
     return Failure("InvalidSignatureException", text)
 
 
-@lru_cache(KEPT)
+@lru_cache(SIGNING_KEYS_CACHED)
 def _signing_key(key: str, scope: str) -> bytes:
     """Derive the key that signs all requests of one access key on one day in one region."""
     signing = b"AWS4" + key.encode()

@@ -11,7 +11,7 @@ from kvorum.server.node_driver import Turns
 
 TICK_SECONDS: Final = 1.0
 # For this long after a stall, a request may still come from the kernel's buffers.
-DRAIN_TIME: Final = 2_000_000
+DRAIN_TIME_US: Final = 2_000_000
 
 
 class StallDetector:
@@ -19,11 +19,11 @@ class StallDetector:
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
-        self._limit = turns.node.config.retry_window_ms * 1000 + int(TICK_SECONDS * 1_000_000)
+        self._limit_us = turns.node.config.retry_window_ms * 1000 + int(TICK_SECONDS * 1_000_000)
         self._is_started = False
         self._seen_now = 0
         self._seen_wall = 0
-        self._stall = 0  # Length of the last stall, in microseconds.
+        self._stall_us = 0  # Length of the last stall, in microseconds.
         self._drained_at = 0
 
     def start(self) -> None:
@@ -37,18 +37,18 @@ class StallDetector:
         """Return how long a request that starts now may have waited unread, in microseconds."""
         if not self._is_started:
             return 0
-        self._look()
-        return self._stall if self._turns.env.now < self._drained_at else 0
+        self._check_for_stall()
+        return self._stall_us if self._turns.env.now < self._drained_at else 0
 
     def _tick(self) -> None:
         self._turns.begin()
-        self._look()
+        self._check_for_stall()
         self._turns.loop.call_later(TICK_SECONDS, self._tick)
 
-    def _look(self) -> None:
+    def _check_for_stall(self) -> None:
         env = self._turns.env
         # Use the wall clock too, because the monotonic clock stops while the machine is suspended.
         gap = max(env.now - self._seen_now, env.wall - self._seen_wall)
         self._seen_now, self._seen_wall = env.now, env.wall
-        if gap > self._limit:
-            self._stall, self._drained_at = gap, env.now + DRAIN_TIME
+        if gap > self._limit_us:
+            self._stall_us, self._drained_at = gap, env.now + DRAIN_TIME_US

@@ -13,23 +13,23 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from kvorum.dynamodb.api_call import Call, Operation, Steps
+from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.items.operations import check_write, write_of
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, encode
 from kvorum.dynamodb.schema.key_encoding import digest
 from kvorum.dynamodb.schema.request_types import PutItem, StreamSpecification
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.catalog import CATALOG, Table, TableRecord, not_found
+from kvorum.dynamodb.store.catalog import CATALOG, DynamoTable, TableRecord, not_found
 from kvorum.dynamodb.store.log_reader import log_ends
-from kvorum.dynamodb.store.writes import Write, write_all
+from kvorum.dynamodb.store.writes import ItemWrite, write_all
 from kvorum.dynamodb.tables.operations import checked_name
 from kvorum.dynamodb.tables.stream_specification import with_stream
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.users import Level
 from kvorum.wire.messages import TableQuery, TableSet
 
-LOADED_MAX: Final = 100  # Maximum number of items in one LoadItems request.
+LOAD_ITEMS_MAX: Final = 100  # Maximum number of items in one LoadItems request.
 DESCRIPTIONS_AT_ONCE: Final = 100
 # The fields of a description that a restore copies. The other fields record the table's history or
 # work in progress.
@@ -70,7 +70,7 @@ class TableRequest(msgspec.Struct, rename="pascal"):
     limits: list[tuple[str, int]] = []
 
 
-def _request_of(call: Call) -> TableRequest:
+def _request_of(call: ApiCall) -> TableRequest:
     try:
         request = msgspec.json.decode(call.body, type=TableRequest)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -79,7 +79,7 @@ def _request_of(call: Call) -> TableRequest:
     return request
 
 
-def describe_keys(call: Call) -> Steps[bytes]:
+def describe_keys(call: ApiCall) -> Steps[bytes]:
     """DescribeKeys: return the key attributes of a table, and the name of its storage table."""
     name = _request_of(call).table_name
     _, record = yield from call.api.catalog.read(call, name, Level.READ)
@@ -89,7 +89,7 @@ def describe_keys(call: Call) -> Steps[bytes]:
     return encode({"Name": name, "Keys": keys, "Storage": record.stored_in})
 
 
-def configure_storage(call: Call) -> Steps[bytes]:
+def configure_storage(call: ApiCall) -> Steps[bytes]:
     """ConfigureStorage: set any given rate limits, and return the storage table's settings."""
     request = _request_of(call)
     level = Level.ADMIN if request.limits else Level.READ
@@ -98,18 +98,20 @@ def configure_storage(call: Call) -> Steps[bytes]:
         raise not_found(request.table_name)
     yield from call.api.catalog.open(call, record)
     if request.limits:
-        return encode((yield from call.tell(TableSet.of(record.stored_in, {}, request.limits))))
-    return encode((yield from call.tell(TableQuery(0, record.stored_in))))
+        return encode(
+            (yield from call.send_control(TableSet.of(record.stored_in, {}, request.limits)))
+        )
+    return encode((yield from call.send_control(TableQuery(0, record.stored_in))))
 
 
-def load_items(call: Call) -> Steps[bytes]:
+def load_items(call: ApiCall) -> Steps[bytes]:
     """LoadItems: put items with different keys, and return null or an error for each of them.
 
     Unlike BatchWriteItem, one invalid item does not prevent the others from being written.
     """
     request = _request_of(call)
-    if len(request.items) > LOADED_MAX:
-        raise invalid(f"At most {LOADED_MAX} items can be loaded at once")
+    if len(request.items) > LOAD_ITEMS_MAX:
+        raise invalid(f"At most {LOAD_ITEMS_MAX} items can be loaded at once")
     if request.restoring is None:
         table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
         outcomes = yield from _put_items(call, table, request.items)
@@ -123,17 +125,19 @@ def load_items(call: Call) -> Steps[bytes]:
     return encode([None if each is None else each.document() for each in outcomes])
 
 
-def _put_items(call: Call, table: Table, items: list[msgspec.Raw]) -> Steps[list[Failure | None]]:
-    prepared = yield from call.apart(call.body, lambda: [_put_of(table, each) for each in items])
-    writes = [each for each in prepared if isinstance(each, Write)]
+def _put_items(
+    call: ApiCall, table: DynamoTable, items: list[msgspec.Raw]
+) -> Steps[list[Failure | None]]:
+    prepared = yield from call.compute(call.body, lambda: [_put_of(table, each) for each in items])
+    writes = [each for each in prepared if isinstance(each, ItemWrite)]
     if len({each.place for each in writes}) < len(writes):
         raise invalid("Provided list of item keys contains duplicates")
     answers = iter((yield from write_all(call, writes)))
-    outcomes = [next(answers) if isinstance(each, Write) else each for each in prepared]
+    outcomes = [next(answers) if isinstance(each, ItemWrite) else each for each in prepared]
     return [each if isinstance(each, Failure) else None for each in outcomes]
 
 
-def _put_of(table: Table, item: msgspec.Raw) -> Write | Failure:
+def _put_of(table: DynamoTable, item: msgspec.Raw) -> ItemWrite | Failure:
     """Validate an item as PutItem does, and return its write or the reason to refuse it."""
     body = encode({"TableName": table.name, "Item": item})
     try:
@@ -144,19 +148,19 @@ def _put_of(table: Table, item: msgspec.Raw) -> Write | Failure:
 
 
 def _put_unindexable(
-    call: Call, record: TableRecord, table: Table, item: msgspec.Raw
+    call: ApiCall, record: TableRecord, table: DynamoTable, item: msgspec.Raw
 ) -> Steps[Failure | None]:
     """Restore an item that is older than an index, and whose attributes don't fit that index.
 
     PutItem would refuse the item. So it is written without indexes first, and then gets the entries
     that it can have, in the same way as when an index is added to a table.
     """
-    write = yield from call.apart(
-        bytes(item), partial(_put_of, Table(record, table.id, [], 0), item)
+    write = yield from call.compute(
+        bytes(item), partial(_put_of, DynamoTable(record, table.id, [], 0), item)
     )
     if isinstance(write, Failure):
         return write
-    touch = Write(table, write.place, table.schema.only(write.item), TOUCH_ITEM, b"")
+    touch = ItemWrite(table, write.place, table.schema.only(write.item), TOUCH_ITEM, b"")
     for step in (write, touch):
         (answer,) = yield from write_all(call, [step])
         if isinstance(answer, Failure):
@@ -164,7 +168,7 @@ def _put_unindexable(
     return None
 
 
-def _restored_record(call: Call, request: TableRequest) -> TableRecord:
+def _restored_record(call: ApiCall, request: TableRequest) -> TableRecord:
     """Return the description of a restored table, which has no stream yet."""
     restoring = request.restoring
     if restoring is None:
@@ -181,14 +185,14 @@ def _restored_record(call: Call, request: TableRequest) -> TableRecord:
     )
 
 
-def _storage_of(call: Call, table: Table) -> str:
+def _storage_fingerprint(call: ApiCall, table: DynamoTable) -> str:
     """Return a fingerprint that changes if the storage tables may have lost restored items."""
     ids = b"".join([table.id, *(index.id for index in table.indexes)])
     lost_regions = len(call.connection.turns.node.ring.topology.removals)
     return f"{ids.hex()}/{lost_regions}"
 
 
-def _open_restored(call: Call, request: TableRequest) -> Steps[tuple[TableRecord, Table]]:
+def _open_restored(call: ApiCall, request: TableRequest) -> Steps[tuple[TableRecord, DynamoTable]]:
     """Open the storage tables of a restore, which the API does not serve yet."""
     catalog, name = call.api.catalog, request.table_name
     record = _restored_record(call, request)
@@ -198,18 +202,18 @@ def _open_restored(call: Call, request: TableRequest) -> Steps[tuple[TableRecord
     table = yield from catalog.open(call, record)
     catalog.forget(name)
     assert request.restoring is not None
-    if request.restoring.storage not in ("", _storage_of(call, table)):
+    if request.restoring.storage not in ("", _storage_fingerprint(call, table)):
         raise invalid("A storage table was dropped or a region was lost during the restore")
     return record, table
 
 
-def begin_restore(call: Call) -> Steps[bytes]:
+def begin_restore(call: ApiCall) -> Steps[bytes]:
     """BeginRestore: create the storage tables of a restored table, and return their ids."""
     _, table = yield from _open_restored(call, _request_of(call))
-    return encode({"Storage": _storage_of(call, table)})
+    return encode({"Storage": _storage_fingerprint(call, table)})
 
 
-def finish_restore(call: Call) -> Steps[bytes]:
+def finish_restore(call: ApiCall) -> Steps[bytes]:
     """FinishRestore: store the description. An enabled stream starts now, without
     the loaded items.
     """
@@ -222,15 +226,15 @@ def finish_restore(call: Call) -> Steps[bytes]:
     assert request.restoring is not None
     streams = request.restoring.description.streams
     if streams and not streams[-1].ended:
-        wish = decode(
+        specification = decode(
             StreamSpecification, encode({"StreamEnabled": True, "StreamViewType": streams[-1].view})
         )
-        record = with_stream(call, record, wish, (yield from log_ends(call)))
+        record = with_stream(call, record, specification, (yield from log_ends(call)))
     yield from catalog.replace(call, record.name, None, record)
     return b"{}"
 
 
-def check_unused(call: Call) -> Steps[bytes]:
+def check_unused(call: ApiCall) -> Steps[bytes]:
     """Raise ``Failure`` if a DynamoDB table uses the storage table that the body names."""
     name = call.body.decode()
     parts = parse_storage_name(name)

@@ -12,7 +12,7 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from kvorum.dynamodb.tables.backfill import SMALL
+from kvorum.dynamodb.tables.backfill import SMALL_TABLE_ITEMS
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
@@ -56,7 +56,7 @@ def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
     now = int(time.time())
     items = [
         {"id": {"S": str(n)}, "n": {"N": str(n)}, "until": {"N": str(now + (-1, 9999)[n % 2])}}
-        for n in range(2 * SMALL)
+        for n in range(2 * SMALL_TABLE_ITEMS)
     ]
     with running_cluster(engine="lmdb", partitions=8, dynamodb=True) as cluster:
         first, second = client_of(cluster, "a"), client_of(cluster, "b")
@@ -74,7 +74,7 @@ def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
         wait_until(lambda: "dynamodb_backfill_finished" in cluster.logs(), "no backfill", 300)
         status = second.describe_time_to_live(TableName="items")["TimeToLiveDescription"]
         assert status["TimeToLiveStatus"] == "ENABLED"
-        alive = {str(n): str(n) for n in range(1, 2 * SMALL, 2)}
+        alive = {str(n): str(n) for n in range(1, 2 * SMALL_TABLE_ITEMS, 2)}
         assert scanned(second) == scanned(second, IndexName="by-n") == alive
 
 

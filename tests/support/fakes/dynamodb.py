@@ -16,7 +16,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from kvorum.dynamodb import api_call
-from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import register_functions
 from kvorum.dynamodb.service import DynamoApi
@@ -136,9 +136,9 @@ class DynamoNode(HttpNode):
 
     def call_twice(self, operation: str, body: bytes, **headers: str) -> list[Answer]:
         """Send a request twice, have both go on in turns, and return their answers."""
-        go_on, waiting = Call._go_on, deque[Call]()
+        go_on, waiting = ApiCall._run_next_step, deque[ApiCall]()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+            patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
             clients = [self.sent(operation, body, **headers) for _ in range(2)]
             while waiting:
                 go_on(waiting.popleft())
@@ -220,11 +220,11 @@ class DynamoNode(HttpNode):
 
 def suspended(
     node: DynamoNode, steps: int, operation: str, body: dict[str, Any], **headers: str
-) -> tuple[Client, list[Call]]:
+) -> tuple[Client, list[ApiCall]]:
     """Run a request for some steps. Return its connection, and its call unless that has ended."""
-    go_on, waiting = Call._go_on, list[Call]()
+    go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+        patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
         # A call pauses after slow work, which would make its steps depend on the machine.
         patch.setattr(api_call, "perf_counter", lambda: 0.0)
         client = node.sent(operation, json.dumps(body).encode(), **headers)

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import transactions
-from kvorum.dynamodb.stalls import DRAIN_TIME
+from kvorum.dynamodb.stalls import DRAIN_TIME_US
 from tests.support.fakes.dynamodb import DynamoNode, index, stored_values, suspended, table
 
 MINUTE = 60_000_000
@@ -44,9 +44,9 @@ def balances(node: DynamoNode, **options: str) -> dict[str, str]:
     return {item["id"]["S"]: item["n"]["N"] for item in items}
 
 
-def resume(node: DynamoNode, waiting: list[Call]) -> None:
+def resume(node: DynamoNode, waiting: list[ApiCall]) -> None:
     for call in waiting:
-        call._go_on()
+        call._run_next_step()
     node.run_for(0.05)
 
 
@@ -86,13 +86,13 @@ def test_write_leaves_no_index_entry_behind_when_its_connection_is_reset(
 def test_transaction_that_fails_while_locking_unlocks_its_items(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    carry_out = transactions.carry_out
+    carry_out = transactions.run_writes
 
-    def failing(call: Call, opened: Any) -> Any:
+    def failing(call: ApiCall, opened: Any) -> Any:
         yield from carry_out(call, opened[:1])
         raise Failure("InternalServerError", "the partition of an index is unavailable")
 
-    monkeypatch.setattr(transactions, "carry_out", failing)
+    monkeypatch.setattr(transactions, "run_writes", failing)
     assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
     assert not any(b"\0" in value for value in stored_values(node, "bank"))
     monkeypatch.undo()
@@ -138,7 +138,7 @@ def test_request_that_waited_unread_during_a_freeze_is_not_applied(node: DynamoN
     node.pass_time(12 * MINUTE)
     assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
     assert balances(node) == PAID
-    node.pass_time(DRAIN_TIME)
+    node.pass_time(DRAIN_TIME_US)
     node.boto3().transact_write_items(**PAYMENT | {"ClientRequestToken": "another"})
     assert balances(node) == {"payer": "80", "payee": "120"}
 

@@ -44,7 +44,7 @@ def test_requests_are_counted_by_operation_outcome_and_error(node: DynamoNode) -
     suspended(node, 1, "GetItem", KEY)[0].connection.connection_lost(ConnectionResetError())
     late, waiting = suspended(node, 0, "DeleteItem", KEY)
     node.pass_time(600_000_000)
-    waiting.pop()._go_on()
+    waiting.pop()._run_next_step()
     assert node.answer_to(late).status == 500
     found = scraped(node, "requests_total", "operation", "outcome", "error")
     assert {labels: count for labels, count in found.items() if count} == {
@@ -84,7 +84,7 @@ def test_indexed_writes_and_transactions_count_no_native_request_as_failed(
 def test_duration_covers_the_whole_operation(node: DynamoNode) -> None:
     client, waiting = suspended(node, 1, "GetItem", KEY)
     node.pass_time(300_000)
-    waiting.pop()._go_on()
+    waiting.pop()._run_next_step()
     assert json.loads(node.answer_to(client).body) == {}
     assert scraped(node, "request_duration_seconds_count", "operation")["GetItem",] == 1
     total = scraped(node, "request_duration_seconds_sum", "operation")["GetItem",]

@@ -21,8 +21,8 @@ from kvorum.cli.importer.writer import ClusterFailed, Done
 from kvorum.client.sync_client import Client
 from kvorum.client.users import encode_limits
 from kvorum.dynamodb.leader_functions import json_of
-from kvorum.dynamodb.store.catalog import TABLES, TableRecord
-from kvorum.dynamodb.store.commit_records import is_committed, place_of_decision
+from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
+from kvorum.dynamodb.store.commit_records import commit_record_key, is_committed
 from kvorum.dynamodb.store.locks import lock_of, unlocked
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name, parse_storage_name
@@ -93,7 +93,7 @@ class TableRestore:
         records = [
             msgspec.json.decode(value, type=TableRecord)
             for (partition_key, _), value in self._catalog.items()
-            if partition_key == TABLES
+            if partition_key == DESCRIPTIONS_KEY
         ]
         for record in records:
             if name in (PREFIX + record.name, record.stored_in, self._ids.get(record.stored_in)):
@@ -117,7 +117,7 @@ class TableRestore:
         for number, (key, value) in enumerate(self._values(record.stored_in), 1):
             stored: bytes | None = value.data
             if (lock := lock_of(stored)) is not None:
-                decision = self._catalog.get(place_of_decision(lock.decision))
+                decision = self._catalog.get(commit_record_key(lock.decision))
                 stored = unlocked(value.data, is_committed(decision))
             elif 0 < value.expiry <= time_ns() // 1000:
                 continue

@@ -9,7 +9,7 @@ from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand,
 from kvorum.dynamodb.expressions.placeholders import Places, invalid_expression
 from kvorum.dynamodb.schema.attribute_values import Item, Value, type_of
 from kvorum.dynamodb.schema.key_encoding import KeySchema, key_bytes
-from kvorum.dynamodb.store.index_maintenance import END, KEPT_MAX, escaped
+from kvorum.dynamodb.store.index_maintenance import ATTRIBUTE_END, SORT_KEY_PREFIX_BYTES, escaped
 
 _MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
@@ -40,13 +40,15 @@ class KeyRange(NamedTuple):
         if len(schema.ranges) == len(self.equal):
             return b"", None
         parts = zip(schema.ranges, self.equal, strict=False)
-        before = b"".join([escaped(key_bytes(each.name, value)) + END for each, value in parts])
+        before = b"".join(
+            [escaped(key_bytes(each.name, value)) + ATTRIBUTE_END for each, value in parts]
+        )
         first, end = self._bounds(schema.ranges[len(self.equal)].name)
         low = before + escaped(first)
         high = end_of_prefix(before) if end is None else before + escaped(end)
-        if high is not None and len(high) > KEPT_MAX:
-            high = end_of_prefix(high[:KEPT_MAX])
-        return low[:KEPT_MAX], high
+        if high is not None and len(high) > SORT_KEY_PREFIX_BYTES:
+            high = end_of_prefix(high[:SORT_KEY_PREFIX_BYTES])
+        return low[:SORT_KEY_PREFIX_BYTES], high
 
     def _bounds(self, name: str) -> tuple[bytes, bytes | None]:
         if self.prefix is not None:

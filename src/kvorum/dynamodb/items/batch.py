@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvorum.dynamodb.api_call import LARGE, Call, Question, Steps
+from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
@@ -34,10 +34,10 @@ from kvorum.dynamodb.schema.request_types import (
     WriteRequest,
 )
 from kvorum.dynamodb.schema.request_validation import complaint_of, decode
-from kvorum.dynamodb.store.catalog import Table
-from kvorum.dynamodb.store.commit_records import resolved
-from kvorum.dynamodb.store.consumed_capacity import Totals, consumed, read_units
-from kvorum.dynamodb.store.writes import Write, write_all
+from kvorum.dynamodb.store.catalog import DynamoTable
+from kvorum.dynamodb.store.commit_records import resolve_locks
+from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
+from kvorum.dynamodb.store.writes import ItemWrite, write_all
 from kvorum.model.users import Level
 
 GETS_MAX: Final = 100
@@ -53,15 +53,15 @@ class _Get(NamedTuple):
 
     table: str  # as the request names it
     key: Item
-    question: Question
+    question: NodeRequest
     projection: Projection | None
     is_consistent: bool
 
 
-def batch_get_item(call: Call) -> Steps[bytes]:
+def batch_get_item(call: ApiCall) -> Steps[bytes]:
     """BatchGetItem."""
     body = call.body
-    request, checked = yield from call.apart(body, partial(_checked_gets, body))
+    request, checked = yield from call.compute(body, partial(_checked_gets, body))
     gets: list[_Get] = []
     for name, wanted in request.request_items.items():
         gets += yield from _gets_of(call, name, wanted, checked[name])
@@ -74,9 +74,9 @@ def batch_get_item(call: Call) -> Steps[bytes]:
         some = gets[start : start + AT_ONCE]
         answers: list[Any] = [Failure("", "")] * len(some)  # They would bring too much.
         if size < ANSWER_BYTES_MAX:
-            answers = yield from call.try_all([get.question for get in some])
+            answers = yield from call.try_send_all([get.question for get in some])
             values = [None if isinstance(each, Failure) else each for each in answers]
-            values = yield from resolved(call, values)
+            values = yield from resolve_locks(call, values)
             answers = [
                 each if isinstance(each, Failure) else value
                 for each, value in zip(answers, values, strict=True)
@@ -101,7 +101,7 @@ def batch_get_item(call: Call) -> Steps[bytes]:
     for name, keys in missed.items():
         unprocessed[name] = msgspec.structs.replace(request.request_items[name], keys=keys)
     others = {"UnprocessedKeys": unprocessed} | _capacity(request.return_consumed_capacity, units)
-    if size <= LARGE:
+    if size <= LARGE_WORK_BYTES:
         return encode({"Responses": found} | others)
     yield from call.write(_parts_of(found, others))
     return b""
@@ -146,7 +146,7 @@ def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, Wanted]]:
 
 
 def _gets_of(
-    call: Call, name: str, wanted: KeysAndAttributes, checked: Wanted
+    call: ApiCall, name: str, wanted: KeysAndAttributes, checked: Wanted
 ) -> Steps[list[_Get]]:
     """Return the gets that are wanted of one table."""
     projection, nested = checked
@@ -155,7 +155,7 @@ def _gets_of(
     table.check_scalars(nested)
     is_consistent = bool(wanted.consistent_read)
     return [
-        _Get(name, key, call.get(table.id, place), projection, is_consistent)
+        _Get(name, key, call.get_request(table.id, place), projection, is_consistent)
         for key, place in zip(wanted.keys, places, strict=True)
     ]
 
@@ -169,11 +169,11 @@ def _check_together(wanted: Iterable[KeysAndAttributes]) -> None:
     check_kinds(merged, ("ProjectionExpression",), ("AttributesToGet",))
 
 
-def batch_write_item(call: Call) -> Steps[bytes]:
+def batch_write_item(call: ApiCall) -> Steps[bytes]:
     """BatchWriteItem."""
     body = call.body
-    request = yield from call.apart(body, partial(_checked_writes, body))
-    totals = Totals(
+    request = yield from call.compute(body, partial(_checked_writes, body))
+    totals = CapacityTotals(
         request.request_items,
         request.return_consumed_capacity,
         request.return_item_collection_metrics,
@@ -183,10 +183,10 @@ def batch_write_item(call: Call) -> Steps[bytes]:
     for name in request.request_items:
         tables[name] = yield from call.api.catalog.find(call, name, Level.WRITE)
 
-    def orders() -> list[Write]:
+    def orders() -> list[ItemWrite]:
         return [_order(tables[name], write, totals.options) for name, write in asked]
 
-    ordered = yield from call.apart(body, orders)
+    ordered = yield from call.compute(body, orders)
     if len({(each.table.id, each.place) for each in ordered}) < len(ordered):
         raise invalid(DUPLICATES)
     answers: list[bytes | Failure] = []
@@ -205,7 +205,7 @@ def batch_write_item(call: Call) -> Steps[bytes]:
             unprocessed.setdefault(name, []).append(write)
         else:
             totals.add(name, answer)
-    answer = encode({"UnprocessedItems": unprocessed} | totals.told())
+    answer = encode({"UnprocessedItems": unprocessed} | totals.response_members())
 
     def forget() -> None:  # Freeing a million values takes long, too.
         for held in (unprocessed, ordered, request.request_items):
@@ -213,11 +213,11 @@ def batch_write_item(call: Call) -> Steps[bytes]:
         while asked:
             asked.pop()
 
-    yield from call.apart(body, forget)
+    yield from call.compute(body, forget)
     return answer
 
 
-def _next_writes(writes: list[Write]) -> list[Write]:
+def _next_writes(writes: list[ItemWrite]) -> list[ItemWrite]:
     """Return the first writes, as many as may go at once.
 
     Large ones would hold each other up until all of them run out of time, again and again.
@@ -253,7 +253,7 @@ def _check_write(write: WriteRequest, size: int) -> None:
         checked_item(write.delete_request.key)
 
 
-def _order(table: Table, write: WriteRequest, options: dict[str, Any]) -> Write:
+def _order(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
     """Return what the leader of an item is to do."""
     if write.delete_request is not None:
         delete = DeleteItem(table_name=table.name, key=write.delete_request.key, **options)
@@ -266,5 +266,5 @@ def _order(table: Table, write: WriteRequest, options: dict[str, Any]) -> Write:
 
 
 def _capacity(wanted: str | None, units: dict[str, float]) -> dict[str, Any]:
-    found = [consumed(wanted, name, each) for name, each in units.items()]
+    found = [consumed_capacity_of(wanted, name, each) for name, each in units.items()]
     return {} if wanted in (None, "NONE") else {"ConsumedCapacity": found}

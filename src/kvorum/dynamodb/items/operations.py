@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Steps
-from kvorum.dynamodb.errors import Failure, counted, invalid, invalid_parameter, malformed
+from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter, malformed, with_error_count
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.document_paths import Projection, parse_projection
 from kvorum.dynamodb.expressions.placeholders import Places, check_parameters, check_places
@@ -28,11 +28,11 @@ from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.attribute_values import ITEM_BYTES_MAX, Item, checked_item, size_of
 from kvorum.dynamodb.schema.request_types import Projected, Shape
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.catalog import Table
-from kvorum.dynamodb.store.commit_records import resolved
-from kvorum.dynamodb.store.consumed_capacity import consumed, read_units
+from kvorum.dynamodb.store.catalog import DynamoTable
+from kvorum.dynamodb.store.commit_records import resolve_locks
+from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, read_units
 from kvorum.dynamodb.store.locks import lock_of
-from kvorum.dynamodb.store.writes import Write, write_one
+from kvorum.dynamodb.store.writes import ItemWrite, write_one
 from kvorum.model.users import Level
 
 OPTIONS: Final = (
@@ -79,23 +79,23 @@ def projection_of(request: Projected, places: Places) -> Projection | None:
     return None
 
 
-def get_item(call: Call) -> Steps[bytes]:
+def get_item(call: ApiCall) -> Steps[bytes]:
     """GetItem."""
     body = call.body
-    request, (projection, nested) = yield from call.apart(body, partial(_checked_get, body))
+    request, (projection, nested) = yield from call.compute(body, partial(_checked_get, body))
     table = yield from call.api.catalog.find(call, request.table_name, Level.READ)
     place = table.schema.key_of(request.key)
     table.check_scalars(nested)
-    (found,) = yield from call.ask([call.get(table.id, place)])
+    (found,) = yield from call.send_all([call.get_request(table.id, place)])
     if lock_of(found) is not None:
-        (found,) = yield from resolved(call, [found])
+        (found,) = yield from resolve_locks(call, [found])
     if request.return_consumed_capacity is None and (projection is None or found is None):
         return b"{}" if found is None else b'{"Item":%b}' % json_of(found)
     is_counted = request.return_consumed_capacity is not None
     item, size = yield from read_item(call, found, projection, is_counted)
     answer: dict[str, Any] = {} if item is None else {"Item": item}
     units = read_units(size, request.consistent_read)
-    capacity = consumed(request.return_consumed_capacity, request.table_name, units)
+    capacity = consumed_capacity_of(request.return_consumed_capacity, request.table_name, units)
     if capacity is not None:
         answer["ConsumedCapacity"] = capacity
     return encode(answer)
@@ -120,7 +120,7 @@ def check_read(request: Projected, keys: list[Item]) -> Wanted:
 
 
 def read_item(
-    call: Call, stored: bytes | None, projection: Projection | None, is_counted: bool
+    call: ApiCall, stored: bytes | None, projection: Projection | None, is_counted: bool
 ) -> Steps[tuple[msgspec.Raw | None, int]]:
     """Return what a read shows of a stored item, and its size if that counts."""
     if stored is None:
@@ -134,37 +134,37 @@ def read_item(
         shown = json_of(stored) if projection is None else encode(projection.of(item))
         return msgspec.Raw(shown), size
 
-    return (yield from call.apart(stored, read))
+    return (yield from call.compute(stored, read))
 
 
-def put_item(call: Call) -> Steps[bytes]:
+def put_item(call: ApiCall) -> Steps[bytes]:
     """PutItem."""
     return _write_counted(call, request_types.PutItem)
 
 
-def delete_item(call: Call) -> Steps[bytes]:
+def delete_item(call: ApiCall) -> Steps[bytes]:
     """DeleteItem."""
     return _write_counted(call, request_types.DeleteItem)
 
 
-def update_item(call: Call) -> Steps[bytes]:
+def update_item(call: ApiCall) -> Steps[bytes]:
     """UpdateItem."""
     return _write_counted(call, request_types.UpdateItem)
 
 
-def _write_counted(call: Call, kind: type[request_types.Write]) -> Steps[bytes]:
+def _write_counted(call: ApiCall, kind: type[request_types.Write]) -> Steps[bytes]:
     try:
         return (yield from write_item(call, kind))
     except Failure as failure:
-        raise counted(failure) from None
+        raise with_error_count(failure) from None
 
 
-def write_item(call: Call, kind: type[request_types.Write]) -> Steps[bytes]:
+def write_item(call: ApiCall, kind: type[request_types.Write]) -> Steps[bytes]:
     """Carry out the write that the body of a call stands for."""
     body = call.body
-    request, meaning = yield from call.apart(body, partial(_checked, kind, body))
+    request, meaning = yield from call.compute(body, partial(_checked, kind, body))
     table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
-    write = yield from call.apart(body, partial(write_of, table, request, meaning))
+    write = yield from call.compute(body, partial(write_of, table, request, meaning))
     return (yield from write_one(call, write))
 
 
@@ -215,7 +215,9 @@ def check_write(request: request_types.Write, size: int) -> Meaning:
     return Meaning(None, places.nested)
 
 
-def write_of(table: Table, request: request_types.Write, meaning: Meaning | None = None) -> Write:
+def write_of(
+    table: DynamoTable, request: request_types.Write, meaning: Meaning | None = None
+) -> ItemWrite:
     """Return what the leader of the item is to do. Raises ``Failure`` for a wrong key."""
     update, nested = meaning or Meaning()
     if isinstance(request, request_types.PutItem):
@@ -224,8 +226,8 @@ def write_of(table: Table, request: request_types.Write, meaning: Meaning | None
         table.check_indexed(item)
         table.check_scalars(nested)
         if _options_of(request).count(None) < len(OPTIONS):
-            return Write(table, place, item, PUT_ITEM, encode(request))
-        return Write(table, place, item, REPLACE_ITEM, encode(item))
+            return ItemWrite(table, place, item, PUT_ITEM, encode(request))
+        return ItemWrite(table, place, item, REPLACE_ITEM, encode(item))
     assert isinstance(request, request_types.DeleteItem | request_types.UpdateItem)
     key = request.key
     place = table.schema.key_of(key)
@@ -238,7 +240,7 @@ def write_of(table: Table, request: request_types.Write, meaning: Meaning | None
         table.check_indexed(update.known_values(), is_update=True)
     table.check_scalars(nested)
     function = UPDATE_ITEM if isinstance(request, request_types.UpdateItem) else DELETE_ITEM
-    return Write(table, place, key, function, encode(request))
+    return ItemWrite(table, place, key, function, encode(request))
 
 
 def _check_returned(request: request_types.Write) -> None:

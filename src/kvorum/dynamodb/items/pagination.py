@@ -6,8 +6,8 @@ from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.key_conditions import KeyCondition
 from kvorum.dynamodb.schema.attribute_values import Item, checked_item
 from kvorum.dynamodb.schema.key_encoding import MISMATCH, KeySchema
-from kvorum.dynamodb.store.catalog import Index, Table
-from kvorum.dynamodb.store.index_maintenance import Place, digest_of, place_of
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
+from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
 
 START_INVALID: Final = "The provided starting key is invalid"
 
@@ -22,7 +22,9 @@ def checked_start(start: Item) -> Item:
         raise
 
 
-def place_of_start(table: Table, index: Index | None, start: Item, is_scan: bool = False) -> Place:
+def place_of_start(
+    table: DynamoTable, index: SecondaryIndex | None, start: Item, is_scan: bool = False
+) -> StorageKey:
     """Return where the last item of another page stands. Raises ``Failure``."""
     schema = table.schema if index is None else index.schema
     is_plain_scan = is_scan and index is None
@@ -41,7 +43,7 @@ def place_of_start(table: Table, index: Index | None, start: Item, is_scan: bool
         raise invalid(f"{START_INVALID}: {failure.message}") from None
     if index is None:
         return place
-    own = place_of(schema, start, digest_of(place))
+    own = index_entry_key(schema, start, digest_of(place))
     if own is None:
         raise invalid(START_INVALID)
     return own

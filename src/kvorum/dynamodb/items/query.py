@@ -6,8 +6,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Question, Steps
-from kvorum.dynamodb.errors import Failure, counted, invalid, invalid_parameter, malformed
+from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter, malformed, with_error_count
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
 from kvorum.dynamodb.expressions.document_paths import Projection
@@ -36,11 +36,16 @@ from kvorum.dynamodb.schema.attribute_values import Item, size_of
 from kvorum.dynamodb.schema.key_encoding import HASH_BYTES_MAX, KeySchema, too_long
 from kvorum.dynamodb.schema.request_types import Page, Query, Scan
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.catalog import Index, Table
-from kvorum.dynamodb.store.commit_records import resolved
-from kvorum.dynamodb.store.consumed_capacity import READ_BYTES, consumed, read_units
-from kvorum.dynamodb.store.index_maintenance import KEPT_MAX, LEFT_AFTER, digest_of, place_of
-from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
+from kvorum.dynamodb.store.commit_records import resolve_locks
+from kvorum.dynamodb.store.consumed_capacity import READ_BYTES, consumed_capacity_of, read_units
+from kvorum.dynamodb.store.index_maintenance import (
+    CLAIM_ABANDONED_AFTER_US,
+    SORT_KEY_PREFIX_BYTES,
+    digest_of,
+    index_entry_key,
+)
+from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
@@ -63,8 +68,8 @@ class _Reader:
     def __init__(
         self,
         request: Page,
-        table: Table,
-        index: Index | None,
+        table: DynamoTable,
+        index: SecondaryIndex | None,
         condition: Condition | None,
         projection: Projection | None,
     ) -> None:
@@ -138,17 +143,20 @@ class _Reader:
         units = read_units(self.size, self.request.consistent_read)
         wanted = self.request.return_consumed_capacity
         if index is None:
-            capacity = consumed(wanted, self.request.table_name, units)
+            capacity = consumed_capacity_of(wanted, self.request.table_name, units)
         else:
             own = {index.name: (index.is_global, units)}
-            capacity = consumed(wanted, self.request.table_name, self.fetched, own)
+            capacity = consumed_capacity_of(wanted, self.request.table_name, self.fetched, own)
         if capacity is not None:
             answer["ConsumedCapacity"] = capacity
         return encode(answer)
 
 
 def _fetches(
-    request: Page, index: Index | None, condition: Condition | None, projection: Projection | None
+    request: Page,
+    index: SecondaryIndex | None,
+    condition: Condition | None,
+    projection: Projection | None,
 ) -> bool:
     """Return whether a request wants what a local index lacks, so that its table is read, too."""
     if index is None or index.attributes is None or index.is_global:
@@ -189,7 +197,7 @@ def _filter_of(
     return None
 
 
-def _index_of(call: Call, request: Page, table: Table) -> Steps[Index | None]:
+def _index_of(call: ApiCall, request: Page, table: DynamoTable) -> Steps[SecondaryIndex | None]:
     """Return the index that a request names, if it can be read that way. Raises ``Failure``."""
     if request.index_name is None:
         return None
@@ -200,7 +208,10 @@ def _index_of(call: Call, request: Page, table: Table) -> Steps[Index | None]:
 
 
 def _check_projected(
-    request: Page, index: Index | None, wanted: Condition | None, projection: Projection | None
+    request: Page,
+    index: SecondaryIndex | None,
+    wanted: Condition | None,
+    projection: Projection | None,
 ) -> None:
     """Refuse what a global index does not have."""
     if index is None or not index.is_global or index.attributes is None:
@@ -222,7 +233,7 @@ def _check_projected(
 
 
 def _take(
-    call: Call, page: _Reader, read: LeaderScanResult, partition_key: bytes = b""
+    call: ApiCall, page: _Reader, read: LeaderScanResult, partition_key: bytes = b""
 ) -> Steps[bool]:
     """Have a page look at the items of a slice; return whether it is full.
 
@@ -231,35 +242,37 @@ def _take(
     """
     table, index = page.table, page.index
     if index is None:
-        values = yield from resolved(call, [value for _, value in read.rows])
+        values = yield from resolve_locks(call, [value for _, value in read.rows])
         return (yield from _look_at(call, page, values))
     wall = call.connection.turns.env.wall
     locator = call.connection.turns.node.requests.locator
-    rows, left = read.rows, list[Question]()
+    rows, left = read.rows, list[NodeRequest]()
     while rows and not page.is_full:
         some, rows = rows[: page.room], rows[page.room :]
         entries = [decode_entry(value) for _, value in some]
         places = [table.schema.key_of(entry.key) for entry in entries]
-        values = yield from call.ask([call.get(table.id, place) for place in places])
-        values = yield from resolved(call, values)
+        values = yield from call.send_all([call.get_request(table.id, place) for place in places])
+        values = yield from resolve_locks(call, values)
         keys = yield from _keys_of(call, index, values)
         found: list[bytes | None] = []
         for (key, _), entry, place, value, item in zip(
             some, entries, places, values, keys, strict=True
         ):
-            own = place_of(index.schema, item, digest_of(place))
+            own = index_entry_key(index.schema, item, digest_of(place))
             if own is not None and locator.engine_key(index.id, *own) == key:
                 found.append(value)
-            elif partition_key and all(at < wall - LEFT_AFTER for at in entry.claims.values()):
+            elif partition_key and all(
+                at < wall - CLAIM_ABANDONED_AFTER_US for at in entry.claims.values()
+            ):
                 position = partition_key, key[SORT_KEY_OFFSET:]
                 tokens = encode(list(entry.claims))
-                left.append(call.change(index.id, position, RELEASE_ENTRY, tokens))
+                left.append(call.change_request(index.id, position, RELEASE_ENTRY, tokens))
         yield from _look_at(call, page, found)
-    yield from call.try_all(left)
+    yield from call.try_send_all(left)
     return page.is_full
 
 
-def _keys_of(call: Call, index: Index, values: list[bytes | None]) -> Steps[list[Item]]:
+def _keys_of(call: ApiCall, index: SecondaryIndex, values: list[bytes | None]) -> Steps[list[Item]]:
     """Return what stored items have of an index's keys."""
     names = index.schema.names
 
@@ -267,13 +280,13 @@ def _keys_of(call: Call, index: Index, values: list[bytes | None]) -> Steps[list
         items = [decode_item(value) if value else {} for value in values]
         return [{name: item[name] for name in names if name in item} for item in items]
 
-    return (yield from call.apart(b"".join([value or b"" for value in values]), decoded))
+    return (yield from call.compute(b"".join([value or b"" for value in values]), decoded))
 
 
-def _look_at(call: Call, page: _Reader, values: list[bytes | None]) -> Steps[bool]:
+def _look_at(call: ApiCall, page: _Reader, values: list[bytes | None]) -> Steps[bool]:
     items = [value for value in values if value is not None]
     times = 1 if page.filter is None else 1 + len(page.filter.calls) // CALLS_AT_ONCE
-    return (yield from call.apart(b"".join(items), partial(page.read_items, items), times))
+    return (yield from call.compute(b"".join(items), partial(page.read_items, items), times))
 
 
 # Query.
@@ -289,9 +302,9 @@ class _Checked(NamedTuple):
     projection: Projection | None
 
 
-def query(call: Call) -> Steps[bytes]:
+def query(call: ApiCall) -> Steps[bytes]:
     """Query."""
-    request, checked = yield from call.apart(call.body, lambda: _checked_query(call.body))
+    request, checked = yield from call.compute(call.body, lambda: _checked_query(call.body))
     start, places, condition, wanted, projection = checked
     assert condition is not None
     table = yield from call.api.catalog.find(
@@ -318,10 +331,10 @@ def query(call: Call) -> Steps[bytes]:
         key = prefix + place[1]
         low, high = (low, key) if reverse else (key + b"\0", high)
     page = _Reader(request, table, index, wanted, projection)
-    if max(len(first), len(end or b"")) >= KEPT_MAX:
+    if max(len(first), len(end or b"")) >= SORT_KEY_PREFIX_BYTES:
         page.keys = condition
     while low < high and not page.is_full:
-        (found,) = yield from call.ask([call.slice(source, low, high, reverse)])
+        (found,) = yield from call.send_all([call.scan_request(source, low, high, reverse)])
         assert found is not None
         read = decode_scan_result(found)
         low, high = (low, read.start) if reverse else (read.end, high)
@@ -356,7 +369,7 @@ def _checked_query(body: bytes) -> tuple[Query, _Checked]:
     try:
         _check_select(request, projection)
     except Failure as failure:
-        raise counted(failure) from None
+        raise with_error_count(failure) from None
     return request, _Checked(start, places, condition, wanted, projection)
 
 
@@ -382,9 +395,9 @@ def _check_filter(request: Query, condition: Condition | None, schema: KeySchema
 # Scan.
 
 
-def scan(call: Call) -> Steps[bytes]:
+def scan(call: ApiCall) -> Steps[bytes]:
     """Scan."""
-    request, checked = yield from call.apart(call.body, lambda: _checked_scan(call.body))
+    request, checked = yield from call.compute(call.body, lambda: _checked_scan(call.body))
     start, places, _, wanted, projection = checked
     low, high = _segment(request)
     table = yield from call.api.catalog.find(
@@ -435,13 +448,13 @@ def _segment(request: Scan) -> tuple[bytes, bytes]:
             "The Segment parameter is zero-based and must be less than parameter TotalSegments:"
             f" Segment: {segment} is not less than TotalSegments: {total}"
         )
-    return place_on_ring(segment, total), place_on_ring(segment + 1, total)
+    return ring_segment_start(segment, total), ring_segment_start(segment + 1, total)
 
 
 def _scan_after(
-    call: Call,
-    table: Table,
-    index: Index | None,
+    call: ApiCall,
+    table: DynamoTable,
+    index: SecondaryIndex | None,
     request: Scan,
     start: Item,
     low: bytes,
@@ -459,7 +472,7 @@ def _scan_after(
     return key + b"\0"
 
 
-def _read_ring(call: Call, page: _Reader, low: bytes, high: bytes) -> Steps[None]:
+def _read_ring(call: ApiCall, page: _Reader, low: bytes, high: bytes) -> Steps[None]:
     """Read the items between two engine keys, in the order of the ring."""
 
     def take(read: LeaderScanResult) -> Steps[bool]:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Question, Steps
+from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
@@ -29,7 +29,7 @@ from kvorum.dynamodb.items.operations import (
 from kvorum.dynamodb.leader_functions import (
     CHECK_ITEM,
     DECIDE,
-    FORGET,
+    SET_EXPIRY,
     UNLOCK_ITEM,
     decode_item,
     encode,
@@ -45,11 +45,11 @@ from kvorum.dynamodb.schema.request_types import (
     TransactWriteItems,
 )
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.commit_records import is_committed, place_of_decision, resolved
-from kvorum.dynamodb.store.consumed_capacity import Totals, consumed, read_units
-from kvorum.dynamodb.store.index_maintenance import Place
+from kvorum.dynamodb.store.commit_records import commit_record_key, is_committed, resolve_locks
+from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
+from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.locks import ABORTED, COMMITTED
-from kvorum.dynamodb.store.writes import OpenWrite, Write, carry_out, release_claims
+from kvorum.dynamodb.store.writes import ItemWrite, PendingWrite, release_claims, run_writes
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import Level
 
@@ -67,10 +67,10 @@ Checked = tuple[request_types.Write, Meaning, bool]  # the last: it only checks 
 # Writes.
 
 
-def transact_write_items(call: Call) -> Steps[bytes]:
+def transact_write_items(call: ApiCall) -> Steps[bytes]:
     """TransactWriteItems."""
-    request, checked, contents = yield from call.apart(call.body, lambda: _checked(call.body))
-    totals = Totals(
+    request, checked, contents = yield from call.compute(call.body, lambda: _checked(call.body))
+    totals = CapacityTotals(
         [each.table_name for each, _, _ in checked],
         request.return_consumed_capacity,
         request.return_item_collection_metrics,
@@ -78,11 +78,11 @@ def transact_write_items(call: Call) -> Steps[bytes]:
     writes = yield from _writes(call, checked, totals.options)
     token = request.client_request_token
     name = digest(token.encode()) if token is not None else call.next_put_id()
-    table = yield from call.api.catalog.table_of_all(call)
+    table = yield from call.api.catalog.catalog_table_id(call)
     decision, state = b"", None
     for attempt in range(ATTEMPTS_MAX):
         decision = digest(name, b"%d" % attempt)
-        (state,) = yield from call.ask([call.get(table, place_of_decision(decision))])
+        (state,) = yield from call.send_all([call.get_request(table, commit_record_key(decision))])
         if state != ABORTED:
             break
     if state is not None:
@@ -94,11 +94,11 @@ def transact_write_items(call: Call) -> Steps[bytes]:
         return (yield from _repeated_answer(call, request, writes))
     lock = decision, call.connection.turns.env.wall
     opened = [
-        OpenWrite(write, digest(decision, b"%d" % number), lock)
+        PendingWrite(write, digest(decision, b"%d" % number), lock)
         for number, write in enumerate(writes)
     ]
     try:
-        yield from carry_out(call, opened)
+        yield from run_writes(call, opened)
     except Failure:
         yield from _conclude(call, opened, table, decision, ABORTED)
         raise
@@ -112,7 +112,7 @@ def transact_write_items(call: Call) -> Steps[bytes]:
         for each in opened:
             if isinstance(each.answer, bytes):  # Not if the same call has come twice, and won.
                 totals.add(each.write.table.name, each.answer)
-        return encode(totals.told("Write", FACTOR))
+        return encode(totals.response_members("Write", FACTOR))
     for failure in failures:
         if failure is not None and failure.status >= 500:
             raise failure
@@ -120,21 +120,21 @@ def transact_write_items(call: Call) -> Steps[bytes]:
 
 
 def _conclude(
-    call: Call, opened: list[OpenWrite], table: bytes, decision: bytes, wanted: bytes
+    call: ApiCall, opened: list[PendingWrite], table: bytes, decision: bytes, wanted: bytes
 ) -> Steps[bool]:
     """Propose a decision, unlock the items, and return whether the transaction is committed.
 
     Raises ``Failure`` with status 500 if the client has to retry.
     """
-    place = place_of_decision(decision)
+    place = commit_record_key(decision)
     state: bytes | Failure | None = None
     if wanted != ABORTED:
-        commit = call.change(table, place, DECIDE, wanted, age=call.age)
-        (state,) = yield from call.try_all([commit])
+        commit = call.change_request(table, place, DECIDE, wanted, age=call.age)
+        (state,) = yield from call.try_send_all([commit])
     commit_failure = state if isinstance(state, Failure) else None
     if not isinstance(state, bytes):
         # The first decision stands, so this also reveals whether a failed commit took effect.
-        (state,) = yield from call.ask([call.change(table, place, DECIDE, ABORTED)])
+        (state,) = yield from call.send_all([call.change_request(table, place, DECIDE, ABORTED)])
     committed = is_committed(state)
     # After this time, a retry at another node may have committed and its decision expired.
     may_have_expired = not committed and call.age >= KEPT
@@ -164,7 +164,7 @@ def _contents(items: bytes) -> bytes:
     return b" " + digest(items).hex().encode()
 
 
-def _earlier_form(call: Call, request: TransactWriteItems) -> Steps[bytes]:
+def _earlier_form(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
     """Return what older versions store of a committed transaction: all members as they came."""
 
     def state() -> bytes:
@@ -172,7 +172,7 @@ def _earlier_form(call: Call, request: TransactWriteItems) -> Steps[bytes]:
         found = msgspec.to_builtins(request.transact_items)
         return COMMITTED + _contents(encode(_with_given_sets(found, given)))
 
-    return (yield from call.apart(call.body, state))
+    return (yield from call.compute(call.body, state))
 
 
 def _with_given_sets(found: Any, given: Any) -> Any:
@@ -220,9 +220,11 @@ def _check(item: TransactWriteItem, size: int) -> Checked:
     return write, check_write(write, size), item.condition_check is not None
 
 
-def _writes(call: Call, checked: list[Checked], options: dict[str, str]) -> Steps[list[Write]]:
+def _writes(
+    call: ApiCall, checked: list[Checked], options: dict[str, str]
+) -> Steps[list[ItemWrite]]:
     """Return what the leaders are to do. Raises ``Failure`` if two writes are of one item."""
-    writes: list[Write] = []
+    writes: list[ItemWrite] = []
     failures: list[Failure | None] = []
     places: set[tuple[bytes, bytes, bytes]] = set()
     for request, meaning, only_checks in checked:
@@ -246,14 +248,15 @@ def _writes(call: Call, checked: list[Checked], options: dict[str, str]) -> Step
 
 
 def _unlock(
-    call: Call, opened: list[OpenWrite], table: bytes, decision: bytes, committed: bool
+    call: ApiCall, opened: list[PendingWrite], table: bytes, decision: bytes, committed: bool
 ) -> Steps[None]:
     """Store all items as it was decided. What cannot be reached now, others will store."""
     argument = msgspec.msgpack.encode([decision, committed])
     questions = [
-        call.change(each.write.table.id, each.write.place, UNLOCK_ITEM, argument) for each in opened
+        call.change_request(each.write.table.id, each.write.place, UNLOCK_ITEM, argument)
+        for each in opened
     ]
-    answers = yield from call.try_all(questions)
+    answers = yield from call.try_send_all(questions)
     if not committed:
         for each in opened:
             each.answer = Failure("TransactionCanceledException", "")
@@ -261,7 +264,9 @@ def _unlock(
     if any(isinstance(each, Failure) and each.status >= 500 for each in answers):
         return
     until = encode(call.connection.turns.env.wall + KEPT)
-    yield from call.try_all([call.change(table, place_of_decision(decision), FORGET, until)])
+    yield from call.try_send_all(
+        [call.change_request(table, commit_record_key(decision), SET_EXPIRY, until)]
+    )
 
 
 def _reason(failure: Failure) -> Failure:
@@ -292,13 +297,17 @@ def cancelled(reasons: list[dict[str, Any]]) -> Failure:
     )
 
 
-def _repeated_answer(call: Call, request: TransactWriteItems, writes: list[Write]) -> Steps[bytes]:
+def _repeated_answer(
+    call: ApiCall, request: TransactWriteItems, writes: list[ItemWrite]
+) -> Steps[bytes]:
     """Return the answer to a transaction that was committed before: it counts as a read."""
     wanted = request.return_consumed_capacity
     if wanted in (None, "NONE"):
         return b"{}"
-    stored = yield from call.ask([call.get(each.table.id, each.place) for each in writes])
-    values = yield from resolved(call, stored)
+    stored = yield from call.send_all(
+        [call.get_request(each.table.id, each.place) for each in writes]
+    )
+    values = yield from resolve_locks(call, stored)
     units: dict[str, float] = {}
     for write, value in zip(writes, values, strict=True):
         size = 0 if value is None else size_of(decode_item(value))
@@ -308,19 +317,19 @@ def _repeated_answer(call: Call, request: TransactWriteItems, writes: list[Write
 
 
 def _read_capacity(wanted: str | None, units: dict[str, float]) -> list[dict[str, Any] | None]:
-    return [consumed(wanted, name, each, kind="Read") for name, each in units.items()]
+    return [consumed_capacity_of(wanted, name, each, kind="Read") for name, each in units.items()]
 
 
 # Reads.
 
 
-def transact_get_items(call: Call) -> Steps[bytes]:
+def transact_get_items(call: ApiCall) -> Steps[bytes]:
     """TransactGetItems."""
     request = decode(TransactGetItems, call.body)
     projections: list[Projection | None] = []
-    questions: list[Question] = []
+    questions: list[NodeRequest] = []
     names: list[str] = []
-    places_read: list[tuple[bytes, Place]] = []
+    places_read: list[tuple[bytes, StorageKey]] = []
     failures: list[Failure | None] = []
     for each in request.transact_items:
         get = each.get
@@ -342,7 +351,7 @@ def transact_get_items(call: Call) -> Steps[bytes]:
         if (table.id, place) in places_read:
             raise invalid(TWICE)
         places_read.append((table.id, place))
-        questions.append(call.get(table.id, place))
+        questions.append(call.get_request(table.id, place))
         names.append(table.name)
     if any(failures):
         raise _cancelled(failures)
@@ -365,12 +374,12 @@ def transact_get_items(call: Call) -> Steps[bytes]:
     return encode(told)
 
 
-def _snapshot(call: Call, questions: list[Question]) -> Steps[list[bytes | None]]:
+def _snapshot(call: ApiCall, questions: list[NodeRequest]) -> Steps[list[bytes | None]]:
     """Return what several items were at one moment."""
     before: Any = None
     for _ in range(ROUNDS_MAX):
-        versions, stored = yield from call.ask_versions(questions)
-        values = yield from resolved(call, stored)
+        versions, stored = yield from call.send_all_with_contexts(questions)
+        values = yield from resolve_locks(call, stored)
         if (versions, values) == before:
             return values
         before = versions, values

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Operation, Steps
+from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.parser import Call as Test
 from kvorum.dynamodb.items import operations as items
@@ -31,8 +31,8 @@ from kvorum.dynamodb.schema.request_types import (
     Write,
 )
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.catalog import Table
-from kvorum.dynamodb.store.consumed_capacity import Totals
+from kvorum.dynamodb.store.catalog import DynamoTable
+from kvorum.dynamodb.store.consumed_capacity import CapacityTotals
 from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.model.users import Level
 
@@ -51,9 +51,9 @@ WRONG_TOKEN: Final = "Invalid NextToken"
 NO_CONDITION: Final = "EXISTS can only be used in transactions"
 
 
-def execute_statement(call: Call) -> Steps[bytes]:
+def execute_statement(call: ApiCall) -> Steps[bytes]:
     """ExecuteStatement."""
-    request = yield from call.apart(call.body, lambda: decode(ExecuteStatement, call.body))
+    request = yield from call.compute(call.body, lambda: decode(ExecuteStatement, call.body))
     statement = yield from _read_statement(call, request)
     if statement.kind == "EXISTS":
         raise invalid(NO_CONDITION)
@@ -69,17 +69,17 @@ def execute_statement(call: Call) -> Steps[bytes]:
     return encode(told)
 
 
-def _read_statement(call: Call, request: BatchStatementRequest) -> Steps[Statement]:
+def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Statement]:
     """Return what a statement says. Raises ``Failure``."""
 
     def read() -> Statement:
         return parse_statement(request.statement, request.parameters)
 
     is_long = len(request.statement) > READ_AT_ONCE
-    return (yield from call.in_thread(read) if is_long else call.apart(call.body, read))
+    return (yield from call.in_thread(read) if is_long else call.compute(call.body, read))
 
 
-def _ask(call: Call, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
+def _ask(call: ApiCall, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
     """Return the answer of another operation. Members of the request that are None don't count."""
     call.body = encode({name: each for name, each in request.items() if each not in (None, {})})
     return (yield from operation(call))
@@ -89,10 +89,10 @@ def _ask(call: Call, operation: Operation, request: dict[str, Any]) -> Steps[byt
 
 
 def _write(
-    call: Call,
+    call: ApiCall,
     request: BatchStatementRequest,
     statement: Statement,
-    table: Table,
+    table: DynamoTable,
     capacity: str | None,
 ) -> Steps[dict[str, Any]]:
     """Return the answer to the PutItem, UpdateItem or DeleteItem that a statement stands for."""
@@ -109,7 +109,9 @@ def _write(
     return answer
 
 
-def _asked(request: BatchStatementRequest, statement: Statement, table: Table) -> dict[str, Any]:
+def _asked(
+    request: BatchStatementRequest, statement: Statement, table: DynamoTable
+) -> dict[str, Any]:
     """Return the request of another operation that a statement stands for."""
     keys = table.schema.names
     expressions = Expressions()
@@ -160,7 +162,7 @@ def _place_of(request: ExecuteStatement) -> _Place:
 
 
 def _select(
-    call: Call, request: ExecuteStatement, statement: Statement, table: Table
+    call: ApiCall, request: ExecuteStatement, statement: Statement, table: DynamoTable
 ) -> Steps[dict[str, Any]]:
     """Return a page of what a SELECT finds: by Query where WHERE names partitions, or by Scan."""
     place = _place_of(request)
@@ -199,7 +201,7 @@ def _select(
         asked["ExpressionAttributeNames"] = expressions.names
         asked["ExpressionAttributeValues"] = expressions.values
         raw = yield from _ask(call, query.scan if partitions is None else query.query, asked)
-        page = yield from call.apart(raw, partial(_read, raw, statement))
+        page = yield from call.compute(raw, partial(_read, raw, statement))
         rows += page.items
         size += len(raw)
         place.start = page.last_evaluated_key
@@ -284,9 +286,9 @@ def _partition_value(condition: Test) -> Any:
 # Batches.
 
 
-def batch_execute_statement(call: Call) -> Steps[bytes]:
+def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
     """BatchExecuteStatement: reads or writes of single items, each of which may fail."""
-    request = yield from call.apart(call.body, lambda: decode(BatchExecuteStatement, call.body))
+    request = yield from call.compute(call.body, lambda: decode(BatchExecuteStatement, call.body))
     statements: list[Statement | Failure] = []
     for each in request.statements:
         try:
@@ -298,7 +300,7 @@ def batch_execute_statement(call: Call) -> Steps[bytes]:
         raise invalid("Read and write requests together in the same batch is not supported.")
     yield from _check_items_differ(call, statements)
     tables = [each.table for each in statements if isinstance(each, Statement)]
-    totals = Totals(tables, request.return_consumed_capacity, None)
+    totals = CapacityTotals(tables, request.return_consumed_capacity, None)
     responses = []
     for each, statement in zip(request.statements, statements, strict=True):
         told: dict[str, Any] = {}
@@ -314,10 +316,10 @@ def batch_execute_statement(call: Call) -> Steps[bytes]:
                 told.clear()
             told["Error"] = {"Code": failure.code, "Message": failure.message, **failure.fields}
         responses.append(told)
-    return encode({"Responses": responses} | totals.told())
+    return encode({"Responses": responses} | totals.response_members())
 
 
-def _check_items_differ(call: Call, statements: Sequence[Statement | Failure]) -> Steps[None]:
+def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]) -> Steps[None]:
     """Refuse a batch with two statements about one item. Others that are wrong fail alone."""
     places = []
     for statement in statements:
@@ -337,7 +339,7 @@ def _check_items_differ(call: Call, statements: Sequence[Statement | Failure]) -
 
 
 def _single(
-    call: Call, request: BatchStatementRequest, statement: Statement, totals: Totals
+    call: ApiCall, request: BatchStatementRequest, statement: Statement, totals: CapacityTotals
 ) -> Steps[Item | None]:
     """Return the item that a statement of a batch reads, or that its write returns."""
     wanted = totals.options.get("return_consumed_capacity")
@@ -372,9 +374,9 @@ def _single(
 # Transactions.
 
 
-def execute_transaction(call: Call) -> Steps[bytes]:
+def execute_transaction(call: ApiCall) -> Steps[bytes]:
     """ExecuteTransaction: reads or writes of up to a hundred items in one moment."""
-    request = yield from call.apart(call.body, lambda: decode(ExecuteTransaction, call.body))
+    request = yield from call.compute(call.body, lambda: decode(ExecuteTransaction, call.body))
     asked: list[dict[str, Any]] = []
     statements: list[Statement] = []
     for number, each in enumerate(request.transact_statements):

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import TABLE_GONE, Call, Steps
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, TABLE_CHANGED
 from kvorum.dynamodb.schema.attribute_values import Item
@@ -36,16 +36,16 @@ from kvorum.server.node_driver import Turns
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
 
 CATALOG: Final = "dynamodb"
-TABLES: Final = b"tables"  # The partition key of all table descriptions.
+DESCRIPTIONS_KEY: Final = b"tables"  # The partition key of all table descriptions.
 # A storage table's name includes at most this many characters of the DynamoDB table's name.
-NAME_SHOWN: Final = 95
+NAME_PREFIX_LENGTH: Final = 95
 GIGABYTE: Final = 1 << 30
-FRESH: Final = 1_000_000  # A cached table description is read again after this time.
+DESCRIPTION_CACHE_US: Final = 1_000_000  # A cached table description is read again after this time.
 # Maximum number of attempts to update a description that other calls keep changing.
 UPDATE_ATTEMPTS: Final = 8
 # An upper bound on the growth of one Raft log. A recreated log starts at an index that is farther
 # away.
-ROWS_MAX: Final = 1 << 48
+LOG_GROWTH_MAX: Final = 1 << 48
 
 
 class IndexRecord(msgspec.Struct, omit_defaults=True):
@@ -90,14 +90,14 @@ class StreamRecord(msgspec.Struct, omit_defaults=True):
     # number has the current format.
     ordered: list[int] = []
 
-    def is_of(self, cluster: str, ends: list[int]) -> bool:
+    def belongs_to(self, cluster: str, ends: list[int]) -> bool:
         """Return whether the stream belongs to the cluster with this id and these
         log end indexes.
         """
         if self.cluster:
             return self.cluster == cluster
         return len(self.starts) == len(ends) and all(
-            0 <= end - start < ROWS_MAX for start, end in zip(self.starts, ends, strict=True)
+            0 <= end - start < LOG_GROWTH_MAX for start, end in zip(self.starts, ends, strict=True)
         )
 
     @property
@@ -157,7 +157,7 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     @property
     def needs_backfill(self) -> bool:
         """Whether some items may still lack their index entries or expiry times."""
-        is_indexing = any(each.filled_to is not None for each in self.indexes)
+        is_indexing = any(index.filled_to is not None for index in self.indexes)
         return is_indexing or self.expiry_filled_to is not None
 
     @property
@@ -168,7 +168,7 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     @property
     def stored_in(self) -> str:
         """The name of the storage table that holds the items."""
-        return f"{CATALOG}.{self.name[:NAME_SHOWN]}.{self.id[-12:]}"
+        return f"{CATALOG}.{self.name[:NAME_PREFIX_LENGTH]}.{self.id[-12:]}"
 
     def entries_in(self, index: IndexRecord) -> str:
         """Return the name of the storage table that holds the entries of an index."""
@@ -186,7 +186,7 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
         return KeySchema(attributes[:hashes], attributes[hashes:])
 
 
-class Index:
+class SecondaryIndex:
     """A secondary index of an open table."""
 
     __slots__ = (
@@ -219,13 +219,13 @@ class Index:
         )
 
 
-class Table:
+class DynamoTable:
     """An open DynamoDB table, with the information that operations on its items need."""
 
     __slots__ = ("expiry", "id", "indexes", "is_plain", "name", "read_at", "schema", "streams")
 
     def __init__(
-        self, record: TableRecord, table_id: bytes, indexes: list[Index], read_at: int
+        self, record: TableRecord, table_id: bytes, indexes: list[SecondaryIndex], read_at: int
     ) -> None:
         self.id = table_id  # The id of the storage table.
         self.name = record.name
@@ -261,7 +261,7 @@ class Table:
         """Return whether the table has a readable index with this name."""
         return any(index.name == name and index.is_filled for index in self.indexes)
 
-    def index(self, name: str) -> Index:
+    def index(self, name: str) -> SecondaryIndex:
         """Return the index with this name. Raises ``Failure`` if it is missing or
         not readable yet.
         """
@@ -282,7 +282,7 @@ class Table:
 def not_found(name: str = "") -> Failure:
     """Return the error for a missing table. As in AWS, only table operations pass its name."""
     text = f": Table: {name} not found" if name else ""
-    return Failure(TABLE_GONE, f"Requested resource not found{text}")
+    return Failure(RESOURCE_NOT_FOUND, f"Requested resource not found{text}")
 
 
 class Catalog:
@@ -290,18 +290,18 @@ class Catalog:
 
     def __init__(self, turns: Turns) -> None:
         self._node = turns.node
-        self._open: dict[str, Table] = {}
+        self._open: dict[str, DynamoTable] = {}
         # The topology epoch in which the cached tables were read.
         self._epoch = self._node.ring.topology.epoch
 
     def find(
         self,
-        call: Call,
+        call: ApiCall,
         name: str,
         level: Level,
         index_name: str | None = None,
         stream: str | None = None,
-    ) -> Steps[Table]:
+    ) -> Steps[DynamoTable]:
         """Return an open table. Raises ``Failure`` if it is missing or the caller lacks ``level``.
 
         The description is read again if the cached copy is too old, or if it lacks the index
@@ -313,62 +313,62 @@ class Catalog:
         if epoch != self._epoch:  # The lineage may have changed.
             self._epoch = epoch
             self._open.clear()
-        known = self._open.get(name)
+        cached = self._open.get(name)
         live = self._node.registry.live
         if (
-            known is not None
-            and self._node.env.now - known.read_at < FRESH
-            and live(known.id) is not None
-            and (not known.indexes or all(live(index.id) is not None for index in known.indexes))
-            and (not index_name or known.has_index(index_name))
-            and (stream is None or any(each.label == stream for each in known.streams))
+            cached is not None
+            and self._node.env.now - cached.read_at < DESCRIPTION_CACHE_US
+            and live(cached.id) is not None
+            and (not cached.indexes or all(live(index.id) is not None for index in cached.indexes))
+            and (not index_name or cached.has_index(index_name))
+            and (stream is None or any(candidate.label == stream for candidate in cached.streams))
         ):
-            return known
+            return cached
         self._open.pop(name, None)
         _, record = yield from self.read(call, name, level)
         if record is None:
             raise not_found()
         return (yield from self.open(call, record))
 
-    def open(self, call: Call, record: TableRecord) -> Steps[Table]:
+    def open(self, call: ApiCall, record: TableRecord) -> Steps[DynamoTable]:
         """Open a table, and create its storage tables if they do not exist yet."""
         read_at = self._node.env.now
-        table_id = yield from self._table(call, record.stored_in)
+        table_id = yield from self._ensure_storage_table(call, record.stored_in)
         indexes = []
         # Computing the size takes time, and only responses about local indexes need it.
         gigabytes = self.size_of(record.stored_in)[1] // GIGABYTE + 1 if record.indexes else 0
         for index in record.indexes:
-            index_id = yield from self._table(call, record.entries_in(index))
-            indexes.append(Index(index, record, index_id, gigabytes))
-        table = self._open[record.name] = Table(record, table_id, indexes, read_at)
+            index_id = yield from self._ensure_storage_table(call, record.entries_in(index))
+            indexes.append(SecondaryIndex(index, record, index_id, gigabytes))
+        table = self._open[record.name] = DynamoTable(record, table_id, indexes, read_at)
         return table
 
     def forget(self, name: str) -> None:
         """Remove a table from the cache, so that its description is read again on next use."""
         self._open.pop(name, None)
 
-    def _table(self, call: Call, name: str) -> Steps[bytes]:
+    def _ensure_storage_table(self, call: ApiCall, name: str) -> Steps[bytes]:
         settings = self._node.registry.by_name(name)
         if settings is None:
             # A restore ends by renaming its tables one by one. An empty table that was created
             # under the same name now would hide the restored items.
             working_name = f"{name[:90]}.restoring-"
-            if any(each.name.startswith(working_name) for each in self._node.registry.tables()):
+            if any(table.name.startswith(working_name) for table in self._node.registry.tables()):
                 raise Failure(
                     "ServiceUnavailable",
                     "The table is being restored. Try again when the restore has finished",
                 )
-            wish = TableCreate.of(name, {"resolution": "atomic"}, [])
-            answer: TableAnswer = yield from call.tell(wish)
-            settings = answer.tables[0]
+            request = TableCreate.of(name, {"resolution": "atomic"}, [])
+            response: TableAnswer = yield from call.send_control(request)
+            settings = response.tables[0]
         return settings.id
 
-    def table_of_all(self, call: Call) -> Steps[bytes]:
+    def catalog_table_id(self, call: ApiCall) -> Steps[bytes]:
         """Return the id of the catalog table, creating the table if necessary."""
-        return (yield from self._table(call, CATALOG))
+        return (yield from self._ensure_storage_table(call, CATALOG))
 
     def read(
-        self, call: Call, name: str, level: Level
+        self, call: ApiCall, name: str, level: Level
     ) -> Steps[tuple[bytes | None, TableRecord | None]]:
         """Return a table's description, both encoded and decoded, or two Nones if it does not
         exist.
@@ -380,13 +380,15 @@ class Catalog:
         settings = self._node.registry.by_name(CATALOG)
         if settings is None:
             return None, None
-        (stored,) = yield from call.ask([call.get(settings.id, (TABLES, name.encode()))])
+        (stored,) = yield from call.send_all(
+            [call.get_request(settings.id, (DESCRIPTIONS_KEY, name.encode()))]
+        )
         if stored is None:
             return None, None
         record = self.in_current_lineage(msgspec.json.decode(stored, type=TableRecord))
         cluster = self._node.ring.cluster_id.hex()
-        foreign = [each for each in record.streams if each.cluster != cluster]
-        if not foreign or (not self._is_upgraded and not any(each.cluster for each in foreign)):
+        foreign = [stream for stream in record.streams if stream.cluster != cluster]
+        if not foreign or (not self._is_upgraded and not any(stream.cluster for stream in foreign)):
             return stored, record
         try:
             yield from self._adopt_streams(call, stored, record, cluster)
@@ -422,7 +424,7 @@ class Catalog:
         return msgspec.structs.replace(
             record,
             lineage=now,
-            indexes=[msgspec.structs.replace(each, filled_to="") for each in record.indexes],
+            indexes=[msgspec.structs.replace(index, filled_to="") for index in record.indexes],
             expiry_filled_to=None if record.expiry_filled_to is None else "",
             is_repairing=bool(record.indexes),
             cleanup_at=0.0,
@@ -437,8 +439,8 @@ class Catalog:
         It is empty while any node runs an earlier release, because such a node understands neither
         the shard order nor the sequence numbers and iterators that are based on it.
         """
-        ring, seats = self._node.ring, self._node.feature(AtomicTables).groups
-        return ring.cluster_id.hex() if seats.support_any_start_index([*ring.member_ids]) else ""
+        ring, groups = self._node.ring, self._node.feature(AtomicTables).groups
+        return ring.cluster_id.hex() if groups.support_any_start_index([*ring.member_ids]) else ""
 
     @property
     def _is_upgraded(self) -> bool:
@@ -448,12 +450,12 @@ class Catalog:
         ``PeerFeatures.resolutions_of``).
         """
         node = self._node
-        on_call, any_row = node.env.on_demand, node.peer_features.any_first_index
+        on_demand, is_supported = node.env.on_demand, node.peer_features.any_first_index
         others = [member for member in node.ring.member_ids if member != node.me]
-        return all(any_row.get(member, member in on_call) for member in others)
+        return all(is_supported.get(member, member in on_demand) for member in others)
 
     def _adopt_streams(
-        self, call: Call, stored: bytes, record: TableRecord, cluster: str
+        self, call: ApiCall, stored: bytes, record: TableRecord, cluster: str
     ) -> Steps[None]:
         """Assign a table's streams to this cluster, before anything is written to the table.
 
@@ -462,17 +464,17 @@ class Catalog:
         """
         ends = yield from log_ends(call)
         streams = []
-        for each in record.streams:
-            if each.is_of(cluster, ends):
-                streams.append(msgspec.structs.replace(each, cluster=cluster, ordered=ends))
-            elif not each.ended:
-                streams.append(msgspec.structs.replace(each, cluster=cluster, starts=ends))
+        for stream in record.streams:
+            if stream.belongs_to(cluster, ends):
+                streams.append(msgspec.structs.replace(stream, cluster=cluster, ordered=ends))
+            elif not stream.ended:
+                streams.append(msgspec.structs.replace(stream, cluster=cluster, starts=ends))
         adopted = msgspec.structs.replace(record, streams=streams)
         yield from self.replace(call, record.name, stored, adopted, call.new_put_id())
 
     def replace(
         self,
-        call: Call,
+        call: ApiCall,
         name: str,
         expected: bytes | None,
         record: TableRecord | None,
@@ -485,17 +487,19 @@ class Catalog:
         # Storage tables are created or dropped after the description changes.
         call.outlive_connection()
         self._open.pop(name, None)
-        table_id = yield from self._table(call, CATALOG)
+        table_id = yield from self._ensure_storage_table(call, CATALOG)
         if record is not None and record.lineage is None:
             record = msgspec.structs.replace(record, lineage=self.lineage)  # The table is new.
-        wanted = None if record is None else msgspec.json.encode(record)
-        argument = msgspec.msgpack.encode([expected, wanted])
-        place, put_id = (TABLES, name.encode()), put_id or call.next_put_id()
-        yield from call.ask([call.change(table_id, place, CHANGE_TABLE, argument, put_id)])
+        encoded = None if record is None else msgspec.json.encode(record)
+        argument = msgspec.msgpack.encode([expected, encoded])
+        key, put_id = (DESCRIPTIONS_KEY, name.encode()), put_id or call.next_put_id()
+        yield from call.send_all(
+            [call.change_request(table_id, key, CHANGE_TABLE, argument, put_id)]
+        )
 
     def update(
         self,
-        call: Call,
+        call: ApiCall,
         name: str,
         level: Level,
         changed: Callable[[TableRecord], TableRecord],
@@ -512,31 +516,31 @@ class Catalog:
             stored, record = yield from self.read(call, name, level)
             if stored is None or record is None:
                 raise not_found(name)
-            made = changed(record)
-            if made == msgspec.json.decode(stored, type=TableRecord):
-                return made
+            updated = changed(record)
+            if updated == msgspec.json.decode(stored, type=TableRecord):
+                return updated
             put_id = call.new_put_id() if is_repeatable or attempts else b""
             try:
-                yield from self.replace(call, record.name, stored, made, put_id)
-                return made
+                yield from self.replace(call, record.name, stored, updated, put_id)
+                return updated
             except Failure as failure:
                 attempts += 1
                 if failure.name != TABLE_CHANGED or attempts == UPDATE_ATTEMPTS:
                     raise
 
-    def drop(self, call: Call, record: TableRecord) -> Steps[None]:
+    def drop(self, call: ApiCall, record: TableRecord) -> Steps[None]:
         """Drop the storage tables of a table and of its indexes."""
         self._open.pop(record.name, None)
-        for name in (record.stored_in, *[record.entries_in(each) for each in record.indexes]):
+        for name in (record.stored_in, *[record.entries_in(index) for index in record.indexes]):
             yield from self.drop_table(call, name)
 
-    def drop_table(self, call: Call, name: str) -> Steps[None]:
+    def drop_table(self, call: ApiCall, name: str) -> Steps[None]:
         """Drop a storage table if it exists."""
         settings = self._node.registry.by_name(name)
         if settings is not None:
-            yield from call.tell(TableDrop(0, settings.name, settings.id))
+            yield from call.send_control(TableDrop(0, settings.name, settings.id))
 
-    def records(self, call: Call, after: str, count: int) -> Steps[list[TableRecord]]:
+    def records(self, call: ApiCall, after: str, count: int) -> Steps[list[TableRecord]]:
         """Return the descriptions of up to ``count`` tables whose names follow
         ``after``, in order.
         """
@@ -544,14 +548,16 @@ class Catalog:
         settings = self._node.registry.by_name(CATALOG)
         if settings is None:
             return []
-        prefix = self._node.requests.locator.engine_key(settings.id, TABLES, b"")
+        prefix = self._node.requests.locator.engine_key(settings.id, DESCRIPTIONS_KEY, b"")
         start = prefix + after.encode() + b"\0" if after else prefix
         end = end_of_key(prefix)
         records: list[TableRecord] = []
         while start < end and len(records) < count:
-            (found,) = yield from call.ask([call.slice(settings.id, start, end, False)])
-            assert found is not None
-            read = decode_scan_result(found)
+            (payload,) = yield from call.send_all(
+                [call.scan_request(settings.id, start, end, False)]
+            )
+            assert payload is not None
+            read = decode_scan_result(payload)
             records += [msgspec.json.decode(value, type=TableRecord) for _, value in read.rows]
             start = read.end
         return records[:count]

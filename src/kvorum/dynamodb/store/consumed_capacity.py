@@ -26,7 +26,7 @@ def write_units(size: int) -> float:
     return float(max(1, -(-size // WRITE_BYTES)))
 
 
-def consumed(
+def consumed_capacity_of(
     wanted: str | None,
     table: str,
     units: float,
@@ -42,29 +42,31 @@ def consumed(
         return None
 
     def told(units: float) -> dict[str, Any]:
-        return {f"{each}CapacityUnits": units for each in dict.fromkeys(("", kind))}
+        return {f"{prefix}CapacityUnits": units for prefix in dict.fromkeys(("", kind))}
 
-    found = {"TableName": table} | told(units + sum([own for _, own in indexes.values()]))
+    capacity = {"TableName": table} | told(
+        units + sum([index_units for _, index_units in indexes.values()])
+    )
     if wanted == "INDEXES":
-        found["Table"] = told(units)
-        for name, (is_global, own) in indexes.items():
-            found.setdefault(_GLOBAL if is_global else _LOCAL, {})[name] = told(own)
-    return found
+        capacity["Table"] = told(units)
+        for name, (is_global, index_units) in indexes.items():
+            capacity.setdefault(_GLOBAL if is_global else _LOCAL, {})[name] = told(index_units)
+    return capacity
 
 
-class Totals:
+class CapacityTotals:
     """Sums the consumed capacity of several writes by table, and collects their collection metrics.
 
     Each write must be sent with ``options``, so that its response includes these figures.
     """
 
-    __slots__ = ("_collections", "_given", "_indexes", "_tables", "_wanted", "options")
+    __slots__ = ("_collections", "_indexes", "_requested_names", "_tables", "_wanted", "options")
 
     def __init__(self, tables: Iterable[str], wanted: str | None, metrics: str | None) -> None:
         self._wanted = wanted
         # The tables as the request named them, which may be by ARN.
-        self._given = {table_named(each): each for each in tables}
-        self._tables = dict.fromkeys(self._given, 0.0)
+        self._requested_names = {table_named(table): table for table in tables}
+        self._tables = dict.fromkeys(self._requested_names, 0.0)
         self._indexes: dict[str, dict[str, tuple[bool, float]]] = {
             name: {} for name in self._tables
         }
@@ -80,38 +82,43 @@ class Totals:
         if not self.options:
             return
         table = table_named(table)
-        told = decode(answer) if isinstance(answer, bytes) else answer
-        capacity = told.get("ConsumedCapacity", {})
+        document = decode(answer) if isinstance(answer, bytes) else answer
+        capacity = document.get("ConsumedCapacity", {})
         self._tables[table] += capacity.get("Table", {}).get("CapacityUnits", 0.0)
         indexes = self._indexes[table]
         for kind in (_GLOBAL, _LOCAL):
-            for name, each in capacity.get(kind, {}).items():
-                units = each["CapacityUnits"] + indexes.get(name, (False, 0.0))[1]
+            for name, index_capacity in capacity.get(kind, {}).items():
+                units = index_capacity["CapacityUnits"] + indexes.get(name, (False, 0.0))[1]
                 indexes[name] = (kind == _GLOBAL, units)
-        collection = told.get("ItemCollectionMetrics")
+        collection = document.get("ItemCollectionMetrics")
         if collection is not None and collection not in self._collections.get(table, ()):
             self._collections.setdefault(table, []).append(collection)
 
-    def told(self, kind: str = "", factor: int = 1) -> dict[str, Any]:
+    def response_members(self, kind: str = "", factor: int = 1) -> dict[str, Any]:
         """Return the ConsumedCapacity and ItemCollectionMetrics members of the response.
 
         The units of tables and local indexes are multiplied by ``factor``. The units of global
         indexes are not, because AWS updates those indexes outside the transaction.
         """
-        found: dict[str, Any] = {}
+        members: dict[str, Any] = {}
         if self._collections:
-            found["ItemCollectionMetrics"] = {
-                self._given[name]: each for name, each in self._collections.items()
+            members["ItemCollectionMetrics"] = {
+                self._requested_names[name]: collections
+                for name, collections in self._collections.items()
             }
         capacity = []
         for name, units in self._tables.items():
             indexes = {
-                index: (is_global, own if is_global else factor * own)
-                for index, (is_global, own) in self._indexes[name].items()
+                index: (is_global, index_units if is_global else factor * index_units)
+                for index, (is_global, index_units) in self._indexes[name].items()
             }
             if units:
-                given = self._given[name]
-                capacity.append(consumed(self._wanted, given, factor * units, indexes, kind))
+                requested_name = self._requested_names[name]
+                capacity.append(
+                    consumed_capacity_of(
+                        self._wanted, requested_name, factor * units, indexes, kind
+                    )
+                )
         if capacity:
-            found["ConsumedCapacity"] = capacity
-        return found
+            members["ConsumedCapacity"] = capacity
+        return members

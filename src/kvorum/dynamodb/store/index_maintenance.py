@@ -35,20 +35,20 @@ from kvorum.model.key_hashing import blake2b
 # Separates an item's JSON, which contains no newline, from the tokens of its claims.
 ITEM_END: Final = b"\n"
 # An index sort key is truncated to this many bytes, so longer keys are ordered only by this prefix.
-KEPT_MAX: Final = 960
-END: Final = b"\0\0"  # Terminates each attribute in an escaped sort key.
+SORT_KEY_PREFIX_BYTES: Final = 960
+ATTRIBUTE_END: Final = b"\0\0"  # Terminates each attribute in an escaped sort key.
 DIGEST_BYTES: Final = 16
-FIVE_YEARS: Final = 5 * 366 * 86_400
+FIVE_YEARS_SECONDS: Final = 5 * 366 * 86_400
 SECONDS_DIGITS: Final = 12
 # An item that is written with an expiry time in the past stays readable for this long.
-LATE_SECONDS: Final = 5
+EXPIRY_GRACE_SECONDS: Final = 5
 # Claims outlive their item by this long, so that a small extension of its lifetime needs no new
 # claims.
-DAY: Final = 86_400_000_000
+CLAIM_GRACE_US: Final = 86_400_000_000
 # After this time, the write that made a claim can no longer arrive to use it.
-LEFT_AFTER: Final = 300_000_000
+CLAIM_ABANDONED_AFTER_US: Final = 300_000_000
 
-Place = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
+StorageKey = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
 Tokens = dict[int, str]  # The tokens of an item's claims, by index number.
 
 
@@ -63,7 +63,7 @@ class IndexKeys(msgspec.Struct, array_like=True):
     attributes: list[str] | None = None
     gigabytes: int = 1  # An upper bound on the size of any item collection in the table.
 
-    def shown_of(self, item: Item | None) -> Item | None:
+    def project(self, item: Item | None) -> Item | None:
         """Return the item's projection into this index, or None if the index does not contain the
         item.
         """
@@ -91,14 +91,14 @@ class EntriesMissing(Failure):
     """Tells the writer that the new item needs index entries that it has not claimed yet."""
 
     def __init__(self, places: list[tuple[int, bytes, bytes]], expiry: int) -> None:
-        shown = [[number, *[part.hex() for part in place]] for number, *place in places]
-        super().__init__(MISSING, "", Places=shown, Expiry=expiry)
+        encoded = [[number, *[part.hex() for part in place]] for number, *place in places]
+        super().__init__(ENTRIES_MISSING, "", Places=encoded, Expiry=expiry)
 
 
-MISSING: Final = "EntriesMissing"
+ENTRIES_MISSING: Final = "EntriesMissing"
 
 
-def digest_of(key: Place) -> bytes:
+def digest_of(key: StorageKey) -> bytes:
     """Return a digest of an item's key, which distinguishes items that have the same index key."""
     partition_key, sort_key = key
     hashing = blake2b(partition_key, digest_size=DIGEST_BYTES)
@@ -106,7 +106,7 @@ def digest_of(key: Place) -> bytes:
     return hashing.digest()
 
 
-def place_of(schema: KeySchema, item: Item | None, digest: bytes) -> Place | None:
+def index_entry_key(schema: KeySchema, item: Item | None, digest: bytes) -> StorageKey | None:
     """Return the key of an item's entry in an index, or None if the item has no valid index key."""
     if item is None:
         return None
@@ -115,13 +115,15 @@ def place_of(schema: KeySchema, item: Item | None, digest: bytes) -> Place | Non
             return None
     partition_key = schema.partition_key([item[name] for name, _ in schema.hashes])
     ranges = [key_bytes(name, item[name]) for name, _ in schema.ranges]
-    if len(partition_key) > HASH_BYTES_MAX or any(len(each) > RANGE_BYTES_MAX for each in ranges):
+    if len(partition_key) > HASH_BYTES_MAX or any(
+        len(range_key) > RANGE_BYTES_MAX for range_key in ranges
+    ):
         return None  # Only an item that is older than the index can have such a long key.
     if not ranges:
         return partition_key, digest
-    sort_key = END.join(map(escaped, ranges))
-    end = END if len(sort_key) <= KEPT_MAX else b""
-    return partition_key, sort_key[:KEPT_MAX] + end + digest
+    sort_key = ATTRIBUTE_END.join(map(escaped, ranges))
+    end = ATTRIBUTE_END if len(sort_key) <= SORT_KEY_PREFIX_BYTES else b""
+    return partition_key, sort_key[:SORT_KEY_PREFIX_BYTES] + end + digest
 
 
 def escaped(sort_key: bytes) -> bytes:
@@ -139,10 +141,14 @@ def expiry_of(item: Item | None, attribute: str, now: int) -> int:
     postponed briefly, so that an application can read what it has just written.
     """
     number = (item or {}).get(attribute, {}).get("N", "").partition(".")[0]
-    if not number.isdigit() or len(number) > SECONDS_DIGITS or int(number) < now - FIVE_YEARS:
+    if (
+        not number.isdigit()
+        or len(number) > SECONDS_DIGITS
+        or int(number) < now - FIVE_YEARS_SECONDS
+    ):
         return 0
     seconds = int(number)
-    return (seconds if seconds > now else now + LATE_SECONDS) * 1_000_000
+    return (seconds if seconds > now else now + EXPIRY_GRACE_SECONDS) * 1_000_000
 
 
 def token_of(put_id: bytes, expiry: int) -> str:
@@ -150,25 +156,25 @@ def token_of(put_id: bytes, expiry: int) -> str:
 
     If the item expires, the token includes the time at which the claims expire.
     """
-    return f"{put_id.hex()}.{expiry + DAY}" if expiry else put_id.hex()
+    return f"{put_id.hex()}.{expiry + CLAIM_GRACE_US}" if expiry else put_id.hex()
 
 
-def end_of(token: str) -> int:
+def token_expiry(token: str) -> int:
     """Return when the claims with this token expire, in microseconds since 1970, or 0 for never."""
     return int(token.partition(".")[2] or 0)
 
 
-def suits(token: str, expiry: int) -> bool:
+def token_covers(token: str, expiry: int) -> bool:
     """Return whether a token's claims outlast an item with this expiry, and expire if the item
     does.
     """
-    end = end_of(token)
+    end = token_expiry(token)
     return expiry < end if expiry else not end
 
 
 def check_keys(name: str, schema: KeySchema, item: Item, is_update: bool = False) -> None:
     """Raise ``Failure`` if the item has a value that is invalid as a key of the index."""
-    hashes = [each.name for each in schema.hashes]
+    hashes = [attribute.name for attribute in schema.hashes]
     for key, kind in schema.attributes:
         value = item.get(key)
         if value is None:
@@ -179,70 +185,74 @@ def check_keys(name: str, schema: KeySchema, item: Item, is_update: bool = False
                 f" IndexName: {name}"
             )
         if not value[kind]:
-            word = "string" if kind == "S" else "binary"
-            fault, place = "A value specified for", f" IndexName: {name}, IndexKey: {key}"
+            type_name = "string" if kind == "S" else "binary"
+            fault, location = "A value specified for", f" IndexName: {name}, IndexKey: {key}"
             if is_update:
-                fault, place = "The update expression attempted to update", ""
+                fault, location = "The update expression attempted to update", ""
             raise invalid(
                 f"One or more parameter values are not valid. {fault} a secondary index key"
                 f"{' to a value that' * is_update} is not supported. The AttributeValue for a key"
-                f" attribute cannot contain an empty {word} value.{place}"
+                f" attribute cannot contain an empty {type_name} value.{location}"
             )
-        most = HASH_BYTES_MAX if key in hashes else RANGE_BYTES_MAX
-        if len(value[kind]) > most // 4 and (size := len(key_bytes(key, value))) > most:
+        limit = HASH_BYTES_MAX if key in hashes else RANGE_BYTES_MAX
+        if len(value[kind]) > limit // 4 and (size := len(key_bytes(key, value))) > limit:
             raise invalid_parameter(
                 f"Size limit exceeded for Index Key {key} Actual Size: {size} bytes"
-                f" Max Size: {most} bytes IndexName: {name}"
+                f" Max Size: {limit} bytes IndexName: {name}"
             )
 
 
-def check_total(indexes: list[IndexKeys], item: Item, most: int, is_update: bool) -> None:
+def check_total_size(
+    indexes: list[IndexKeys], item: Item, json_bytes: int, is_update: bool
+) -> None:
     """Raise ``Failure`` if an item together with its local index projections is too large.
 
     ``json_bytes`` is the size of the item's JSON, which is an upper bound on the size of the item.
     """
     local = [index for index in indexes if not index.is_global]
-    if most * (1 + len(local)) <= ITEM_BYTES_MAX:
+    if json_bytes * (1 + len(local)) <= ITEM_BYTES_MAX:
         return
-    entries = [index.shown_of(item) for index in local]
-    if sum(size_of(each) for each in (item, *entries) if each) > ITEM_BYTES_MAX:
+    entries = [index.project(item) for index in local]
+    if sum(size_of(stored) for stored in (item, *entries) if stored) > ITEM_BYTES_MAX:
         raise invalid(f"Item size{' to update' * is_update} has exceeded the maximum allowed size")
 
 
-def follow(
+def reconcile_claims(
     write: IndexedWrite, old: Item | None, tokens: Tokens, new: Item | None
 ) -> tuple[Tokens, list[list[Any]]]:
     """Return the tokens of the new item's index entries, and the claims that can be released.
 
     Raises ``EntriesMissing`` if an entry has to be claimed first.
     """
-    kept: Tokens = {}
+    new_tokens: Tokens = {}
     missing: list[tuple[int, bytes, bytes]] = []
     expiry = expiry_of(new, write.expiry, write.at)
-    claimed = dict.fromkeys(write.claimed if suits(write.token, expiry) else ())
-    released = [(*place, write.token) for place in write.claimed]
+    claimed = dict.fromkeys(write.claimed if token_covers(write.token, expiry) else ())
+    released = [(*entry_key, write.token) for entry_key in write.claimed]
     for index in write.indexes:
         number = index.number
-        after = place_of(index.schema, new, write.digest)
-        before = place_of(index.schema, old, write.digest) if number in tokens else None
-        if after is not None and after == before and suits(tokens[number], expiry):
-            kept[number] = tokens[number]
+        after = index_entry_key(index.schema, new, write.digest)
+        before = index_entry_key(index.schema, old, write.digest) if number in tokens else None
+        if after is not None and after == before and token_covers(tokens[number], expiry):
+            new_tokens[number] = tokens[number]
             continue
         if before is not None:
             released.append((number, *before, tokens[number]))
         if after is None:
             continue
         if (number, *after) in claimed:
-            kept[number] = write.token
+            new_tokens[number] = write.token
             released.remove((number, *after, write.token))
         else:
             missing.append((number, *after))
     if missing:
         raise EntriesMissing(missing, expiry)
-    return kept, [[number, *[p.hex() for p in place], token] for number, *place, token in released]
+    return new_tokens, [
+        [number, *[p.hex() for p in entry_key], token] for number, *entry_key, token in released
+    ]
 
 
-class Entry(msgspec.Struct):
+class IndexEntry(msgspec.Struct):
     """A stored index entry."""
 
     key: Item  # The primary key of the item.
@@ -250,23 +260,23 @@ class Entry(msgspec.Struct):
     claims: dict[str, int] = {}
 
 
-def expiry_of_entry(entry: Entry) -> int:
+def expiry_of_entry(entry: IndexEntry) -> int:
     """Return when the last claim on an entry expires, in microseconds since 1970,
     or 0 for never.
     """
-    ends = [end_of(token) for token in entry.claims]
+    ends = [token_expiry(token) for token in entry.claims]
     return max(ends) if all(ends) else 0
 
 
-def claim(entry: Entry | None, key: Item, token: str, at: int) -> Entry:
+def claim(entry: IndexEntry | None, key: Item, token: str, at: int) -> IndexEntry:
     """Return the entry with an added claim."""
     claims = {} if entry is None else entry.claims
-    return Entry(key, claims | {token: at})
+    return IndexEntry(key, claims | {token: at})
 
 
-def release(entry: Entry | None, tokens: list[str]) -> Entry | None:
+def release(entry: IndexEntry | None, tokens: list[str]) -> IndexEntry | None:
     """Return the entry without the given claims, or None if no claim remains."""
     if entry is None:
         return None
     claims = {token: at for token, at in entry.claims.items() if token not in tokens}
-    return Entry(entry.key, claims) if claims else None
+    return IndexEntry(entry.key, claims) if claims else None

@@ -14,7 +14,7 @@ import msgspec
 
 LOCKED: Final = "ItemLocked"  # The name of an internal failure that is never sent to clients.
 # Separates a stored item, whose JSON contains no zero byte, from its lock.
-LOCK_BEGINS: Final = b"\0"
+LOCK_SEPARATOR: Final = b"\0"
 COMMITTED: Final = b"committed"
 ABORTED: Final = b"aborted"
 
@@ -36,25 +36,25 @@ _unpack: Final = msgspec.msgpack.Decoder(Lock).decode
 
 def locked(old: bytes | None, lock: Lock) -> bytes:
     """Return the stored form of a locked item. ``old`` is None if the item does not exist yet."""
-    return (old or b"") + LOCK_BEGINS + _pack(lock)
+    return (old or b"") + LOCK_SEPARATOR + _pack(lock)
 
 
 def lock_of(value: bytes | None) -> Lock | None:
     """Return the lock in a stored value, if there is one."""
-    if value is None or LOCK_BEGINS not in value:
+    if value is None or LOCK_SEPARATOR not in value:
         return None
-    return _unpack(value.partition(LOCK_BEGINS)[2])
+    return _unpack(value.partition(LOCK_SEPARATOR)[2])
 
 
 def unlocked(value: bytes, is_committed: bool) -> bytes | None:
     """Return the new item of a locked value if its transaction committed, and otherwise the old
     item.
     """
-    old, _, packed = value.partition(LOCK_BEGINS)
+    old, _, packed = value.partition(LOCK_SEPARATOR)
     return _unpack(packed).new if is_committed else old or None
 
 
-class LockWish(msgspec.Struct, array_like=True):
+class LockRequest(msgspec.Struct, array_like=True):
     """A transaction's request to lock an item and prepare a write to it."""
 
     decision: bytes
@@ -63,7 +63,7 @@ class LockWish(msgspec.Struct, array_like=True):
     argument: bytes
 
 
-def told(lock: Lock) -> dict[str, Any]:
+def conflict_fields(lock: Lock) -> dict[str, Any]:
     """Return the fields of a ``LOCKED`` failure, which the blocked request needs to resolve the
     lock.
     """

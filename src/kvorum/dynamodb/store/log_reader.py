@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kvorum.dynamodb.api_call import Call, Question, Steps
+from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
 from kvorum.features.atomic.feature import AtomicTables
@@ -14,63 +14,67 @@ from kvorum.wire.client_frames import DEFAULT, SLICE, get_frame
 # Maximum number of logs that are read in parallel while the responses are small.
 LOGS_AT_ONCE: Final = 128
 FEW_LOGS: Final = 16  # The limit otherwise, because each log can return a megabyte.
-ANSWER_BYTES_MAX: Final = 1 << 20
-LAST_ROW: Final = (1 << 63) - 1  # An index that no log ever reaches.
+RESPONSE_BYTES_MAX: Final = 1 << 20
+LOG_INDEX_MAX: Final = (1 << 63) - 1  # An index that no log ever reaches.
 
 # A range of a Raft log: the partition, the first index, and the end index (exclusive).
 Span = tuple[int, int, int]
 
 
-class RowReader:
+class LogEntryReader:
     """Reads the Raft entries that change one storage table."""
 
     __slots__ = ("_call", "_table", "at_once")
 
-    def __init__(self, call: Call, table: bytes, at_once: int = FEW_LOGS) -> None:
+    def __init__(self, call: ApiCall, table: bytes, at_once: int = FEW_LOGS) -> None:
         self._call = call
         self._table = table
         self.at_once = at_once  # Number of logs that the caller should read in parallel next.
 
-    def read(self, asked: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
+    def read(self, spans: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
         """Read the first entries of each span."""
-        answers = yield from self._call.ask([log_question(self._table, *span) for span in asked])
-        found = [answer for answer in answers if answer is not None]
-        is_small = sum(map(len, found)) < ANSWER_BYTES_MAX
+        answers = yield from self._call.send_all(
+            [log_request(self._table, *span) for span in spans]
+        )
+        payloads = [answer for answer in answers if answer is not None]
+        is_small = sum(map(len, payloads)) < RESPONSE_BYTES_MAX
         self.at_once = min(2 * self.at_once, LOGS_AT_ONCE) if is_small else FEW_LOGS
-        reads = [decode_scan_result(answer) for answer in found]
-        lacking = [place for place, read in enumerate(reads) if start_of(read) > asked[place][1]]
+        reads = [decode_scan_result(answer) for answer in payloads]
+        lacking = [
+            position for position, read in enumerate(reads) if start_of(read) > spans[position][1]
+        ]
         if lacking:
-            others = yield from self._read_from_owners([asked[place] for place in lacking])
-            for place, read in zip(lacking, others, strict=True):
-                reads[place] = read
+            others = yield from self._read_from_owners([spans[position] for position in lacking])
+            for position, read in zip(lacking, others, strict=True):
+                reads[position] = read
         return reads
 
-    def _read_from_owners(self, asked: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
+    def _read_from_owners(self, spans: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
         """Read each span from the owner that has the oldest entries, because the leader may lack
         them.
 
         Raises ``Failure`` if an owner that may have older entries does not respond.
         """
-        home = self._call.connection.turns.node.feature(AtomicTables).groups.primary_region
-        owners = [range(1, 1 + len(home.owners(partition))) for partition, _, _ in asked]
-        questions = [
-            log_question(self._table, *span, owner)
-            for span, own in zip(asked, owners, strict=True)
-            for owner in own
+        primary = self._call.connection.turns.node.feature(AtomicTables).groups.primary_region
+        owners = [range(1, 1 + len(primary.owners(partition))) for partition, _, _ in spans]
+        requests = [
+            log_request(self._table, *span, owner)
+            for span, positions in zip(spans, owners, strict=True)
+            for owner in positions
         ]
-        answers = iter((yield from self._call.try_all(questions)))
+        answers = iter((yield from self._call.try_send_all(requests)))
         best = []
-        for (_, row, _), own in zip(asked, owners, strict=True):
-            found = [next(answers) for _ in own]
-            reads = [decode_scan_result(each) for each in found if isinstance(each, bytes)]
+        for (_, first_index, _), positions in zip(spans, owners, strict=True):
+            results = [next(answers) for _ in positions]
+            reads = [decode_scan_result(result) for result in results if isinstance(result, bytes)]
             # Ignore owners that have not reached this index yet. Continuing from their position
             # would deliver changes twice.
-            reads = [read for read in reads if end_of(read) > row]
+            reads = [read for read in reads if end_of(read) > first_index]
             read = min(reads, key=start_of, default=None)
-            if read is None or start_of(read) > row:
-                for each in found:
-                    if isinstance(each, Failure):
-                        raise each
+            if read is None or start_of(read) > first_index:
+                for result in results:
+                    if isinstance(result, Failure):
+                        raise result
             if read is None:
                 raise Failure(
                     "InternalServerError",
@@ -91,7 +95,7 @@ def end_of(read: LeaderScanResult) -> int:
     return parse_log_key(read.end)[1]
 
 
-def log_question(table: bytes, partition: int, first: int, end: int, owner: int = 0) -> Question:
+def log_request(table: bytes, partition: int, first: int, end: int, owner: int = 0) -> NodeRequest:
     """Build a request for a table's changes in a Raft log, from ``first`` up to but excluding
     ``end``.
 
@@ -102,17 +106,19 @@ def log_question(table: bytes, partition: int, first: int, end: int, owner: int 
     return lambda number: get_frame(number, SLICE, table, low, high, owner, DEFAULT)
 
 
-def log_ends(call: Call, partitions: Sequence[int] = ()) -> Steps[list[int]]:
+def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
     """Return the next log index of each of the given partitions, or of all
     partitions by default.
     """
-    table = yield from call.api.catalog.table_of_all(call)
+    table = yield from call.api.catalog.catalog_table_id(call)
     partitions = partitions or range(call.connection.turns.node.ring.partitions)
     ends: list[int] = []
     while partitions:
-        asked, partitions = partitions[:PARTITIONS_AT_ONCE], partitions[PARTITIONS_AT_ONCE:]
-        questions = [log_question(table, each, LAST_ROW - 1, LAST_ROW) for each in asked]
-        for answer in (yield from call.ask(questions)):
+        batch, partitions = partitions[:PARTITIONS_AT_ONCE], partitions[PARTITIONS_AT_ONCE:]
+        requests = [
+            log_request(table, partition, LOG_INDEX_MAX - 1, LOG_INDEX_MAX) for partition in batch
+        ]
+        for answer in (yield from call.send_all(requests)):
             assert answer is not None
             ends.append(parse_log_key(decode_scan_result(answer).end)[1])
     return ends

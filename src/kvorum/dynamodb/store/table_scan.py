@@ -3,20 +3,20 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
 
 PARTITIONS_AT_ONCE: Final = 32  # Maximum number of partitions that are read in parallel.
 # While responses are small, the number of partitions read in parallel grows by this factor.
-GROWTH: Final = 4
+GROWTH_FACTOR: Final = 4
 # Target size of the responses to one round of reads. For comparison, a DynamoDB page holds 1 MB.
 BYTES_AT_ONCE: Final = 256 << 10
-ROWS_AT_ONCE: Final = 64  # The scan yields to the event loop after this many records.
+ROWS_PER_YIELD: Final = 64  # The scan yields to the event loop after this many records.
 POSITIONS: Final = 1 << 8 * POSITION_BYTES
 
 
-class _Part:
+class _PendingRange:
     """The key range of one partition that has not been scanned yet."""
 
     __slots__ = ("end", "read", "start")
@@ -30,7 +30,7 @@ class _Part:
         )
 
 
-def place_on_ring(part: int, parts: int) -> bytes:
+def ring_segment_start(part: int, parts: int) -> bytes:
     """Divide the ring into ``parts`` equal segments, and return the first engine key of one of
     them.
     """
@@ -39,11 +39,11 @@ def place_on_ring(part: int, parts: int) -> bytes:
 
 
 def walk_ring(
-    call: Call,
+    call: ApiCall,
     table: bytes,
     low: bytes,
     high: bytes,
-    take: Callable[[LeaderScanResult], Steps[bool]],
+    consume: Callable[[LeaderScanResult], Steps[bool]],
 ) -> Steps[None]:
     """Pass the slices of a table between two engine keys to ``consume``, until it returns True.
 
@@ -58,14 +58,14 @@ def walk_ring(
     ring = call.connection.turns.node.ring
     partition = ring.partition_of_engine_key(low)
     at_once = 1
-    taken = 0
+    rows_consumed = 0
     while True:
-        parts: list[_Part] = []
+        parts: list[_PendingRange] = []
         while partition < ring.partitions and len(parts) < at_once:
             first, end = ring.partition_range(partition)
             if first >= high:
                 break
-            parts.append(_Part(max(low, first), min(high, end)))
+            parts.append(_PendingRange(max(low, first), min(high, end)))
             partition += 1
         if not parts:
             return
@@ -73,25 +73,25 @@ def walk_ring(
         while parts:
             size += yield from _read(call, table, [part for part in parts if part.read is None])
             while parts and (read := parts[0].read) is not None:
-                if (yield from take(read)):
+                if (yield from consume(read)):
                     return
-                taken += len(read.rows)
-                is_cut = read.end < parts[0].end
-                if is_cut:
+                rows_consumed += len(read.rows)
+                has_more = read.end < parts[0].end
+                if has_more:
                     parts[0].start, parts[0].read = read.end, None
                 else:
                     del parts[0]
-                if is_cut or taken >= ROWS_AT_ONCE:
-                    taken = 0
+                if has_more or rows_consumed >= ROWS_PER_YIELD:
+                    rows_consumed = 0
                     yield from call.pause(0)  # Let other requests run.
         wanted = at_once * BYTES_AT_ONCE // size
-        at_once = max(1, min(wanted, at_once * GROWTH, PARTITIONS_AT_ONCE))
+        at_once = max(1, min(wanted, at_once * GROWTH_FACTOR, PARTITIONS_AT_ONCE))
 
 
-def _read(call: Call, table: bytes, parts: list[_Part]) -> Steps[int]:
+def _read(call: ApiCall, table: bytes, parts: list[_PendingRange]) -> Steps[int]:
     """Read the next slice of each range, and return the total size of the responses."""
-    answers = yield from call.ask(
-        [call.slice(table, part.start, part.end, False) for part in parts]
+    answers = yield from call.send_all(
+        [call.scan_request(table, part.start, part.end, False) for part in parts]
     )
     size = 0
     for part, answer in zip(parts, answers, strict=True):

@@ -5,12 +5,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvorum.dynamodb.api_call import TABLE_GONE, Call, Question, Steps
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (
     CLAIM_ENTRY,
     LOCK_ITEM,
-    LONG,
+    LONG_WORK,
     NO_OUTCOME,
     RELEASE_ENTRY,
     STORE_OUTCOME,
@@ -20,19 +20,19 @@ from kvorum.dynamodb.leader_functions import (
     outcome_of,
 )
 from kvorum.dynamodb.schema.attribute_values import Item
-from kvorum.dynamodb.store.catalog import Index, Table
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.commit_records import unlock
 from kvorum.dynamodb.store.index_maintenance import (
+    ENTRIES_MISSING,
+    EXPIRY_GRACE_SECONDS,
     ITEM_END,
-    LATE_SECONDS,
-    MISSING,
     IndexedWrite,
-    Place,
+    StorageKey,
     digest_of,
-    suits,
+    token_covers,
     token_of,
 )
-from kvorum.dynamodb.store.locks import LOCKED, LockWish
+from kvorum.dynamodb.store.locks import LOCKED, LockRequest
 
 # Maximum number of attempts at a write whose item other requests keep locking or changing.
 ROUNDS_MAX: Final = 12
@@ -42,22 +42,24 @@ LONG_ROUNDS_MAX: Final = 40
 PAUSE_SECONDS: Final = 0.005
 
 
-class Write(NamedTuple):
+class ItemWrite(NamedTuple):
     """One write of an item, expressed as a leader function and its argument."""
 
-    table: Table
-    place: Place
+    table: DynamoTable
+    place: StorageKey
     item: Item  # The whole item, or only its key.
     function: bytes
     argument: bytes
 
 
-class OpenWrite:
+class PendingWrite:
     """A write in progress. If ``lock`` is set, it only locks the item for a transaction."""
 
-    __slots__ = ("answer", "asked", "claimed", "lock", "put_id", "token", "write")
+    __slots__ = ("answer", "claimed", "last_sent", "lock", "put_id", "token", "write")
 
-    def __init__(self, write: Write, put_id: bytes, lock: tuple[bytes, int] | None = None) -> None:
+    def __init__(
+        self, write: ItemWrite, put_id: bytes, lock: tuple[bytes, int] | None = None
+    ) -> None:
         self.write = write
         self.put_id = put_id
         self.token = "" if write.table.is_plain else put_id.hex()
@@ -66,9 +68,9 @@ class OpenWrite:
         self.claimed: list[tuple[int, bytes, bytes]] = []
         self.answer: bytes | Failure | None = None
         # The function and argument that were last sent to the leader.
-        self.asked = write.function, write.argument
+        self.last_sent = write.function, write.argument
 
-    def frame(self, call: Call, number: int) -> bytes:
+    def frame(self, call: ApiCall, number: int) -> bytes:
         """Build the frame that sends this write to the leader as request ``number``.
 
         Frames are built on demand, because encoding many large items at once would stall the event
@@ -77,13 +79,11 @@ class OpenWrite:
         _, place, _, function, argument = self.write
         table = self.write.table
         if not table.is_plain:
-            indexes = [each.keys for each in table.indexes]
+            indexes = [index.keys for index in table.indexes]
             at = call.connection.turns.env.wall // 1_000_000
             if function == TOUCH_ITEM:
-                at -= (
-                    LATE_SECONDS  # No client expects to read this write, so expiry is not delayed.
-                )
-            order = IndexedWrite(
+                at -= EXPIRY_GRACE_SECONDS  # No client expects to read this write, so expiry is not delayed.
+            indexed_write = IndexedWrite(
                 function,
                 argument,
                 digest_of(place),
@@ -93,14 +93,16 @@ class OpenWrite:
                 table.expiry,
                 at,
             )
-            function, argument = WRITE_INDEXED, msgspec.msgpack.encode(order)
+            function, argument = WRITE_INDEXED, msgspec.msgpack.encode(indexed_write)
         if self.lock is not None:
-            wish = LockWish(*self.lock, function, argument)
-            function, argument = LOCK_ITEM, msgspec.msgpack.encode(wish)
-        self.asked = function, argument
-        return call.change(table.id, place, function, argument, self.put_id, self.age(call))(number)
+            lock_request = LockRequest(*self.lock, function, argument)
+            function, argument = LOCK_ITEM, msgspec.msgpack.encode(lock_request)
+        self.last_sent = function, argument
+        return call.change_request(
+            table.id, place, function, argument, self.put_id, self.age(call)
+        )(number)
 
-    def age(self, call: Call) -> int:
+    def age(self, call: ApiCall) -> int:
         """Return the age from which the leader decides whether it would still
         recognize the put id.
         """
@@ -108,83 +110,89 @@ class OpenWrite:
         return 0 if self.write.function == TOUCH_ITEM else call.age
 
 
-def write_all(call: Call, writes: list[Write]) -> Steps[list[bytes | Failure]]:
+def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Failure]]:
     """Run independent writes, and return the response or the failure of each."""
-    opened = [
+    pending = [
         # A touch gets a random id, because a retry may touch different items and touching twice is
         # harmless.
-        OpenWrite(each, call.new_put_id() if each.function == TOUCH_ITEM else call.next_put_id())
-        for each in writes
+        PendingWrite(
+            write, call.new_put_id() if write.function == TOUCH_ITEM else call.next_put_id()
+        )
+        for write in writes
     ]
-    yield from carry_out(call, opened)
-    yield from release_claims(call, opened)
-    return [each.answer or b"{}" for each in opened]
+    yield from run_writes(call, pending)
+    yield from release_claims(call, pending)
+    return [write.answer or b"{}" for write in pending]
 
 
-def write_one(call: Call, write: Write) -> Steps[bytes]:
+def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
     """Run one write and return its response. Raises ``Failure`` if it fails."""
-    opened = OpenWrite(write, call.next_put_id())
-    yield from carry_out(call, [opened])
+    pending = PendingWrite(write, call.next_put_id())
+    yield from run_writes(call, [pending])
     if not write.table.is_plain:
-        yield from release_claims(call, [opened])
-    if isinstance(opened.answer, Failure):
-        raise opened.answer
-    return opened.answer or b"{}"
+        yield from release_claims(call, [pending])
+    if isinstance(pending.answer, Failure):
+        raise pending.answer
+    return pending.answer or b"{}"
 
 
-def carry_out(call: Call, opened: list[OpenWrite]) -> Steps[None]:
+def run_writes(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
     """Run writes, claiming index entries and resolving locks whenever a leader requires it."""
-    if any(each.lock is not None or each.write.table.indexes for each in opened):
+    if any(pending.lock is not None or pending.write.table.indexes for pending in writes):
         call.outlive_connection()
-    waiting = opened
+    waiting = writes
     for attempt in range(ROUNDS_MAX):
-        answers = yield from call.try_all([partial(each.frame, call) for each in waiting])
-        claims: list[Question] = []
-        again: list[OpenWrite] = []
+        answers = yield from call.try_send_all(
+            [partial(pending.frame, call) for pending in waiting]
+        )
+        claims: list[NodeRequest] = []
+        to_retry: list[PendingWrite] = []
         is_locked = False
-        for each, answer in zip(waiting, answers, strict=True):
-            if isinstance(answer, Failure) and answer.name == LONG:
-                answer = yield from call.alone(_carry_out_long(call, each))
-            each.answer = answer
+        for pending, answer in zip(waiting, answers, strict=True):
+            if isinstance(answer, Failure) and answer.name == LONG_WORK:
+                answer = yield from call.run_exclusively(_run_long_write(call, pending))
+            pending.answer = answer
             if not isinstance(answer, Failure):
                 continue
-            if answer.name == MISSING:
-                again.append(each)
-                claims += _claims(call, each, answer)
+            if answer.name == ENTRIES_MISSING:
+                to_retry.append(pending)
+                claims += _claim_requests(call, pending, answer)
             elif answer.name == LOCKED:
-                again.append(each)
+                to_retry.append(pending)
                 decision, at = bytes.fromhex(answer.fields["Decision"]), answer.fields["At"]
-                table, place = each.write.table.id, each.write.place
+                table, place = pending.write.table.id, pending.write.place
                 is_locked |= not (yield from unlock(call, table, place, decision, at))
-        if not again:
+        if not to_retry:
             return
-        for claimed in (yield from call.try_all(claims)):
+        for claimed in (yield from call.try_send_all(claims)):
             # An index that was just deleted needs no entries.
-            if isinstance(claimed, Failure) and claimed.name != TABLE_GONE:
+            if isinstance(claimed, Failure) and claimed.name != RESOURCE_NOT_FOUND:
                 raise claimed
         if is_locked:
             yield from call.pause(PAUSE_SECONDS * (1 + attempt))
-        waiting = again
-    for each in waiting:
-        each.answer = Failure("TransactionConflictException", "Transaction is ongoing for the item")
+        waiting = to_retry
+    for pending in waiting:
+        pending.answer = Failure(
+            "TransactionConflictException", "Transaction is ongoing for the item"
+        )
 
 
-def _carry_out_long(call: Call, opened: OpenWrite) -> Steps[bytes | Failure | None]:
+def _run_long_write(call: ApiCall, pending: PendingWrite) -> Steps[bytes | Failure | None]:
     """Compute a write in a thread, because it is too slow for the leader's event loop.
 
     Return the response or the failure. The caller runs one such write at a time, because concurrent
     writes to one item would keep invalidating each other's results.
     """
-    table, place = opened.write.table.id, opened.write.place
+    table, place = pending.write.table.id, pending.write.place
     outcome = NO_OUTCOME
     for _ in range(LONG_ROUNDS_MAX):
-        question = call.change(
-            table, place, STORE_OUTCOME, outcome, opened.put_id, opened.age(call)
+        request = call.change_request(
+            table, place, STORE_OUTCOME, outcome, pending.put_id, pending.age(call)
         )
-        (answer,) = yield from call.try_all([question])
-        if not isinstance(answer, Failure) or answer.name != LONG:
+        (answer,) = yield from call.try_send_all([request])
+        if not isinstance(answer, Failure) or answer.name != LONG_WORK:
             return answer
-        work = partial(outcome_of, *opened.asked, answer.fields["Value"])
+        work = partial(outcome_of, *pending.last_sent, answer.fields["Value"])
         outcome = yield from call.in_thread(work)
     return Failure(
         "ServiceUnavailable",
@@ -192,61 +200,69 @@ def _carry_out_long(call: Call, opened: OpenWrite) -> Steps[bytes | Failure | No
     )
 
 
-def release_claims(call: Call, opened: list[OpenWrite]) -> Steps[None]:
+def release_claims(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
     """Release the index claims that finished writes no longer need."""
-    questions = [
-        question
-        for each in opened
-        if not each.write.table.is_plain
-        for question in _releases(call, each)
+    requests = [
+        request
+        for pending in writes
+        if not pending.write.table.is_plain
+        for request in _release_requests(call, pending)
     ]
-    if questions:
-        yield from call.try_all(questions)
+    if requests:
+        yield from call.try_send_all(requests)
 
 
-def _claims(call: Call, opened: OpenWrite, missing: Failure) -> list[Question]:
+def _claim_requests(call: ApiCall, pending: PendingWrite, missing: Failure) -> list[NodeRequest]:
     """Build the requests that claim the index entries which a write is missing."""
-    questions = []
+    requests = []
     wall = call.connection.turns.env.wall
     expiry = missing.fields["Expiry"]
-    if not opened.claimed or not suits(opened.token, expiry):
-        questions = [_release(call, opened, *place, opened.token) for place in opened.claimed]
-        opened.token = token_of(opened.put_id, expiry)
-        opened.claimed = []
-    key = opened.write.table.schema.only(opened.write.item)
-    argument = encode([key, opened.token, wall])
+    if not pending.claimed or not token_covers(pending.token, expiry):
+        requests = [
+            _release_request(call, pending, *entry_key, pending.token)
+            for entry_key in pending.claimed
+        ]
+        pending.token = token_of(pending.put_id, expiry)
+        pending.claimed = []
+    key = pending.write.table.schema.only(pending.write.item)
+    argument = encode([key, pending.token, wall])
     for number, partition_key, sort_key in missing.fields["Places"]:
-        place = bytes.fromhex(partition_key), bytes.fromhex(sort_key)
-        opened.claimed.append((number, *place))
-        table_id = _index_of(opened.write.table, number).id
-        questions.append(call.change(table_id, place, CLAIM_ENTRY, argument))
-    return questions
+        entry_key = bytes.fromhex(partition_key), bytes.fromhex(sort_key)
+        pending.claimed.append((number, *entry_key))
+        table_id = _index_of(pending.write.table, number).id
+        requests.append(call.change_request(table_id, entry_key, CLAIM_ENTRY, argument))
+    return requests
 
 
-def _releases(call: Call, opened: OpenWrite) -> list[Question]:
+def _release_requests(call: ApiCall, pending: PendingWrite) -> list[NodeRequest]:
     """Build the requests that release the claims which a finished write no longer needs."""
-    answer = opened.answer
+    answer = pending.answer
     released: list[tuple[int, bytes, bytes, str]] = []
     if isinstance(answer, Failure):
         if answer.status >= 500:
             return []  # The write may have been applied, so its claims must stay.
-        released = [(*place, opened.token) for place in opened.claimed]
+        released = [(*entry_key, pending.token) for entry_key in pending.claimed]
     elif answer is not None and ITEM_END in answer:
-        opened.answer, _, encoded = answer.partition(ITEM_END)
+        pending.answer, _, encoded = answer.partition(ITEM_END)
         released = [
             (number, bytes.fromhex(partition_key), bytes.fromhex(sort_key), token)
             for number, partition_key, sort_key, token in msgspec.json.decode(encoded)
         ]
-    return [_release(call, opened, *claim) for claim in released]
+    return [_release_request(call, pending, *claim) for claim in released]
 
 
-def _release(
-    call: Call, opened: OpenWrite, number: int, partition_key: bytes, sort_key: bytes, token: str
-) -> Question:
-    place = partition_key, sort_key
-    table_id = _index_of(opened.write.table, number).id
-    return call.change(table_id, place, RELEASE_ENTRY, encode([token]))
+def _release_request(
+    call: ApiCall,
+    pending: PendingWrite,
+    number: int,
+    partition_key: bytes,
+    sort_key: bytes,
+    token: str,
+) -> NodeRequest:
+    entry_key = partition_key, sort_key
+    table_id = _index_of(pending.write.table, number).id
+    return call.change_request(table_id, entry_key, RELEASE_ENTRY, encode([token]))
 
 
-def _index_of(table: Table, number: int) -> Index:
-    return next(each for each in table.indexes if each.number == number)
+def _index_of(table: DynamoTable, number: int) -> SecondaryIndex:
+    return next(index for index in table.indexes if index.number == number)

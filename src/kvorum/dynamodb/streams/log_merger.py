@@ -12,131 +12,158 @@ from heapq import merge
 from operator import attrgetter
 from typing import Final
 
-from kvorum.dynamodb.api_call import TABLE_GONE, Call, Steps
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.store.catalog import StreamRecord, Table
+from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord
 from kvorum.dynamodb.store.commit_records import unlock
 from kvorum.dynamodb.store.locks import lock_of
 from kvorum.dynamodb.store.log_reader import (
-    ANSWER_BYTES_MAX,
-    LAST_ROW,
-    RowReader,
+    LOG_INDEX_MAX,
+    RESPONSE_BYTES_MAX,
+    LogEntryReader,
     end_of,
     log_ends,
     start_of,
 )
-from kvorum.dynamodb.streams.records import Locked, Row, locked_in
+from kvorum.dynamodb.streams.records import LockedItem, StreamLogEntry, locked_in
 from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES, LeaderScanResult
 from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
 
 FOREVER: Final = 1 << 63
 
-Moment = tuple[int, int]  # The sort key for merging entries: the timestamp and the partition.
+MergeKey = tuple[int, int]  # The sort key for merging entries: the timestamp and the partition.
 
 _time: Final = attrgetter("time")
 
 
-class Log:
+class PartitionLogCursor:
     """One request's read position and buffered entries in the Raft log of one partition."""
 
     __slots__ = (
-        "at_once", "bound", "end", "first", "has_more", "is_short", "is_sparse", "known", "looks",
-        "partition", "row", "rows", "waits",
+        "at_once",
+        "bound",
+        "end",
+        "entries",
+        "fetch_count",
+        "first",
+        "has_more",
+        "is_blocked",
+        "is_short",
+        "is_sparse",
+        "min_time",
+        "next_index",
+        "partition",
     )  # fmt: skip
 
     def __init__(self, stream: StreamRecord, partition: int, passed: int = 0) -> None:
         self.partition = partition
         # The log index at which the stream starts. That entry may have been trimmed.
         self.first = stream.starts[partition]
-        self.end = stream.ends[partition] if stream.ends else LAST_ROW
-        self.row = self.first + passed  # The index of the next entry to fetch.
-        self.rows: deque[Row] = deque()  # Entries that have been fetched but not delivered yet.
+        self.end = stream.ends[partition] if stream.ends else LOG_INDEX_MAX
+        self.next_index = self.first + passed  # The index of the next entry to fetch.
+        self.entries: deque[StreamLogEntry] = (
+            deque()
+        )  # Entries that have been fetched but not delivered yet.
         # A lower bound on the timestamps of the entries that have not been fetched yet.
-        self.known = -1
+        self.min_time = -1
         self.is_sparse = False  # Whether the last fetch found only entries of other tables.
         self.begin()
 
     def begin(self, at_once: int = 1) -> None:
         """Start a new round of fetches, the first of which asks for ``at_once`` entries."""
         self.at_once = at_once
-        self.looks = 0
+        self.fetch_count = 0
         # Whether the last fetch returned fewer entries than requested, so that it probably reached
         # the end of the log.
         self.is_short = False
         self.bound = self.end  # This round does not fetch entries at or after this index.
         # Whether the log may have entries that have not been fetched yet.
-        self.has_more = self.row < self.end
-        self.waits = False  # Whether reading is blocked by a transaction's lock.
+        self.has_more = self.next_index < self.end
+        self.is_blocked = False  # Whether reading is blocked by a transaction's lock.
 
     @property
     def passed(self) -> int:
         """The number of entries between the start of the stream and the next undelivered entry."""
-        return (self.rows[0].number if self.rows else self.row) - self.first
+        return (self.entries[0].number if self.entries else self.next_index) - self.first
 
     @property
-    def reached(self) -> Moment:
+    def reached(self) -> MergeKey:
         """A lower bound on the sort keys of the entries that have not been fetched yet."""
-        return self.known, self.partition
+        return self.min_time, self.partition
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the stream has ended in this log and all its entries have been delivered."""
-        return not self.rows and self.row >= self.end
+        return not self.entries and self.next_index >= self.end
 
-    def take_in(self, read: LeaderScanResult, end: int) -> list[Row]:
+    def add_fetched(self, read: LeaderScanResult, end: int) -> list[StreamLogEntry]:
         """Buffer and return the entries from a fetch that asked for entries up to ``end``.
 
         Timestamps are adjusted so that they never decrease, even if a leader's clock went
         backwards.
         """
         rows = []
-        for place, content in read.rows:
-            self.known = max(self.known, term_and_time(content)[1])
-            rows.append(Row(self.known, place, content))
-        self.known = max(self.known, read.time)
-        self.rows += rows
+        for key, content in read.rows:
+            self.min_time = max(self.min_time, term_and_time(content)[1])
+            rows.append(StreamLogEntry(self.min_time, key, content))
+        self.min_time = max(self.min_time, read.time)
+        self.entries += rows
         self.is_sparse = not rows
         self.at_once *= 2  # Fetch more next time, because one log may hold most of the changes.
-        self.looks += 1
-        reached, self.row = self.row, end_of(read)
-        self.has_more = reached < self.row < self.bound
-        self.is_short = self.row < end and self.row - start_of(read) < LOG_SCAN_ENTRIES
+        self.fetch_count += 1
+        reached, self.next_index = self.next_index, end_of(read)
+        self.has_more = reached < self.next_index < self.bound
+        self.is_short = (
+            self.next_index < end and self.next_index - start_of(read) < LOG_SCAN_ENTRIES
+        )
         return rows
 
-    def drop_behind(self, time: int) -> None:
+    def drop_after(self, time: int) -> None:
         """Discard the buffered entries later than ``time``.
 
         They may be large, and can be refetched.
         """
-        while self.rows and self.rows[-1].time > time:
-            last = self.rows.pop()
-            self.row, self.known, self.has_more = last.number, last.time, True
+        while self.entries and self.entries[-1].time > time:
+            last = self.entries.pop()
+            self.next_index, self.min_time, self.has_more = last.number, last.time, True
 
     def go_to(self, passed: int) -> None:
         """Move to the position that is ``passed`` entries after the start of the stream."""
         row = self.first + passed
-        while self.rows and self.rows[0].number < row:
-            self.rows.popleft()
-        if not self.rows:
-            self.row = row
+        while self.entries and self.entries[0].number < row:
+            self.entries.popleft()
+        if not self.entries:
+            self.next_index = row
 
-    def go_back(self, locked: Locked) -> None:
+    def rewind_to_lock(self, locked: LockedItem) -> None:
         """Rewind to the entry that locked an item, so that a later round reads it again."""
-        while self.rows and self.rows[-1].number >= locked.row:
-            self.rows.pop()
-        self.row, self.known = locked.row, locked.time
-        self.has_more = self.waits = True
+        while self.entries and self.entries[-1].number >= locked.row:
+            self.entries.pop()
+        self.next_index, self.min_time = locked.row, locked.time
+        self.has_more = self.is_blocked = True
 
 
-class LogReader:
+class LogMerger:
     """Merges the logs of a shard for one request."""
 
     __slots__ = (
-        "_call", "_env", "_is_exact", "_table", "has_gap", "logs", "may_have_gaps", "rows",
+        "_call",
+        "_env",
+        "_is_exact",
+        "_table",
+        "entry_reader",
+        "has_gap",
+        "logs",
+        "may_have_gaps",
     )  # fmt: skip
 
     def __init__(
-        self, call: Call, table: Table, logs: Sequence[Log], may_have_gaps: bool, at_once: int
+        self,
+        call: ApiCall,
+        table: DynamoTable,
+        logs: Sequence[PartitionLogCursor],
+        may_have_gaps: bool,
+        at_once: int,
     ) -> None:
         self.logs = logs
         # Gaps are allowed for a consumer that starts at the oldest entries, because these are being
@@ -147,85 +174,96 @@ class LogReader:
         self._call = call
         self._env = call.connection.turns.env
         self._table = table
-        self.rows = RowReader(call, table.id, at_once)
+        self.entry_reader = LogEntryReader(call, table.id, at_once)
 
     @property
     def has_next(self) -> bool:
         """Whether more entries are known to follow."""
-        return any(log.rows or (log.has_more and not log.is_short) for log in self.logs)
+        return any(log.entries or (log.has_more and not log.is_short) for log in self.logs)
 
-    def next(self, most: int, until: int, is_exact: bool = False) -> Steps[list[Row]]:
+    def next(self, limit: int, until: int, is_exact: bool = False) -> Steps[list[StreamLogEntry]]:
         """Return up to ``limit`` next entries in timestamp order, without consuming them.
 
         Unless ``is_exact`` is set, the other logs do not wait for a log that is blocked by a
         transaction, or for one that has probably reached its end.
         """
         self._is_exact = is_exact
-        yield from self._read(most, until)
+        yield from self._read(limit, until)
         unread = [log.reached for log in self._unread()]
         if is_exact:
-            unread += [log.reached for log in self.logs if log.waits]
+            unread += [log.reached for log in self.logs if log.is_blocked]
         return _page(
-            merge(*[log.rows for log in self.logs], key=_time), most, min(unread, default=None)
+            merge(*[log.entries for log in self.logs], key=_time), limit, min(unread, default=None)
         )
 
-    def read_to(self, ends: Mapping[Log, int]) -> Steps[None]:
+    def read_to(self, ends: Mapping[PartitionLogCursor, int]) -> Steps[None]:
         """Fetch more entries for logs with empty buffers, each up to its index in ``ends``
         (exclusive).
         """
-        asked = [(log, end) for log, end in ends.items() if not log.rows and log.row < end]
-        asked = asked[: self.rows.at_once]
-        reads = yield from self.rows.read([(log.partition, log.row, end) for log, end in asked])
-        for (log, end), read in zip(asked, reads, strict=True):
-            self._check(log, read)
-            log.take_in(read, end)
+        to_fetch = [
+            (log, end) for log, end in ends.items() if not log.entries and log.next_index < end
+        ]
+        to_fetch = to_fetch[: self.entry_reader.at_once]
+        reads = yield from self.entry_reader.read(
+            [(log.partition, log.next_index, end) for log, end in to_fetch]
+        )
+        for (log, end), read in zip(to_fetch, reads, strict=True):
+            self._check_gap(log, read)
+            log.add_fetched(read, end)
 
-    def _unread(self) -> list[Log]:
+    def _unread(self) -> list[PartitionLogCursor]:
         """Return the logs from which more entries must be fetched to determine the next page."""
-        is_any = not self._is_exact and any(log.rows for log in self.logs)
+        is_any = not self._is_exact and any(log.entries for log in self.logs)
         return [
             log
             for log in self.logs
-            if log.has_more and not log.waits and not (is_any and log.is_short)
+            if log.has_more and not log.is_blocked and not (is_any and log.is_short)
         ]
 
-    def _read(self, most: int, until: int) -> Steps[None]:
+    def _read(self, limit: int, until: int) -> Steps[None]:
         """Fetch enough entries to determine the next page, without going past any log's current
         end.
         """
         for log in self.logs:
-            log.begin(2 + 2 * most // len(self.logs))
+            log.begin(2 + 2 * limit // len(self.logs))
         before = FOREVER, 0
         while True:
-            rows = sorted([each for log in self.logs for each in log.rows], key=_time)
-            page = _page(rows, most)
-            if len(page) == most or len(page) < len(rows):
+            rows = sorted([entry for log in self.logs for entry in log.entries], key=_time)
+            page = _page(rows, limit)
+            if len(page) == limit or len(page) < len(rows):
                 before = page[-1].time, page[-1].partition
                 for log in self.logs:
-                    log.drop_behind(page[-1].time)
+                    log.drop_after(page[-1].time)
             if self._env.now >= until:
                 # Time is up, so fetch only from the logs that have not been read at all.
                 before = 0, -1
-            asked = [log for log in self._unread() if log.reached < before][: self.rows.at_once]
-            yield from self._bound([log for log in asked if log.looks == 1])
-            asked = [log for log in asked if log.has_more]
-            if not asked:
+            to_fetch = [log for log in self._unread() if log.reached < before][
+                : self.entry_reader.at_once
+            ]
+            yield from self._limit_to_current_ends(
+                [log for log in to_fetch if log.fetch_count == 1]
+            )
+            to_fetch = [log for log in to_fetch if log.has_more]
+            if not to_fetch:
                 return
             ends = [
                 log.bound
-                if log.is_sparse or log.row == log.first
-                else min(log.bound, log.row + log.at_once)
-                for log in asked
+                if log.is_sparse or log.next_index == log.first
+                else min(log.bound, log.next_index + log.at_once)
+                for log in to_fetch
             ]
-            reads = yield from self.rows.read(
-                [(log.partition, log.row, end) for log, end in zip(asked, ends, strict=True)]
+            reads = yield from self.entry_reader.read(
+                [
+                    (log.partition, log.next_index, end)
+                    for log, end in zip(to_fetch, ends, strict=True)
+                ]
             )
-            for log, end, read in zip(asked, ends, reads, strict=True):
-                self._check(log, read)
-                locked = locked_in(log.take_in(read, end), self._table.schema)
-                yield from self._stop(log, locked)
+            for log, end, read in zip(to_fetch, ends, reads, strict=True):
+                self._check_gap(log, read)
+                locked = locked_in(log.add_fetched(read, end), self._table.schema)
+                yield from self._block_at_lock(log, locked)
 
-    def _bound(self, logs: Sequence[Log]) -> Steps[None]:
+    def _limit_to_current_ends(self, logs: Sequence[PartitionLogCursor]) -> Steps[None]:
         """Limit this round to the logs' current ends, because writes to other tables may never
         stop.
         """
@@ -233,34 +271,36 @@ class LogReader:
             ends = yield from log_ends(self._call, [log.partition for log in logs])
             for log, end in zip(logs, ends, strict=True):
                 log.bound = min(log.end, end)
-                log.has_more = log.row < log.bound
+                log.has_more = log.next_index < log.bound
 
-    def _check(self, log: Log, read: LeaderScanResult) -> None:
+    def _check_gap(self, log: PartitionLogCursor, read: LeaderScanResult) -> None:
         """Record a gap if the next entries were trimmed, and raise ``Failure`` unless gaps are
         allowed.
         """
-        if start_of(read) > log.row > log.first:
+        if start_of(read) > log.next_index > log.first:
             self.has_gap = True
             if not self.may_have_gaps:
                 raise trimmed()
 
-    def _stop(self, log: Log, items: Iterable[Locked]) -> Steps[None]:
+    def _block_at_lock(self, log: PartitionLogCursor, items: Iterable[LockedItem]) -> Steps[None]:
         """Block a log at the first of ``items`` that a transaction still has locked, if any.
 
         The transaction's change may not be in the log yet. If the transaction has been decided, the
         item is unlocked here, because the node that ran the transaction may have crashed.
         """
         for locked in items:
-            place = self._table.schema.key_of(locked.key)
-            (value,) = yield from self._call.try_all([self._call.get(self._table.id, place)])
+            key = self._table.schema.key_of(locked.key)
+            (value,) = yield from self._call.try_send_all(
+                [self._call.get_request(self._table.id, key)]
+            )
             if isinstance(value, Failure):
-                if value.name != TABLE_GONE:
+                if value.name != RESOURCE_NOT_FOUND:
                     raise value
                 continue  # Nothing changes in a deleted table.
             lock = lock_of(value)
             if lock is not None and lock.decision == locked.lock.decision:
-                yield from unlock(self._call, self._table.id, place, lock.decision, lock.at)
-                log.go_back(locked)
+                yield from unlock(self._call, self._table.id, key, lock.decision, lock.at)
+                log.rewind_to_lock(locked)
                 return
 
     def go_to(self, time: int, partition: int = -1, row: int = 0) -> Steps[None]:
@@ -273,34 +313,38 @@ class LogReader:
         clocks = [0, *self._call.connection.turns.node.clocks.offsets.values()]
         since = time if partition < 0 else time - (max(clocks) - min(clocks))
         for log in self.logs:
-            log.row = log.first + log.passed
-            log.rows.clear()
+            log.next_index = log.first + log.passed
+            log.entries.clear()
         ends = yield from log_ends(self._call, [log.partition for log in self.logs])
         spans = {log: min(end, log.end) for log, end in zip(self.logs, ends, strict=True)}
         for log in self.logs:
             if log.partition == partition:
-                log.row = spans[log] = max(log.first, min(row, log.end))
-        while asked := [log for log in self.logs if log.row < spans[log]][: self.rows.at_once]:
+                log.next_index = spans[log] = max(log.first, min(row, log.end))
+        while to_fetch := [log for log in self.logs if log.next_index < spans[log]][
+            : self.entry_reader.at_once
+        ]:
             middles = [
-                log.row if spans[log] - log.row <= LOG_SCAN_ENTRIES else (log.row + spans[log]) // 2
-                for log in asked
+                log.next_index
+                if spans[log] - log.next_index <= LOG_SCAN_ENTRIES
+                else (log.next_index + spans[log]) // 2
+                for log in to_fetch
             ]
-            reads = yield from self.rows.read(
+            reads = yield from self.entry_reader.read(
                 [
                     (log.partition, middle, spans[log])
-                    for log, middle in zip(asked, middles, strict=True)
+                    for log, middle in zip(to_fetch, middles, strict=True)
                 ]
             )
-            for log, middle, read in zip(asked, middles, reads, strict=True):
+            for log, middle, read in zip(to_fetch, middles, reads, strict=True):
                 start, end = start_of(read), end_of(read)
                 if start > middle:  # All earlier entries have been trimmed.
-                    log.row = middle = start
+                    log.next_index = middle = start
                 earliest = since + (log.partition < partition)
                 older = bisect_left(read.rows, earliest, key=_time_of)
                 if 0 < older < len(read.rows):
-                    log.row = spans[log] = parse_log_key(read.rows[older][0])[1]
+                    log.next_index = spans[log] = parse_log_key(read.rows[older][0])[1]
                 elif older or (not read.rows and 0 < read.time < earliest):
-                    log.row = end
+                    log.next_index = end
                 else:
                     spans[log] = middle
 
@@ -309,13 +353,15 @@ def _time_of(row: tuple[bytes, bytes]) -> int:
     return term_and_time(row[1])[1]
 
 
-def _page(rows: Iterable[Row], most: int, upto: Moment | None = None) -> list[Row]:
+def _page(
+    rows: Iterable[StreamLogEntry], limit: int, upto: MergeKey | None = None
+) -> list[StreamLogEntry]:
     """Return the first entries that fit into one response and do not sort after ``upto``."""
-    page: list[Row] = []
+    page: list[StreamLogEntry] = []
     size = 0
     for row in rows:
         size += len(row.content)
-        is_full = len(page) == most or (page and size > ANSWER_BYTES_MAX)
+        is_full = len(page) == limit or (page and size > RESPONSE_BYTES_MAX)
         if is_full or (upto is not None and (row.time, row.partition) > upto):
             break
         page.append(row)

@@ -13,27 +13,27 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from kvorum.dynamodb.api_call import TABLE_GONE, Call, Operation, Steps
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.schema.request_types import Name, Shape
 from kvorum.dynamodb.schema.request_validation import decode, table_named
-from kvorum.dynamodb.store.catalog import StreamRecord, Table, TableRecord
-from kvorum.dynamodb.store.log_reader import FEW_LOGS, LAST_ROW, LOGS_AT_ONCE
+from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord, TableRecord
+from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, LOGS_AT_ONCE
 from kvorum.dynamodb.streams.records import FIRST_RUN, PAGE_DIGITS, sequence_number
 from kvorum.dynamodb.streams.shard_order import order_of, partitions_of, shards_of
 from kvorum.dynamodb.streams.shard_reader import RECORDS_MAX, ShardReader
-from kvorum.dynamodb.tables.deleted_tables import records_of, table_with
+from kvorum.dynamodb.tables.deleted_tables import find_deleted_table, list_deleted_tables
 from kvorum.dynamodb.tables.index_definitions import described_keys
 from kvorum.dynamodb.tables.operations import arn_of
 from kvorum.dynamodb.tables.stream_specification import readable_streams
 from kvorum.model.users import Level
 
 LISTED_MAX: Final = 100  # Maximum number of streams or shards in one response.
-TABLES_READ: Final = 100  # Number of table descriptions that are read at a time.
+TABLES_PER_READ: Final = 100  # Number of table descriptions that are read at a time.
 ITERATOR_SECONDS: Final = 900  # How long a shard iterator stays valid.
 # A sequence number that is higher than that of any record.
-LAST_NUMBER: Final = sequence_number(10**PAGE_DIGITS - 1, FIRST_RUN, 0)
+SEQUENCE_NUMBER_MAX: Final = sequence_number(10**PAGE_DIGITS - 1, FIRST_RUN, 0)
 
 Arn = Annotated[str, Meta(min_length=37, max_length=1024)]
 ShardId = Annotated[str, Meta(min_length=28, max_length=65)]
@@ -73,7 +73,7 @@ class GetRecords(Shape):
     limit: Annotated[int, Meta(ge=1, le=RECORDS_MAX)] | None = None
 
 
-class Iterator(msgspec.Struct, array_like=True):
+class ShardPosition(msgspec.Struct, array_like=True):
     """The content of a shard iterator, which is a position in a shard."""
 
     table: str
@@ -81,7 +81,7 @@ class Iterator(msgspec.Struct, array_like=True):
     shard: Annotated[int, Meta(ge=0)]
     created: int  # When the iterator was issued, in seconds since 1970.
     # For each log, the number of entries consumed since the start of the stream.
-    passed: list[Annotated[int, Meta(ge=0, le=LAST_ROW // 2)]]
+    passed: list[Annotated[int, Meta(ge=0, le=LOG_INDEX_MAX // 2)]]
     # The log index of the last delivered page, or -1 in an iterator from an earlier release, which
     # had no pages.
     page: int = -1
@@ -92,10 +92,10 @@ class Iterator(msgspec.Struct, array_like=True):
 
 
 _pack: Final = msgspec.msgpack.Encoder().encode
-_unpack: Final = msgspec.msgpack.Decoder(Iterator).decode
+_unpack: Final = msgspec.msgpack.Decoder(ShardPosition).decode
 
 
-def _decoded(text: str) -> Iterator:
+def _decode_iterator(text: str) -> ShardPosition:
     try:
         return _unpack(urlsafe_b64decode(text.rpartition("|")[2]))
     except (Base64Error, ValueError):  # msgspec's errors are subclasses of ValueError.
@@ -105,11 +105,11 @@ def _decoded(text: str) -> Iterator:
 # Streams and their shards.
 
 
-def _gone(why: str) -> Failure:
-    return Failure(TABLE_GONE, f"Requested resource not found: {why}")
+def _not_found(why: str) -> Failure:
+    return Failure(RESOURCE_NOT_FOUND, f"Requested resource not found: {why}")
 
 
-def _find(call: Call, name: str, label: str) -> Steps[tuple[Table, StreamRecord]]:
+def _find(call: ApiCall, name: str, label: str) -> Steps[tuple[DynamoTable, StreamRecord]]:
     """Return a stream and its table, which may be deleted. Raises ``Failure`` if not found."""
     try:
         table = yield from call.api.catalog.find(call, name, Level.READ, stream=label)
@@ -117,15 +117,15 @@ def _find(call: Call, name: str, label: str) -> Steps[tuple[Table, StreamRecord]
             if stream.label == label:
                 return table, stream
     except Failure as failure:
-        if failure.name != TABLE_GONE:
+        if failure.name != RESOURCE_NOT_FOUND:
             raise
-    deleted = yield from table_with(call, name, label)
+    deleted = yield from find_deleted_table(call, name, label)
     if deleted is not None:
         return deleted, deleted.streams[0]
-    raise _gone(f"Stream: {arn_of(call, name)}/stream/{label} not found")
+    raise _not_found(f"Stream: {arn_of(call, name)}/stream/{label} not found")
 
 
-def _names_in(arn: str) -> tuple[str, str]:
+def _parse_stream_arn(arn: str) -> tuple[str, str]:
     """Return the table name and the stream label in a stream ARN. Raises ``Failure`` if invalid."""
     name, _, label = arn.rpartition(":table/")[2].partition("/stream/")
     if not label:
@@ -142,7 +142,7 @@ def _shard_named(stream: StreamRecord, name: str) -> int:
     for shard in shards_of(stream):
         if _shard_id(stream, shard) == name:
             return shard
-    raise _gone("Shard does not exist")
+    raise _not_found("Shard does not exist")
 
 
 def _first_number(stream: StreamRecord, shard: int) -> str:
@@ -153,26 +153,26 @@ def _first_number(stream: StreamRecord, shard: int) -> str:
 def _described_shard(stream: StreamRecord, shard: int) -> dict[str, Any]:
     numbers = {"StartingSequenceNumber": _first_number(stream, shard)}
     if stream.ends:
-        numbers["EndingSequenceNumber"] = LAST_NUMBER
+        numbers["EndingSequenceNumber"] = SEQUENCE_NUMBER_MAX
     return {"ShardId": _shard_id(stream, shard), "SequenceNumberRange": numbers}
 
 
-def describe_stream(call: Call) -> Steps[bytes]:
+def describe_stream(call: ApiCall) -> Steps[bytes]:
     """DescribeStream: return a stream's status and a page of its shards."""
     request = decode(DescribeStream, call.body)
-    name, label = _names_in(request.stream_arn)
+    name, label = _parse_stream_arn(request.stream_arn)
     table, stream = yield from _find(call, name, label)
     shards = shards_of(stream)
     if request.exclusive_start_shard_id is not None:
-        names = [_shard_id(stream, each) for each in shards]
+        names = [_shard_id(stream, shard) for shard in shards]
         is_known = request.exclusive_start_shard_id in names
         shards = (
             shards[names.index(request.exclusive_start_shard_id) + 1 :] if is_known else shards[:0]
         )
     if request.shard_filter is not None:
         shards = shards[:0]  # No shard has children.
-    told = shards[: request.limit or LISTED_MAX]
-    found: dict[str, Any] = {
+    page = shards[: request.limit or LISTED_MAX]
+    description: dict[str, Any] = {
         "StreamArn": f"{arn_of(call, name)}/stream/{label}",
         "StreamLabel": label,
         "StreamStatus": "DISABLED" if stream.ended else "ENABLED",
@@ -180,45 +180,45 @@ def describe_stream(call: Call) -> Steps[bytes]:
         "CreationRequestDateTime": stream.created,
         "TableName": table.name,
         "KeySchema": described_keys(table.schema.names),
-        "Shards": [_described_shard(stream, each) for each in told],
+        "Shards": [_described_shard(stream, shard) for shard in page],
     }
-    if len(told) < len(shards):
-        found["LastEvaluatedShardId"] = _shard_id(stream, told[-1])
-    return encode({"StreamDescription": found})
+    if len(page) < len(shards):
+        description["LastEvaluatedShardId"] = _shard_id(stream, page[-1])
+    return encode({"StreamDescription": description})
 
 
-def list_streams(call: Call) -> Steps[bytes]:
+def list_streams(call: ApiCall) -> Steps[bytes]:
     """ListStreams: list the readable streams, including those of recently deleted tables."""
     request = decode(ListStreams, call.body)
     limit = request.limit or LISTED_MAX
     start = request.exclusive_start_stream_arn
-    after = ("", "") if start is None else _names_in(start)
+    after = ("", "") if start is None else _parse_stream_arn(start)
     catalog = call.api.catalog
     records: list[TableRecord] = []
     wanted = None if request.table_name is None else table_named(request.table_name)
     if wanted or after[0]:  # The table at which the previous page ended may have more streams.
         _, record = yield from catalog.read(call, wanted or after[0], Level.READ)
         records = [] if record is None else [record]
-    found = _listed(call, records, after)
+    streams = _stream_summaries(call, records, after)
     name = after[0]
-    while wanted is None and len(found) <= limit:
-        records = yield from catalog.records(call, name, TABLES_READ)
+    while wanted is None and len(streams) <= limit:
+        records = yield from catalog.records(call, name, TABLES_PER_READ)
         if not records:
             break
-        found += _listed(call, records, after)
+        streams += _stream_summaries(call, records, after)
         name = records[-1].name
-    deleted = _listed(call, (yield from records_of(call, wanted)), after)
+    deleted = _stream_summaries(call, (yield from list_deleted_tables(call, wanted)), after)
     # After a failed DeleteTable, a stream can appear in both lists.
-    found += [each for each in deleted if each not in found]
-    found.sort(key=itemgetter("TableName", "StreamLabel"))
-    answer: dict[str, Any] = {"Streams": found[:limit]}
-    if len(found) > limit:
-        answer["LastEvaluatedStreamArn"] = found[limit - 1]["StreamArn"]
-    return encode(answer)
+    streams += [stream for stream in deleted if stream not in streams]
+    streams.sort(key=itemgetter("TableName", "StreamLabel"))
+    response: dict[str, Any] = {"Streams": streams[:limit]}
+    if len(streams) > limit:
+        response["LastEvaluatedStreamArn"] = streams[limit - 1]["StreamArn"]
+    return encode(response)
 
 
-def _listed(
-    call: Call, records: Iterable[TableRecord], after: tuple[str, str]
+def _stream_summaries(
+    call: ApiCall, records: Iterable[TableRecord], after: tuple[str, str]
 ) -> list[dict[str, str]]:
     """List the streams of these tables that sort after ``after``, a table name and
     a stream label.
@@ -238,10 +238,10 @@ def _listed(
 # Shard iterators.
 
 
-def get_shard_iterator(call: Call) -> Steps[bytes]:
+def get_shard_iterator(call: ApiCall) -> Steps[bytes]:
     """GetShardIterator: return an iterator for the requested position in a shard."""
     request = decode(GetShardIterator, call.body)
-    name, label = _names_in(request.stream_arn)
+    name, label = _parse_stream_arn(request.stream_arn)
     table, stream = yield from _find(call, name, label)
     shard = _shard_named(stream, request.shard_id)
     wall = call.connection.turns.env.wall
@@ -249,7 +249,7 @@ def get_shard_iterator(call: Call) -> Steps[bytes]:
     kind, number = request.shard_iterator_type, request.sequence_number
     if number is not None and not kind.endswith("SEQUENCE_NUMBER"):
         raise invalid(f"SequenceNumber cannot be used with the ShardIteratorType {kind}")
-    if kind == "LATEST" or (stream.ends and number == LAST_NUMBER):
+    if kind == "LATEST" or (stream.ends and number == SEQUENCE_NUMBER_MAX):
         yield from reader.go_to_latest()
     elif kind == "AT_TIMESTAMP":
         if request.timestamp is None:
@@ -268,7 +268,7 @@ def get_shard_iterator(call: Call) -> Steps[bytes]:
     return encode({"ShardIterator": _iterator_of(call, reader, name, label, shard)})
 
 
-def _iterator_of(call: Call, reader: ShardReader, name: str, label: str, shard: int) -> str:
+def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shard: int) -> str:
     """Encode a reader's position as a shard iterator. As in AWS, it starts with the
     stream's ARN.
     """
@@ -277,40 +277,42 @@ def _iterator_of(call: Call, reader: ShardReader, name: str, label: str, shard: 
     # Use the old format, because nodes of an earlier release must be able to decode it.
     if not reader.has_order:
         return urlsafe_b64encode(_pack(begin)).decode()
-    place = reader.page, reader.is_fresh, reader.at_once, turns.node.ring.cluster_id
-    packed = urlsafe_b64encode(_pack(Iterator(*begin, *place))).decode()
+    position = reader.page, reader.is_fresh, reader.at_once, turns.node.ring.cluster_id
+    packed = urlsafe_b64encode(_pack(ShardPosition(*begin, *position))).decode()
     return f"{arn_of(call, name)}/stream/{label}|1|{packed}"
 
 
 # Records.
 
 
-def get_records(call: Call) -> Steps[bytes]:
+def get_records(call: ApiCall) -> Steps[bytes]:
     """GetRecords: return the records that are available now, which may be none."""
     request = decode(GetRecords, call.body)
-    iterator = _decoded(request.shard_iterator)
+    iterator = _decode_iterator(request.shard_iterator)
     env = call.connection.turns.env
     table, stream = yield from _find(call, iterator.table, iterator.label)
     is_old = iterator.page < 0
     cluster = call.connection.turns.node.ring.cluster_id
-    is_here = (stream.ordered or not stream.cluster) if is_old else iterator.cluster == cluster
-    if not is_here or env.wall // 1_000_000 > iterator.created + ITERATOR_SECONDS:
+    is_this_cluster = (
+        (stream.ordered or not stream.cluster) if is_old else iterator.cluster == cluster
+    )
+    if not is_this_cluster or env.wall // 1_000_000 > iterator.created + ITERATOR_SECONDS:
         raise Failure("ExpiredIteratorException", "Shard iterator has expired")
     partitions = partitions_of(stream, iterator.shard)
     if not partitions or len(partitions) != len(iterator.passed):
         raise invalid("Invalid ShardIterator")
     order = yield from order_of(call, table.id, stream, iterator.shard)
-    place = iterator.passed, max(0, iterator.page), iterator.is_fresh, iterator.at_once
-    reader = ShardReader(call, table, stream, order, *place)
+    position = iterator.passed, max(0, iterator.page), iterator.is_fresh, iterator.at_once
+    reader = ShardReader(call, table, stream, order, *position)
     if is_old:
-        yield from reader.enter()
-    answer: dict[str, Any] = {
+        yield from reader.join_order()
+    response: dict[str, Any] = {
         "Records": (yield from reader.read_records(request.limit or RECORDS_MAX))
     }
-    if not reader.is_over:
-        own = iterator.table, iterator.label, iterator.shard
-        answer["NextShardIterator"] = _iterator_of(call, reader, *own)
-    return encode(answer)
+    if not reader.is_finished:
+        shard_identity = iterator.table, iterator.label, iterator.shard
+        response["NextShardIterator"] = _iterator_of(call, reader, *shard_identity)
+    return encode(response)
 
 
 OPERATIONS: Final[dict[bytes, Operation]] = {

@@ -30,19 +30,19 @@ from kvorum.model.records.stored_record import record_of
 
 NEW_IMAGES: Final = ("NEW_IMAGE", "NEW_AND_OLD_IMAGES")
 OLD_IMAGES: Final = ("OLD_IMAGE", "NEW_AND_OLD_IMAGES")
-BY_EXPIRY: Final = {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
+TTL_USER_IDENTITY: Final = {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
 EVENT_ID_BYTES: Final = 16
 # A sequence number has at most 40 digits, and consists of a page, a run and a log index.
 PAGE_DIGITS: Final = 16  # Identifies the page that contains the change (see ``shard_order.py``).
 RUN_DIGITS: Final = 5
-ROW_DIGITS: Final = 19
+INDEX_DIGITS: Final = 19
 # In sequence numbers from earlier releases, the page field holds a timestamp and the run field
 # holds a partition.
 # Higher than any partition number, so that the two formats can be told apart.
 FIRST_RUN: Final = 70_000
 
 
-class Locked(NamedTuple):
+class LockedItem(NamedTuple):
     """An item that a transaction is about to change."""
 
     row: int
@@ -51,99 +51,102 @@ class Locked(NamedTuple):
     lock: Lock
 
 
-class Row(NamedTuple):
+class StreamLogEntry(NamedTuple):
     """A Raft log entry that was fetched for a stream."""
 
     # The entry's timestamp, adjusted so that it is not before that of the previous entry.
     time: int
-    place: bytes  # The entry's engine key.
+    key: bytes  # The entry's engine key.
     content: bytes
 
     @property
     def partition(self) -> int:
-        return parse_log_key(self.place)[0]
+        return parse_log_key(self.key)[0]
 
     @property
     def number(self) -> int:
-        return parse_log_key(self.place)[1]
+        return parse_log_key(self.key)[1]
 
 
 def sequence_number(page: int, run: int, row: int) -> str:
     """Return the sequence number of a record."""
-    return f"{page:0{PAGE_DIGITS}}{run:0{RUN_DIGITS}}{row:0{ROW_DIGITS}}"
+    return f"{page:0{PAGE_DIGITS}}{run:0{RUN_DIGITS}}{row:0{INDEX_DIGITS}}"
 
 
-def place_of_number(number: str) -> tuple[int, int, int]:
+def parse_sequence_number(number: str) -> tuple[int, int, int]:
     """Return the page, run and log index in a sequence number. Raises ``ValueError`` if invalid."""
     if not (number.isascii() and number.isdigit()):
         raise ValueError(number)
-    behind_page = RUN_DIGITS + ROW_DIGITS
+    suffix_digits = RUN_DIGITS + INDEX_DIGITS
     return (
-        int(number[:-behind_page]),
-        int(number[-behind_page:-ROW_DIGITS]),
-        int(number[-ROW_DIGITS:]),
+        int(number[:-suffix_digits]),
+        int(number[-suffix_digits:-INDEX_DIGITS]),
+        int(number[-INDEX_DIGITS:]),
     )
 
 
-def locked_in(rows: Iterable[Row], schema: KeySchema) -> list[Locked]:
+def locked_in(entries: Iterable[StreamLogEntry], schema: KeySchema) -> list[LockedItem]:
     """Return the items that are still locked for a change after these entries, in log order."""
-    locked: dict[bytes, Locked] = {}
-    for row in rows:
-        for key, copy in changes_of(row.content):
+    locked: dict[bytes, LockedItem] = {}
+    for entry in entries:
+        for key, stored in changes_of(entry.content):
             locked.pop(key, None)
-            value = value_in(copy)
+            value = value_in(stored)
             lock = lock_of(value)
             if lock is None or value is None:
                 continue
-            old, coming = _shown(value), _shown(unlocked(value, True))
-            if _differ(old, coming):
-                item = schema.only(coming or old or {})
-                locked[key] = Locked(row.number, row.time, item, lock)
+            old, new = _visible_item(value), _visible_item(unlocked(value, True))
+            if _differ(old, new):
+                item = schema.only(new or old or {})
+                locked[key] = LockedItem(entry.number, entry.time, item, lock)
     return list(locked.values())
 
 
-def may_tell(row: bytes) -> bool:
+def may_yield_record(entry: bytes) -> bool:
     """Return whether an entry may yield a record. Rejected writes and locks never do."""
-    return any(lock_of(value_in(copy)) is None for _, copy in changes_of(row))
+    return any(lock_of(value_in(stored)) is None for _, stored in changes_of(entry))
 
 
 def records_of(
-    rows: Iterable[tuple[str, Row]], stream: StreamRecord, schema: KeySchema, region: str
+    entries: Iterable[tuple[str, StreamLogEntry]],
+    stream: StreamRecord,
+    schema: KeySchema,
+    region: str,
 ) -> list[Raw]:
     """Build the stream records for log entries, which are paired with their sequence numbers."""
     records = []
-    for number, (_, place, row) in rows:
-        old = _shown(value_in(previous_record_of(row)))
-        for key, copy in changes_of(row):
-            new = _shown(value_in(copy))
+    for number, (_, entry_key, entry) in entries:
+        old = _visible_item(value_in(previous_record_of(entry)))
+        for key, stored in changes_of(entry):
+            new = _visible_item(value_in(stored))
             if not _differ(old, new):
                 continue
-            told = _told(stream.view, schema, old, new)
-            told["SequenceNumber"] = number
-            told["ApproximateCreationDateTime"] = term_and_time(row)[1] // 1_000_000
+            change = _describe_change(stream.view, schema, old, new)
+            change["SequenceNumber"] = number
+            change["ApproximateCreationDateTime"] = term_and_time(entry)[1] // 1_000_000
             record = {
-                "eventID": blake2b(key + place, digest_size=EVENT_ID_BYTES).hexdigest(),
+                "eventID": blake2b(key + entry_key, digest_size=EVENT_ID_BYTES).hexdigest(),
                 "eventName": "INSERT" if old is None else "REMOVE" if new is None else "MODIFY",
                 "eventVersion": "1.1",
                 "eventSource": "aws:dynamodb",
                 "awsRegion": region,
-                "dynamodb": told,
+                "dynamodb": change,
             }
-            if row[1] & EXPIRED:
-                record["userIdentity"] = BY_EXPIRY
+            if entry[1] & EXPIRED:
+                record["userIdentity"] = TTL_USER_IDENTITY
             records.append(Raw(encode(record)))
     return records
 
 
-def value_in(copy: bytes) -> bytes | None:
+def value_in(stored: bytes) -> bytes | None:
     """Return the value in a stored record, or None if the record is empty or a tombstone."""
-    if not copy:
+    if not stored:
         return None
-    value = Value(record_of(copy)[HEAD_BYTES:])
+    value = Value(record_of(stored)[HEAD_BYTES:])
     return None if value.tombstone else value.data
 
 
-def _shown(value: bytes | None) -> Item | None:
+def _visible_item(value: bytes | None) -> Item | None:
     """Return the item that clients see for a stored value, or None if there is none."""
     if value is not None and lock_of(value) is not None:
         value = unlocked(value, False)
@@ -156,12 +159,14 @@ def _differ(old: Item | None, new: Item | None) -> bool:
     return not equal({"M": old}, {"M": new})
 
 
-def _told(view: str, schema: KeySchema, old: Item | None, new: Item | None) -> dict[str, Any]:
+def _describe_change(
+    view: str, schema: KeySchema, old: Item | None, new: Item | None
+) -> dict[str, Any]:
     """Return the keys and item images that a stream of this view type reports for a change."""
-    shown = {"Keys": schema.only(new or old or {})}
+    images = {"Keys": schema.only(new or old or {})}
     if new is not None and view in NEW_IMAGES:
-        shown["NewImage"] = new
+        images["NewImage"] = new
     if old is not None and view in OLD_IMAGES:
-        shown["OldImage"] = old
-    size = sum([size_of(item) for item in shown.values()])
-    return shown | {"SizeBytes": size, "StreamViewType": view}
+        images["OldImage"] = old
+    size = sum([size_of(item) for item in images.values()])
+    return images | {"SizeBytes": size, "StreamViewType": view}

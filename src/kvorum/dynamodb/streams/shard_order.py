@@ -17,22 +17,22 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.leader_functions import CHANGE_TABLE, FORGET, TABLE_CHANGED, encode
+from kvorum.dynamodb.leader_functions import CHANGE_TABLE, SET_EXPIRY, TABLE_CHANGED, encode
 from kvorum.dynamodb.store.catalog import StreamRecord
-from kvorum.dynamodb.store.log_reader import RowReader, end_of
+from kvorum.dynamodb.store.log_reader import LogEntryReader, end_of
 from kvorum.dynamodb.streams.records import value_in
-from kvorum.dynamodb.tables.stream_specification import KEPT_SECONDS
+from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS
 from kvorum.features.atomic.raft.entry import changes_of, parse_log_key
 from kvorum.model.records.causal_context import context_clock
 
 SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
-DAY: Final = 86_400_000_000
+DAY_US: Final = 86_400_000_000
 # At least one in this many pages is a checkpoint, which records the position in every log.
-WHOLE_EVERY: Final = 16
+CHECKPOINT_EVERY: Final = 16
 # A page that follows its predecessor by more than this time is always a checkpoint.
-SPARSE: Final = 600_000_000
+CHECKPOINT_GAP_US: Final = 600_000_000
 
 
 # Consecutive entries of one log: the log's number within the shard, the offset from the start of
@@ -55,24 +55,32 @@ class Page(msgspec.Struct, array_like=True):
     passed: list[int] = []
 
 
-class Placed(NamedTuple):
+class StoredPage(NamedTuple):
     """A page, together with the index of the Raft entry that wrote it."""
 
-    row: int
+    log_index: int
     page: Page
     stored: bytes | None
 
 
-NO_PAGE: Final = Placed(0, Page(0, 0, 0, 0, []), None)
+NO_PAGE: Final = StoredPage(0, Page(0, 0, 0, 0, []), None)
 _decode: Final = msgspec.json.Decoder(Page).decode
 
 
-class Order:
+class ShardOrder:
     """Reads and appends the pages of one shard."""
 
-    __slots__ = ("_call", "_key", "_partition", "_place", "_rows", "_table", "partitions")
+    __slots__ = (
+        "_call",
+        "_entry_reader",
+        "_key",
+        "_partition",
+        "_storage_key",
+        "_table",
+        "partitions",
+    )
 
-    def __init__(self, call: Call, table: bytes, name: str, partitions: range) -> None:
+    def __init__(self, call: ApiCall, table: bytes, name: str, partitions: range) -> None:
         """``table`` is the id of the catalog table, and ``name`` identifies the
         shard permanently.
         """
@@ -80,126 +88,132 @@ class Order:
         self.partitions = partitions  # The partitions whose logs form the shard.
         self._call = call
         self._table = table
-        self._place = f"order {name}".encode(), b""
-        self._key = node.requests.locator.engine_key(table, *self._place)
+        self._storage_key = f"order {name}".encode(), b""
+        self._key = node.requests.locator.engine_key(table, *self._storage_key)
         self._partition = node.ring.partition_of_engine_key(self._key)
-        self._rows = RowReader(call, table)
+        self._entry_reader = LogEntryReader(call, table)
 
-    def last(self) -> Steps[Placed]:
+    def last(self) -> Steps[StoredPage]:
         """Return the latest page, or ``NO_PAGE`` if there is none."""
-        question = self._call.get(self._table, self._place)
-        (context,), (stored,) = yield from self._call.ask_versions([question])
+        request = self._call.get_request(self._table, self._storage_key)
+        (context,), (stored,) = yield from self._call.send_all_with_contexts([request])
         return (
-            NO_PAGE if stored is None else Placed(context_clock(context), _decode(stored), stored)
+            NO_PAGE
+            if stored is None
+            else StoredPage(context_clock(context), _decode(stored), stored)
         )
 
     def append(
-        self, last: Placed, time: int, runs: list[Run], passed: list[int]
-    ) -> Steps[Placed | None]:
+        self, last: StoredPage, time: int, runs: list[Run], passed: list[int]
+    ) -> Steps[StoredPage | None]:
         """Append a page after ``last``. Return None if the caller must read the latest page again.
 
         That is usually because another request appended a page first. ``passed`` is the number of
         entries in each log that are covered once the page is appended.
         """
         before = last.page
-        is_whole = before.since + 1 >= WHOLE_EVERY or time - before.time > SPARSE
+        is_checkpoint = (
+            before.since + 1 >= CHECKPOINT_EVERY or time - before.time > CHECKPOINT_GAP_US
+        )
         page = Page(
             # Start a day ahead, to exceed the sequence numbers of earlier releases, which begin
             # with a timestamp from any node's clock.
-            before.base or self._call.connection.turns.env.wall + DAY,
-            before.first or last.row,
-            last.row,
+            before.base or self._call.connection.turns.env.wall + DAY_US,
+            before.first or last.log_index,
+            last.log_index,
             time,
             runs,
-            0 if is_whole else before.since + 1,
-            passed if is_whole else [],
+            0 if is_checkpoint else before.since + 1,
+            passed if is_checkpoint else [],
         )
         stored = encode(page)
         argument = msgspec.msgpack.encode([last.stored, stored])
-        question = self._call.change(self._table, self._place, CHANGE_TABLE, argument)
+        request = self._call.change_request(self._table, self._storage_key, CHANGE_TABLE, argument)
         try:
-            (context,), _ = yield from self._call.ask_versions([question])
+            (context,), _ = yield from self._call.send_all_with_contexts([request])
         except Failure as failure:
             if failure.name != TABLE_CHANGED:
                 raise
             return None
-        row = context_clock(context)
+        log_index = context_clock(context)
         # After a leader change, the response may not include the log index.
-        return Placed(row, page, stored) if row else None
+        return StoredPage(log_index, page, stored) if log_index else None
 
-    def forget(self, ended: float) -> Steps[None]:
+    def expire(self, ended: float) -> Steps[None]:
         """Make the latest page expire after the stream has become unreadable."""
-        until = encode(int(ended + 2 * KEPT_SECONDS) * 1_000_000)
-        yield from self._call.ask([self._call.change(self._table, self._place, FORGET, until)])
+        until = encode(int(ended + 2 * STREAM_RETENTION_SECONDS) * 1_000_000)
+        yield from self._call.send_all(
+            [self._call.change_request(self._table, self._storage_key, SET_EXPIRY, until)]
+        )
 
-    def at(self, row: int, last: Placed) -> Steps[Placed | None]:
+    def at(self, log_index: int, last: StoredPage) -> Steps[StoredPage | None]:
         """Return the page that was written at a log index, or None if it has been trimmed."""
-        if row == last.row:
+        if log_index == last.log_index:
             return last
-        if not 0 < last.page.first <= row < last.row:
+        if not 0 < last.page.first <= log_index < last.log_index:
             return None
-        (read,) = yield from self._rows.read([(self._partition, row, row + 1)])
+        (read,) = yield from self._entry_reader.read([(self._partition, log_index, log_index + 1)])
         return next(iter(self._pages_in(read.rows)), None)
 
-    def behind(self, row: int, last: Placed) -> Steps[list[Placed]]:
+    def pages_after(self, log_index: int, last: StoredPage) -> Steps[list[StoredPage]]:
         """Return one or more of the next pages after a log index, skipping any that
         were trimmed.
         """
-        if last.page.before == row:
+        if last.page.before == log_index:
             return [last]
-        start = max(row + 1, last.page.first)
-        while start < last.row:
-            (read,) = yield from self._rows.read([(self._partition, start, last.row)])
+        start = max(log_index + 1, last.page.first)
+        while start < last.log_index:
+            (read,) = yield from self._entry_reader.read([(self._partition, start, last.log_index)])
             pages = self._pages_in(read.rows)
             if pages:
                 return pages
             start = end_of(read)
         return [last]
 
-    def last_before(self, time: int, last: Placed) -> Steps[int]:
+    def last_before(self, time: int, last: StoredPage) -> Steps[int]:
         """Return the log index of the last page that ends before ``time``, or 0 if
         there is none.
         """
-        found, low, high = 0, last.page.first or last.row, last.row
+        log_index, low, high = 0, last.page.first or last.log_index, last.log_index
         while low < high:
             middle = (low + high) // 2
-            placed = (yield from self.behind(middle - 1, last))[0]
-            if placed.page.time < time:
-                found, low = placed.row, placed.row + 1
+            candidate = (yield from self.pages_after(middle - 1, last))[0]
+            if candidate.page.time < time:
+                log_index, low = candidate.log_index, candidate.log_index + 1
             else:
                 high = middle
-        return found
+        return log_index
 
-    def _pages_in(self, rows: list[tuple[bytes, bytes]]) -> list[Placed]:
-        found = []
-        for place, content in rows:
-            for key, copy in changes_of(content):
-                stored = value_in(copy) if key == self._key else None
+    def _pages_in(self, entries: list[tuple[bytes, bytes]]) -> list[StoredPage]:
+        pages = []
+        for entry_key, content in entries:
+            for key, record in changes_of(content):
+                stored = value_in(record) if key == self._key else None
                 if stored is not None:
-                    found.append(Placed(parse_log_key(place)[1], _decode(stored), stored))
-        return found
+                    pages.append(StoredPage(parse_log_key(entry_key)[1], _decode(stored), stored))
+        return pages
 
-    def told_with(self, placed: Placed, last: Placed) -> Steps[list[int] | None]:
+    def positions_after(self, target: StoredPage, last: StoredPage) -> Steps[list[int] | None]:
         """Return for each log the number of entries covered by a page and all earlier pages.
 
         Return None if the pages back to the previous checkpoint are no longer all available.
         """
         pages: list[Page] = []
-        found: Placed | None = placed
-        while found is not None and found.row:
-            pages.append(found.page)
-            if found.page.passed or not found.page.before:
+        current: StoredPage | None = target
+        while current is not None and current.log_index:
+            pages.append(current.page)
+            if current.page.passed or not current.page.before:
                 break
-            found = yield from self.at(found.page.before, last)
-        if found is None:
+            current = yield from self.at(current.page.before, last)
+        if current is None:
             return None
-        told = [0] * len(self.partitions)
+        positions = [0] * len(self.partitions)
         for page in reversed(pages):
             if page.passed:
-                told = list(page.passed)
+                positions = list(page.passed)
             for log, first, count in page.runs:
-                told[log] = first + count
-        return told
+                positions[log] = first + count
+        return positions
 
 
 def shards_of(stream: StreamRecord) -> range:
@@ -213,19 +227,19 @@ def partitions_of(stream: StreamRecord, shard: int) -> range:
     return range(len(stream.starts))[first : first + SHARD_PARTITIONS]
 
 
-def order_of(call: Call, table: bytes, stream: StreamRecord, shard: int) -> Steps[Order]:
+def order_of(call: ApiCall, table: bytes, stream: StreamRecord, shard: int) -> Steps[ShardOrder]:
     """Return the order of one shard of a stream. ``table`` is the id of the storage table."""
-    descriptions = yield from call.api.catalog.table_of_all(call)
+    catalog_id = yield from call.api.catalog.catalog_table_id(call)
     # The cluster id is part of the name, so that a restored cluster starts a new order.
     cluster = call.connection.turns.node.ring.cluster_id
     name = f"{cluster.hex()} {table.hex()} {stream.label} {shard}"
-    return Order(call, descriptions, name, partitions_of(stream, shard))
+    return ShardOrder(call, catalog_id, name, partitions_of(stream, shard))
 
 
-def forget_orders(call: Call, table: str, stream: StreamRecord) -> Steps[None]:
+def expire_orders(call: ApiCall, table: str, stream: StreamRecord) -> Steps[None]:
     """Make the shard orders of an ended stream expire. ``table`` is the storage
     table's id in hex.
     """
     for shard in shards_of(stream):
         order = yield from order_of(call, bytes.fromhex(table), stream, shard)
-        yield from order.forget(stream.ended)
+        yield from order.expire(stream.ended)

@@ -17,44 +17,46 @@ from typing import Final
 
 from msgspec import Raw
 
-from kvorum.dynamodb.api_call import Call, Steps
-from kvorum.dynamodb.store.catalog import StreamRecord, Table
-from kvorum.dynamodb.store.log_reader import ANSWER_BYTES_MAX, FEW_LOGS, LAST_ROW, log_ends
-from kvorum.dynamodb.streams.log_merger import Log, LogReader, trimmed
+from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord
+from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, RESPONSE_BYTES_MAX, log_ends
+from kvorum.dynamodb.streams.log_merger import LogMerger, PartitionLogCursor, trimmed
 from kvorum.dynamodb.streams.records import (
     FIRST_RUN,
-    Row,
-    may_tell,
-    place_of_number,
+    StreamLogEntry,
+    may_yield_record,
+    parse_sequence_number,
     records_of,
     sequence_number,
 )
-from kvorum.dynamodb.streams.shard_order import Order, Placed, Run
+from kvorum.dynamodb.streams.shard_order import Run, ShardOrder, StoredPage
 from kvorum.features.atomic.raft.entry import term_and_time
 
 RECORDS_MAX: Final = 1000  # Maximum number of records in one response.
-READING: Final = 1_000_000  # How long one request searches for the next record.
+SEARCH_TIME_US: Final = 1_000_000  # How long one request searches for the next record.
 PAUSE_SECONDS: Final = 0.01  # How long to wait before checking again on a running transaction.
-CLOCKS_DIFFER: Final = 60_000_000  # A generous bound on the clock skew between nodes.
-LOOKS: Final = 4  # Number of passes over an entry's content that it takes to build a record.
+CLOCK_SKEW_MAX_US: Final = 60_000_000  # A generous bound on the clock skew between nodes.
+PASSES_PER_ENTRY: Final = (
+    4  # Number of passes over an entry's content that it takes to build a record.
+)
 
-Numbered = tuple[str, Row]  # A log entry with its sequence number.
+NumberedEntry = tuple[str, StreamLogEntry]  # A log entry with its sequence number.
 
 
 class ShardReader:
     """Reads a shard for one request."""
 
     __slots__ = (
-        "_call", "_env", "_first", "_logs", "_order", "_stream", "_table", "has_order",
+        "_call", "_env", "_legacy_counts", "_logs", "_order", "_stream", "_table", "has_order",
         "is_fresh", "page",
     )  # fmt: skip
 
     def __init__(
         self,
-        call: Call,
-        table: Table,
+        call: ApiCall,
+        table: DynamoTable,
         stream: StreamRecord,
-        order: Order,
+        order: ShardOrder,
         passed: Sequence[int] = (),
         page: int = 0,
         is_fresh: bool = True,
@@ -63,23 +65,26 @@ class ShardReader:
         """Start after ``page`` with ``passed`` entries of each log consumed, or at the oldest
         changes.
         """
-        told = passed or [0] * len(order.partitions)
-        logs = [Log(stream, *each) for each in zip(order.partitions, told, strict=True)]
+        positions = passed or [0] * len(order.partitions)
+        logs = [
+            PartitionLogCursor(stream, *start)
+            for start in zip(order.partitions, positions, strict=True)
+        ]
         # For each log, the number of legacy entries. These predate the shard order, and keep the
         # sequence numbers of an earlier release.
-        self._first = [
+        self._legacy_counts = [
             stream.ordered[log.partition] - log.first if stream.ordered else 0 for log in logs
         ]
         self.has_order = stream.cluster != ""  # Without an order, all entries are legacy entries.
         if not self.has_order:
-            self._first = [LAST_ROW] * len(logs)
+            self._legacy_counts = [LOG_INDEX_MAX] * len(logs)
         self.page = page  # The log index of the last delivered page, or 0 if there is none.
         # Whether the consumer has received nothing yet. If so, trimmed entries are skipped without
         # an error.
         self.is_fresh = is_fresh
         self._call = call
         self._env = call.connection.turns.env
-        self._logs = LogReader(call, table, logs, is_fresh, at_once)
+        self._logs = LogMerger(call, table, logs, is_fresh, at_once)
         self._order = order
         self._stream = stream
         self._table = table
@@ -92,70 +97,74 @@ class ShardReader:
     @property
     def at_once(self) -> int:
         """The number of logs that the next request should read in parallel."""
-        return self._logs.rows.at_once
+        return self._logs.entry_reader.at_once
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the stream has ended and all its records have been delivered."""
-        return all(log.is_over for log in self._logs.logs)
+        return all(log.is_finished for log in self._logs.logs)
 
-    def read_records(self, most: int) -> Steps[list[Raw]]:
+    def read_records(self, limit: int) -> Steps[list[Raw]]:
         """Return up to ``limit`` next records, as many as fit into one response.
 
         Raises ``Failure`` if the next records have been trimmed.
         """
-        logs, until = self._logs, self._env.now + READING
+        logs, until = self._logs, self._env.now + SEARCH_TIME_US
         records: list[Raw] = []
         size = 0
-        while self._has_old:
-            records = yield from self._records((yield from self._take_old(most, until)))
-            is_all = not self.has_order and not any(log.has_more or log.rows for log in logs.logs)
-            if records or is_all or self._env.now >= until:
+        while self._has_legacy_entries:
+            records = yield from self._records(
+                (yield from self._consume_legacy_entries(limit, until))
+            )
+            is_exhausted = not self.has_order and not any(
+                log.has_more or log.entries for log in logs.logs
+            )
+            if records or is_exhausted or self._env.now >= until:
                 self.is_fresh = self.is_fresh and (logs.has_gap or not records)
                 return records
-            if self._has_old:
+            if self._has_legacy_entries:
                 yield from self._call.pause(PAUSE_SECONDS)
         while True:
-            told: list[Numbered] = []
-            rows = yield from logs.next(most - len(records), until)
-            is_known = False
-            if rows:
+            numbered: list[NumberedEntry] = []
+            entries = yield from logs.next(limit - len(records), until)
+            has_later_page = False
+            if entries:
                 last = yield from self._order.last()
-                is_known = last.row != self.page
-                if is_known:
-                    yield from self._follow(last, told, most - len(records), until)
+                has_later_page = last.log_index != self.page
+                if has_later_page:
+                    yield from self._follow_order(last, numbered, limit - len(records), until)
                 else:
-                    told = yield from self._write_down(last, rows)
-                records += yield from self._records(told)
-                size += sum([len(row.content) for _, row in told])
+                    numbered = yield from self._consume_as_new_page(last, entries)
+                records += yield from self._records(numbered)
+                size += sum([len(entry.content) for _, entry in numbered])
             if records:
                 self.is_fresh = self.is_fresh and logs.has_gap
             if (
-                (records and not (is_known and logs.has_next))
-                or len(records) >= most
-                or size > ANSWER_BYTES_MAX // 2
+                (records and not (has_later_page and logs.has_next))
+                or len(records) >= limit
+                or size > RESPONSE_BYTES_MAX // 2
                 or self._env.now >= until
-                or not any(log.has_more or log.rows for log in logs.logs)
+                or not any(log.has_more or log.entries for log in logs.logs)
             ):
                 return records
-            if not rows:
+            if not entries:
                 yield from self._call.pause(PAUSE_SECONDS)
 
-    def _records(self, told: list[Numbered]) -> Steps[list[Raw]]:
+    def _records(self, numbered: list[NumberedEntry]) -> Steps[list[Raw]]:
         stream, schema, region = self._stream, self._table.schema, self._call.region
 
         def records() -> list[Raw]:
-            return records_of(told, stream, schema, region)
+            return records_of(numbered, stream, schema, region)
 
-        content = b"".join([row.content for _, row in told])
-        return (yield from self._call.apart(content, records, LOOKS))
+        content = b"".join([entry.content for _, entry in numbered])
+        return (yield from self._call.compute(content, records, PASSES_PER_ENTRY))
 
     @property
-    def _has_old(self) -> bool:
+    def _has_legacy_entries(self) -> bool:
         """Whether there are unconsumed legacy entries, which predate the shard order."""
-        return any(map(lt, self.passed, self._first))
+        return any(map(lt, self.passed, self._legacy_counts))
 
-    def _take_old(self, most: int, until: int) -> Steps[list[Numbered]]:
+    def _consume_legacy_entries(self, limit: int, until: int) -> Steps[list[NumberedEntry]]:
         """Consume the next legacy entries in timestamp order, and give them their old sequence
         numbers.
 
@@ -164,223 +173,236 @@ class ShardReader:
         """
         logs, begun = self._logs.logs, self._env.wall
         ends = [log.end for log in logs]
-        for log, first in zip(logs, self._first, strict=True):
+        for log, first in zip(logs, self._legacy_counts, strict=True):
             log.end = min(log.end, log.first + first)
-        rows = yield from self._logs.next(most, until, is_exact=True)
+        entries = yield from self._logs.next(limit, until, is_exact=True)
         if not self.has_order:
-            rows = [row for row in rows if row.time < begun]
-        for row in rows:
-            logs[row.partition - self._order.partitions[0]].rows.popleft()
+            entries = [entry for entry in entries if entry.time < begun]
+        for entry in entries:
+            logs[entry.partition - self._order.partitions[0]].entries.popleft()
         for log, end in zip(logs, ends, strict=True):
             log.end = end
         return [
-            (sequence_number(term_and_time(row.content)[1], row.partition, row.number), row)
-            for row in rows
+            (sequence_number(term_and_time(entry.content)[1], entry.partition, entry.number), entry)
+            for entry in entries
         ]
 
     # Changes that have no order yet.
 
-    def _write_down(self, last: Placed, rows: list[Row]) -> Steps[list[Numbered]]:
+    def _consume_as_new_page(
+        self, last: StoredPage, entries: list[StreamLogEntry]
+    ) -> Steps[list[NumberedEntry]]:
         """Append entries as the next page and consume them, unless another request
         appends first.
         """
         logs, begin = self._logs.logs, self._order.partitions[0]
-        telling = [row for row in rows if may_tell(row.content)]
+        visible = [entry for entry in entries if may_yield_record(entry.content)]
         runs: list[Run] = []
-        places: list[int] = []  # For each entry, the number of the run that contains it.
-        for row in telling:
-            place = row.partition - begin
-            passed = row.number - logs[place].first
-            if runs and runs[-1][0] == place:
+        run_numbers: list[int] = []  # For each entry, the number of the run that contains it.
+        for entry in visible:
+            log_number = entry.partition - begin
+            passed = entry.number - logs[log_number].first
+            if runs and runs[-1][0] == log_number:
                 first = runs[-1][1]
-                runs[-1] = place, first, passed + 1 - first
+                runs[-1] = log_number, first, passed + 1 - first
             else:
-                runs.append((place, passed, 1))
-            places.append(len(runs) - 1)
-        told = self.passed
+                runs.append((log_number, passed, 1))
+            run_numbers.append(len(runs) - 1)
+        positions = self.passed
         for log, first, count in runs:
-            told[log] = first + count
-        placed = (yield from self._append(last, rows[-1].time, runs, told)) if runs else last
-        if placed is None:
+            positions[log] = first + count
+        appended = (
+            (yield from self._append(last, entries[-1].time, runs, positions)) if runs else last
+        )
+        if appended is None:
             return []
-        for row in rows:
-            logs[row.partition - begin].rows.popleft()
-        self.page = placed.row
-        return [(_number(placed, *each), each[1]) for each in zip(places, telling, strict=True)]
+        for entry in entries:
+            logs[entry.partition - begin].entries.popleft()
+        self.page = appended.log_index
+        return [
+            (_sequence_number_of(appended, *pair), pair[1])
+            for pair in zip(run_numbers, visible, strict=True)
+        ]
 
     def _append(
-        self, last: Placed, time: int, runs: list[Run], told: list[int]
-    ) -> Steps[Placed | None]:
-        placed = yield from self._order.append(last, time, runs, told)
+        self, last: StoredPage, time: int, runs: list[Run], positions: list[int]
+    ) -> Steps[StoredPage | None]:
+        appended = yield from self._order.append(last, time, runs, positions)
         if self._stream.ended:
-            yield from self._order.forget(self._stream.ended)
-        return placed
+            yield from self._order.expire(self._stream.ended)
+        return appended
 
     # Changes whose order is known.
 
-    def _follow(self, last: Placed, told: list[Numbered], most: int, until: int) -> Steps[None]:
+    def _follow_order(
+        self, last: StoredPage, output: list[NumberedEntry], limit: int, until: int
+    ) -> Steps[None]:
         """Consume the next entries of the pages up to ``last``, and append them to ``output``."""
         has_room = True
-        while has_room and self.page != last.row and self._env.now < until:
-            if last.row < self.page:
+        while has_room and self.page != last.log_index and self._env.now < until:
+            if last.log_index < self.page:
                 # The stored order has restarted, so the consumer's page no longer exists.
                 raise trimmed()
-            pages = yield from self._order.behind(self.page, last)
+            pages = yield from self._order.pages_after(self.page, last)
             if pages[0].page.before == self.page:
-                has_room = yield from self._tell(pages, told, most, until)
+                has_room = yield from self._consume_pages(pages, output, limit, until)
             else:
-                yield from self._skip(pages, last)
+                yield from self._skip_trimmed_pages(pages, last)
 
-    def _tell(
-        self, pages: list[Placed], told: list[Numbered], most: int, until: int
+    def _consume_pages(
+        self, pages: list[StoredPage], output: list[NumberedEntry], limit: int, until: int
     ) -> Steps[bool]:
         """Append the next entries of ``pages`` to ``output``.
 
         Return whether there is room for more.
         """
-        left = deque(
-            (placed, place, self._logs.logs[run[0]], run[1] + run[2])
-            for placed in pages
-            for place, run in enumerate(placed.page.runs)
+        remaining = deque(
+            (page, run_number, self._logs.logs[run[0]], run[1] + run[2])
+            for page in pages
+            for run_number, run in enumerate(page.page.runs)
         )
-        size = sum([len(row.content) for _, row in told])
-        while left:
-            placed, place, log, passed = left[0]
+        size = sum([len(entry.content) for _, entry in output])
+        while remaining:
+            page, run_number, log, passed = remaining[0]
             end = log.first + passed
-            while log.rows and log.rows[0].number < end:
-                size += len(log.rows[0].content)
-                if len(told) == most or (told and size > ANSWER_BYTES_MAX):
+            while log.entries and log.entries[0].number < end:
+                size += len(log.entries[0].content)
+                if len(output) == limit or (output and size > RESPONSE_BYTES_MAX):
                     return False
-                row = log.rows.popleft()
-                told.append((_number(placed, place, row), row))
-            if log.rows or log.row >= end:
-                left.popleft()
-                if not left or left[0][0] is not placed:
-                    self.page = placed.row
+                entry = log.entries.popleft()
+                output.append((_sequence_number_of(page, run_number, entry), entry))
+            if log.entries or log.next_index >= end:
+                remaining.popleft()
+                if not remaining or remaining[0][0] is not page:
+                    self.page = page.log_index
             elif self._env.now >= until:
                 return False
             else:
                 yield from self._logs.read_to(
-                    {each: each.first + passed for _, _, each, passed in left}
+                    {cursor: cursor.first + passed for _, _, cursor, passed in remaining}
                 )
         return True
 
-    def _skip(self, pages: list[Placed], last: Placed) -> Steps[None]:
+    def _skip_trimmed_pages(self, pages: list[StoredPage], last: StoredPage) -> Steps[None]:
         """Continue at the oldest available page, because the pages before it have been trimmed."""
         self._logs.has_gap = True
         if not self.is_fresh:
             raise trimmed()
-        left: list[Placed] = []
-        while not left or not (left[-1].page.passed or left[-1].row == last.row):
+        available: list[StoredPage] = []
+        while not available or not (
+            available[-1].page.passed or available[-1].log_index == last.log_index
+        ):
             if not pages:
-                pages = yield from self._order.behind(left[-1].row, last)
-            left.append(pages.pop(0))
-        told = yield from self._told_with(left[-1], last)
-        for placed in reversed(left):
-            _take_back(told, placed.page.runs)
-        self._go_behind(left[0].page.before, map(max, told, self.passed))
+                pages = yield from self._order.pages_after(available[-1].log_index, last)
+            available.append(pages.pop(0))
+        positions = yield from self._positions_after(available[-1], last)
+        for page in reversed(available):
+            _rewind(positions, page.page.runs)
+        self._set_position(available[0].page.before, map(max, positions, self.passed))
 
-    def _told_with(self, placed: Placed, last: Placed) -> Steps[list[int]]:
+    def _positions_after(self, target: StoredPage, last: StoredPage) -> Steps[list[int]]:
         """Return for each log the number of entries covered by a page and all earlier pages."""
-        told = yield from self._order.told_with(placed, last)
-        if told is None:
+        positions = yield from self._order.positions_after(target, last)
+        if positions is None:
             # The earlier pages were trimmed, because the stream had no consumer for a day. Estimate
             # the positions from timestamps.
-            yield from self._logs.go_to(placed.page.time)
-            told = self.passed
-            for log, first, count in placed.page.runs:
-                told[log] = first + count
-        return [*map(max, told, self._first)]
+            yield from self._logs.go_to(target.page.time)
+            positions = self.passed
+            for log, first, count in target.page.runs:
+                positions[log] = first + count
+        return [*map(max, positions, self._legacy_counts)]
 
-    def _go_behind(self, page: int, passed: Iterable[int]) -> None:
-        for log, rows in zip(self._logs.logs, passed, strict=True):
-            log.go_to(rows)
+    def _set_position(self, page: int, passed: Iterable[int]) -> None:
+        for log, count in zip(self._logs.logs, passed, strict=True):
+            log.go_to(count)
         self.page = page
 
     # Seeking to a start position.
 
     def go_to_latest(self) -> Steps[None]:
         """Move past all existing changes, appending pages for those that have no order yet."""
-        until = self._env.now + READING
+        until = self._env.now + SEARCH_TIME_US
         while self.has_order:
             last = yield from self._order.last()
-            if last.row != self.page or self._has_old:
-                self._go_behind(last.row, (yield from self._told_with(last, last)))
-            rows = yield from self._logs.next(RECORDS_MAX, until)
-            if not rows:
+            if last.log_index != self.page or self._has_legacy_entries:
+                self._set_position(last.log_index, (yield from self._positions_after(last, last)))
+            entries = yield from self._logs.next(RECORDS_MAX, until)
+            if not entries:
                 break
-            yield from self._write_down(last, rows)
+            yield from self._consume_as_new_page(last, entries)
         # Time ran out, so jump to the ends of the logs.
-        if any(log.has_more and not log.waits for log in self._logs.logs):
+        if any(log.has_more and not log.is_blocked for log in self._logs.logs):
             ends = yield from log_ends(self._call, self._order.partitions)
             for log, end in zip(self._logs.logs, ends, strict=True):
                 log.go_to(max(log.passed, min(end, log.end) - log.first))
-            yield from self.enter()
+            yield from self.join_order()
 
     def go_to_time(self, time: int) -> Steps[None]:
         """Move to the first changes at or after ``time``."""
         yield from self._logs.go_to(time)
-        yield from self.enter()
+        yield from self.join_order()
         # Skip most of the pages that contain only earlier changes.
         if self.has_order and not self.page:
             last = yield from self._order.last()
-            self.page = yield from self._order.last_before(time - CLOCKS_DIFFER, last)
+            self.page = yield from self._order.last_before(time - CLOCK_SKEW_MAX_US, last)
 
-    def go_to_number(self, number: str, is_behind: bool) -> Steps[None]:
+    def go_to_number(self, number: str, is_after: bool) -> Steps[None]:
         """Move to the record with a sequence number, or just after it.
 
         Raises ``ValueError`` if invalid.
         """
-        page, place, row = place_of_number(number)
-        if row >= LAST_ROW:
+        page, run, log_index = parse_sequence_number(number)
+        if log_index >= LOG_INDEX_MAX:
             raise ValueError(number)
-        if place < FIRST_RUN:  # The number is from an earlier release, which had no pages.
-            yield from self._logs.go_to(page, place, row + is_behind)
-            yield from self.enter()
+        if run < FIRST_RUN:  # The number is from an earlier release, which had no pages.
+            yield from self._logs.go_to(page, run, log_index + is_after)
+            yield from self.join_order()
             return
         last = yield from self._order.last()
-        placed = yield from self._order.at(page - last.page.base, last)
-        runs = [] if placed is None else placed.page.runs[place - FIRST_RUN :]
-        if placed is None or not runs:
+        target = yield from self._order.at(page - last.page.base, last)
+        runs = [] if target is None else target.page.runs[run - FIRST_RUN :]
+        if target is None or not runs:
             return
-        told = yield from self._told_with(placed, last)
-        _take_back(told, runs)
+        positions = yield from self._positions_after(target, last)
+        _rewind(positions, runs)
         log = runs[0][0]
-        told[log] = row + is_behind - self._logs.logs[log].first
-        self._go_behind(placed.page.before, told)
+        positions[log] = log_index + is_after - self._logs.logs[log].first
+        self._set_position(target.page.before, positions)
 
-    def enter(self) -> Steps[None]:
+    def join_order(self) -> Steps[None]:
         """Join the shard order at the current log positions, regardless of other consumers.
 
         Entries before these positions that have no order yet are appended as one page, with one run
         for each log.
         """
-        mine = self.passed
-        while any(map(gt, mine, self._first)):
+        own_positions = self.passed
+        while any(map(gt, own_positions, self._legacy_counts)):
             last = yield from self._order.last()
-            told = yield from self._told_with(last, last)
-            self._go_behind(0, mine)
+            ordered_positions = yield from self._positions_after(last, last)
+            self._set_position(0, own_positions)
             ahead = [
-                (log, theirs, own - theirs)
-                for log, (theirs, own) in enumerate(zip(told, mine, strict=True))
-                if own > theirs
+                (log, ordered, own - ordered)
+                for log, (ordered, own) in enumerate(
+                    zip(ordered_positions, own_positions, strict=True)
+                )
+                if own > ordered
             ]
             if ahead:
-                passed = [*map(max, told, mine)]
-                placed = yield from self._append(last, self._env.wall, ahead, passed)
-                if placed is None:
+                passed = [*map(max, ordered_positions, own_positions)]
+                appended = yield from self._append(last, self._env.wall, ahead, passed)
+                if appended is None:
                     continue
-                last = placed
-            if all(map(ge, mine, told)):
-                self.page = last.row
+                last = appended
+            if all(map(ge, own_positions, ordered_positions)):
+                self.page = last.log_index
             return
 
 
-def _take_back(told: list[int], runs: list[Run]) -> None:
+def _rewind(positions: list[int], runs: list[Run]) -> None:
     """Rewind the log positions to where they were before ``runs``."""
     for log, first, _ in reversed(runs):
-        told[log] = first
+        positions[log] = first
 
 
-def _number(placed: Placed, place: int, row: Row) -> str:
-    return sequence_number(placed.page.base + placed.row, FIRST_RUN + place, row.number)
+def _sequence_number_of(page: StoredPage, run_number: int, entry: StreamLogEntry) -> str:
+    return sequence_number(page.page.base + page.log_index, FIRST_RUN + run_number, entry.number)

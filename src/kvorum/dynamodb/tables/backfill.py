@@ -22,25 +22,36 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
-from kvorum.dynamodb.store.catalog import FRESH, Index, Table, TableRecord, not_found
+from kvorum.dynamodb.store.catalog import (
+    DESCRIPTION_CACHE_US,
+    DynamoTable,
+    SecondaryIndex,
+    TableRecord,
+    not_found,
+)
 from kvorum.dynamodb.store.commit_records import unlock
-from kvorum.dynamodb.store.index_maintenance import LEFT_AFTER, Place, digest_of, place_of
+from kvorum.dynamodb.store.index_maintenance import (
+    CLAIM_ABANDONED_AFTER_US,
+    StorageKey,
+    digest_of,
+    index_entry_key,
+)
 from kvorum.dynamodb.store.locks import Lock, lock_of, unlocked
-from kvorum.dynamodb.store.table_scan import place_on_ring, walk_ring
-from kvorum.dynamodb.store.writes import Write, write_all
+from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
+from kvorum.dynamodb.store.writes import ItemWrite, write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
 from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.users import Level
 
-SHARE: Final = 2_000_000  # The duration of one backfill step.
-PATIENCE: Final = 20_000_000  # How long a read waits for an incomplete index.
+STEP_DURATION_US: Final = 2_000_000  # The duration of one backfill step.
+INDEX_WAIT_US: Final = 20_000_000  # How long a read waits for an incomplete index.
 # A request for a table's status runs the backfill itself if the table has at most this many items.
-SMALL: Final = 1_000
+SMALL_TABLE_ITEMS: Final = 1_000
 # A read of an incomplete index fails without waiting if the table has at least this many items.
-LARGE: Final = 100_000
+LARGE_TABLE_ITEMS: Final = 100_000
 WAIT_SECONDS: Final = 0.05  # Interval between checks whether another call has finished its step.
 # Delay before retrying writes that were throttled or blocked by a transaction.
 RETRY_SECONDS: Final = 0.5
@@ -51,18 +62,18 @@ RETRIES_MAX: Final = 3
 # Backfill work that is done on behalf of a request.
 
 
-def index_of(call: Call, table: Table, name: str) -> Steps[Index]:
+def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryIndex]:
     """Return an index for reading. Raises ``Failure`` if it does not become complete in time."""
-    if all(each.name != name or each.is_filled for each in table.indexes):
+    if all(index.name != name or index.is_filled for index in table.indexes):
         return table.index(name)
     catalog, env = call.api.catalog, call.connection.turns.env
     call.api.maintenance.schedule(table.name)
-    deadline = env.now + PATIENCE
+    deadline = env.now + INDEX_WAIT_US
     while True:
         _, record = yield from catalog.read(call, table.name, Level.READ)
         if record is None:
             raise not_found()
-        if _is_readable(record, name) or catalog.size_of(record.stored_in)[0] >= LARGE:
+        if _is_readable(record, name) or catalog.size_of(record.stored_in)[0] >= LARGE_TABLE_ITEMS:
             break
         if call.api.maintenance.is_running_step(record.name):
             yield from call.pause(WAIT_SECONDS)
@@ -77,10 +88,10 @@ def index_of(call: Call, table: Table, name: str) -> Steps[Index]:
 
 
 def _is_readable(record: TableRecord, name: str) -> bool:
-    return all(each.name != name or each.filled_to is None for each in record.indexes)
+    return all(index.name != name or index.filled_to is None for index in record.indexes)
 
 
-def fill_if_small(call: Call, record: TableRecord) -> Steps[TableRecord]:
+def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
     """Schedule the table's backfill, and run it now if the table is small.
 
     Return the description that the caller should report.
@@ -89,19 +100,19 @@ def fill_if_small(call: Call, record: TableRecord) -> Steps[TableRecord]:
         return record
     catalog = call.api.catalog
     call.api.maintenance.schedule(record.name)
-    if catalog.size_of(record.stored_in)[0] > SMALL:
+    if catalog.size_of(record.stored_in)[0] > SMALL_TABLE_ITEMS:
         return record
     if not _is_settled(call, record) and catalog.is_empty(record.stored_in):
         return _filled_to(record, None)
-    return (yield from _assist(call, record, SHARE))
+    return (yield from _assist(call, record, STEP_DURATION_US))
 
 
-def _assist(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
+def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
     """Work on the backfill for a request, and return the description that is valid for that
     request.
     """
     if _is_settled(call, record):
-        return (yield from run_step(call, record, min(duration, SHARE))) or record
+        return (yield from run_step(call, record, min(duration, STEP_DURATION_US))) or record
     position = yield from _visit_items(call, record, "", duration)
     return _filled_to(record, None) if position is None else record
 
@@ -109,7 +120,7 @@ def _assist(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord
 # Backfill and cleanup steps.
 
 
-def is_due(call: Call, record: TableRecord) -> bool:
+def is_due(call: ApiCall, record: TableRecord) -> bool:
     """Return whether the table has a backfill or a cleanup whose next step can run now."""
     if record.needs_backfill:
         return _is_settled(call, record)
@@ -121,13 +132,13 @@ def progress_of(record: TableRecord) -> object:
     return (
         record.id,
         record.lineage,
-        [(each.number, each.filled_to) for each in record.indexes],
+        [(index.number, index.filled_to) for index in record.indexes],
         (record.expiry_set, record.expiry_filled_to),
         (record.cleanup_at, record.cleanup_index, record.cleanup_position),
     )
 
 
-def run_step(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord | None]:
+def run_step(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord | None]:
     """Run the step that is due for about ``duration`` microseconds, and save its progress.
 
     Return the new description, or None if another call has advanced or changed the work meanwhile.
@@ -167,54 +178,58 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
     )
 
 
-def _is_settled(call: Call, record: TableRecord) -> bool:
+def _is_settled(call: ApiCall, record: TableRecord) -> bool:
     """Return whether enough time has passed for every node to write according to
     this description.
     """
     turns = call.connection.turns
-    changes = [each.created for each in record.indexes if each.filled_to is not None]
+    changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:
         changes.append(record.expiry_set)
-    delay = FRESH + turns.node.config.request_timeout_ms * 1000
+    delay = DESCRIPTION_CACHE_US + turns.node.config.request_timeout_ms * 1000
     # A change that lies far in the future was made with a wrong clock, and is not waited for.
-    earliest, latest = turns.env.wall - delay, turns.env.wall + LEFT_AFTER
+    earliest, latest = turns.env.wall - delay, turns.env.wall + CLAIM_ABANDONED_AFTER_US
     return not any(earliest < at * 1_000_000 < latest for at in changes)
 
 
 def _filled_to(record: TableRecord, position: str | None) -> TableRecord:
     """Return a description whose backfill has reached ``position``; None means the end."""
     indexes = [
-        each if each.filled_to is None else msgspec.structs.replace(each, filled_to=position)
-        for each in record.indexes
+        index if index.filled_to is None else msgspec.structs.replace(index, filled_to=position)
+        for index in record.indexes
     ]
     expiry = None if record.expiry_filled_to is None else position
     return msgspec.structs.replace(record, indexes=indexes, expiry_filled_to=expiry)
 
 
-def _backfill(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
+def _backfill(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
     positions = [record.expiry_filled_to, *[each.filled_to for each in record.indexes]]
     start = min(each for each in positions if each is not None)
     position = yield from _visit_items(call, record, start, duration)
     advanced = _filled_to(record, position)
     if position is None and record.is_repairing:
         advanced.is_repairing = False
-        advanced.cleanup_at = (call.connection.turns.env.wall + LEFT_AFTER) / 1_000_000
+        advanced.cleanup_at = (
+            call.connection.turns.env.wall + CLAIM_ABANDONED_AFTER_US
+        ) / 1_000_000
     return advanced
 
 
-def _clean_up(call: Call, record: TableRecord, duration: int) -> Steps[TableRecord]:
+def _clean_up(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
     number, start = record.cleanup_index, record.cleanup_position
     position = None
     if number == 0:
         position = yield from _visit_items(call, record, start, duration)
     else:
         table = yield from call.api.catalog.open(call, record)
-        index = next((each for each in table.indexes if each.number == number), None)
+        index = next((candidate for candidate in table.indexes if candidate.number == number), None)
         if index is not None:
             position = yield from remove_orphans(call, table, index, start, duration)
     if position is not None:
         return msgspec.structs.replace(record, cleanup_position=position)
-    following = min([each.number for each in record.indexes if each.number > number], default=0)
+    following = min(
+        [candidate.number for candidate in record.indexes if candidate.number > number], default=0
+    )
     return msgspec.structs.replace(
         record,
         cleanup_at=record.cleanup_at if following else 0.0,
@@ -230,12 +245,14 @@ class _Findings:
     """The writes, claims and unlocks that the items of one slice need."""
 
     def __init__(self) -> None:
-        self.writes: list[Write] = []
+        self.writes: list[ItemWrite] = []
         self.claims: list[Claim] = []  # Claims whose index entries should exist already.
-        self.locks: list[tuple[Place, Lock]] = []
+        self.locks: list[tuple[StorageKey, Lock]] = []
 
 
-def _visit_items(call: Call, record: TableRecord, start: str, duration: int) -> Steps[str | None]:
+def _visit_items(
+    call: ApiCall, record: TableRecord, start: str, duration: int
+) -> Steps[str | None]:
     """Update the items from ``start`` on. Return the position reached, or None at the end."""
     env = call.connection.turns.env
     table = yield from call.api.catalog.open(call, record)
@@ -243,69 +260,74 @@ def _visit_items(call: Call, record: TableRecord, start: str, duration: int) -> 
     indexes = [index for index in table.indexes if is_cleanup or not index.is_filled]
     sets_expiry = record.expiry_filled_to is not None
     until = env.now + duration
-    position = bytes.fromhex(start) or place_on_ring(0, 1)
+    position = bytes.fromhex(start) or ring_segment_start(0, 1)
     has_time = True
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         nonlocal position, has_time
         values = [value for _, value in read.rows]
-        found = yield from call.apart(
+        findings = yield from call.compute(
             b"".join(values), lambda: _examine(table, indexes, sets_expiry, values)
         )
-        yield from restore_claims(call, found.claims)
-        for place, lock in found.locks:
-            yield from unlock(call, table.id, place, lock.decision, lock.at)
-        yield from _rewrite(call, found.writes)
+        yield from restore_claims(call, findings.claims)
+        for key, lock in findings.locks:
+            yield from unlock(call, table.id, key, lock.decision, lock.at)
+        yield from _rewrite(call, findings.writes)
         position = read.end
         has_time = env.now < until
         return not has_time
 
-    yield from walk_ring(call, table.id, position, place_on_ring(1, 1), take)
+    yield from walk_ring(call, table.id, position, ring_segment_start(1, 1), take)
     return None if has_time else position.hex()
 
 
 def _examine(
-    table: Table, indexes: Sequence[Index], sets_expiry: bool, values: Sequence[bytes]
+    table: DynamoTable,
+    indexes: Sequence[SecondaryIndex],
+    sets_expiry: bool,
+    values: Sequence[bytes],
 ) -> _Findings:
-    found = _Findings()
+    findings = _Findings()
     for value in values:
         lock = lock_of(value)
         # Examine both versions of a locked item, because either may become the final one.
         versions = [value] if lock is None else [unlocked(value, False), lock.new]
-        write = place = None
+        write = storage_key = None
         for version in filter(None, versions):
             item, tokens = decode_item(version), tokens_of(version)
             key = table.schema.only(item)
-            place = table.schema.key_of(key)
+            storage_key = table.schema.key_of(key)
             # Once time to live is disabled, its attribute is unknown, so any item may have had it.
             is_outdated = sets_expiry and (not table.expiry or table.expiry in item)
             for index in indexes:
-                entry = place_of(index.schema, item, digest_of(place))
+                entry = index_entry_key(index.schema, item, digest_of(storage_key))
                 if entry is not None and index.number in tokens:
-                    found.claims.append(Claim(index.id, entry, key, tokens[index.number]))
+                    findings.claims.append(Claim(index.id, entry, key, tokens[index.number]))
                 elif entry is not None:
                     is_outdated = True
             if is_outdated:
-                write = Write(table, place, key, TOUCH_ITEM, b"")
+                write = ItemWrite(table, storage_key, key, TOUCH_ITEM, b"")
         if write is not None:
-            found.writes.append(write)
-        elif lock is not None and place is not None:
-            found.locks.append((place, lock))
-    return found
+            findings.writes.append(write)
+        elif lock is not None and storage_key is not None:
+            findings.locks.append((storage_key, lock))
+    return findings
 
 
-def _rewrite(call: Call, writes: list[Write]) -> Steps[None]:
+def _rewrite(call: ApiCall, writes: list[ItemWrite]) -> Steps[None]:
     """Rewrite items unchanged, which gives them their index entries and expiry times."""
     attempts = 0
     while writes:
         answers = yield from write_all(call, writes)
-        failures = [each for each in answers if isinstance(each, Failure)]
+        failures = [answer for answer in answers if isinstance(answer, Failure)]
         if not failures:
             return
         attempts = attempts + 1 if len(failures) == len(writes) else 0
         if attempts == RETRIES_MAX:
             raise failures[0]
         writes = [
-            write for write, each in zip(writes, answers, strict=True) if isinstance(each, Failure)
+            write
+            for write, answer in zip(writes, answers, strict=True)
+            if isinstance(answer, Failure)
         ]
         yield from call.pause(RETRY_SECONDS)

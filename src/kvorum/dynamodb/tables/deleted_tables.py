@@ -9,16 +9,18 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Steps
-from kvorum.dynamodb.leader_functions import FORGET, REPLACE_ITEM, encode
-from kvorum.dynamodb.store.catalog import CATALOG, StreamRecord, Table, TableRecord
+from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.leader_functions import REPLACE_ITEM, SET_EXPIRY, encode
+from kvorum.dynamodb.store.catalog import CATALOG, DynamoTable, StreamRecord, TableRecord
 from kvorum.dynamodb.store.log_reader import log_ends
-from kvorum.dynamodb.streams.shard_order import forget_orders
-from kvorum.dynamodb.tables.stream_specification import KEPT_SECONDS, readable_streams
+from kvorum.dynamodb.streams.shard_order import expire_orders
+from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS, readable_streams
 from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.protocol.requests.range_chunks import end_of_key
 
-DELETED: Final = b"deleted"  # The partition key of these descriptions in the catalog table.
+DELETED_TABLES_KEY: Final = (
+    b"deleted"  # The partition key of these descriptions in the catalog table.
+)
 
 
 class DeletedTable(msgspec.Struct):
@@ -31,11 +33,11 @@ class DeletedTable(msgspec.Struct):
 _decode: Final = msgspec.json.Decoder(DeletedTable).decode
 
 
-def _place(name: str, label: str) -> tuple[bytes, bytes]:
-    return DELETED, f"{name}\0{label}".encode()
+def _storage_key(name: str, label: str) -> tuple[bytes, bytes]:
+    return DELETED_TABLES_KEY, f"{name}\0{label}".encode()
 
 
-def delete(call: Call, stored: bytes | None, record: TableRecord) -> Steps[None]:
+def delete(call: ApiCall, stored: bytes | None, record: TableRecord) -> Steps[None]:
     """Delete a table if its description still equals ``stored``, and keep its
     stream descriptions.
     """
@@ -47,49 +49,51 @@ def delete(call: Call, stored: bytes | None, record: TableRecord) -> Steps[None]
     table_id = "" if settings is None else settings.id.hex()
     for stream in streams:
         # This comes first, so that the table is not deleted if it fails.
-        yield from _keep(call, record, table_id, stream)
+        yield from _retain_stream(call, record, table_id, stream)
     yield from catalog.replace(call, record.name, stored, None)
     yield from catalog.drop(call, record)
     if streams and not streams[-1].ended:
         # Save the stream's end again, because other clients may have written until the drop.
-        yield from _keep(call, record, table_id, streams[-1])
+        yield from _retain_stream(call, record, table_id, streams[-1])
 
 
-def _keep(call: Call, record: TableRecord, table_id: str, stream: StreamRecord) -> Steps[None]:
+def _retain_stream(
+    call: ApiCall, record: TableRecord, table_id: str, stream: StreamRecord
+) -> Steps[None]:
     """Store a stream's description for a day. A stream that is still enabled ends now."""
     if not stream.ended:
         ended = call.connection.turns.env.wall / 1_000_000
         ends = yield from log_ends(call)
         stream = msgspec.structs.replace(stream, ended=ended, ends=ends)
-    table = yield from call.api.catalog.table_of_all(call)
-    place = _place(record.name, stream.label)
-    kept = DeletedTable(msgspec.structs.replace(record, streams=[stream]), table_id)
-    yield from call.ask([call.change(table, place, REPLACE_ITEM, encode(kept))])
-    until = encode(int(stream.ended + KEPT_SECONDS) * 1_000_000)
-    yield from call.ask([call.change(table, place, FORGET, until)])
-    yield from forget_orders(call, table_id, stream)
+    table = yield from call.api.catalog.catalog_table_id(call)
+    key = _storage_key(record.name, stream.label)
+    deleted = DeletedTable(msgspec.structs.replace(record, streams=[stream]), table_id)
+    yield from call.send_all([call.change_request(table, key, REPLACE_ITEM, encode(deleted))])
+    until = encode(int(stream.ended + STREAM_RETENTION_SECONDS) * 1_000_000)
+    yield from call.send_all([call.change_request(table, key, SET_EXPIRY, until)])
+    yield from expire_orders(call, table_id, stream)
 
 
-def table_with(call: Call, name: str, label: str) -> Steps[Table | None]:
+def find_deleted_table(call: ApiCall, name: str, label: str) -> Steps[DynamoTable | None]:
     """Return the deleted table with this name and stream label, or None if there is none."""
     settings = call.connection.turns.node.registry.by_name(CATALOG)
     if settings is None:
         return None
-    (stored,) = yield from call.ask([call.get(settings.id, _place(name, label))])
+    (stored,) = yield from call.send_all([call.get_request(settings.id, _storage_key(name, label))])
     if stored is None:
         return None
     deleted = _decode(stored)
     record, (stream,) = deleted.record, deleted.record.streams
-    if not _is_here(call, record):
+    if not _is_from_this_cluster(call, record):
         return None
     # The stream is from an earlier release, so all its changes keep their old sequence numbers.
     if not stream.cluster:
         streams = [msgspec.structs.replace(stream, ordered=stream.ends)]
         record = msgspec.structs.replace(record, streams=streams)
-    return Table(record, bytes.fromhex(deleted.table_id), [], 0)
+    return DynamoTable(record, bytes.fromhex(deleted.table_id), [], 0)
 
 
-def records_of(call: Call, name: str | None) -> Steps[list[TableRecord]]:
+def list_deleted_tables(call: ApiCall, name: str | None) -> Steps[list[TableRecord]]:
     """Return the deleted tables with this name, or all if it is None, with one
     record per stream.
     """
@@ -97,22 +101,22 @@ def records_of(call: Call, name: str | None) -> Steps[list[TableRecord]]:
     settings = node.registry.by_name(CATALOG)
     if settings is None:
         return []
-    start = node.requests.locator.engine_key(settings.id, DELETED, b"")
+    start = node.requests.locator.engine_key(settings.id, DELETED_TABLES_KEY, b"")
     end = end_of_key(start)
     if name is not None:
         start, end = start + f"{name}\0".encode(), start + f"{name}\1".encode()
     records: list[TableRecord] = []
     while start < end:
-        (found,) = yield from call.ask([call.slice(settings.id, start, end, False)])
-        assert found is not None
-        read = decode_scan_result(found)
-        found_here = [_decode(value).record for _, value in read.rows]
-        records += [record for record in found_here if _is_here(call, record)]
+        (payload,) = yield from call.send_all([call.scan_request(settings.id, start, end, False)])
+        assert payload is not None
+        read = decode_scan_result(payload)
+        decoded = [_decode(value).record for _, value in read.rows]
+        records += [record for record in decoded if _is_from_this_cluster(call, record)]
         start = read.end
     return records
 
 
-def _is_here(call: Call, record: TableRecord) -> bool:
+def _is_from_this_cluster(call: ApiCall, record: TableRecord) -> bool:
     """Return whether a deleted table's stream is in this cluster's logs, and not from a backup."""
     ring, (stream,) = call.connection.turns.node.ring, record.streams
     return stream.cluster in ("", ring.cluster_id.hex()) and len(stream.starts) == ring.partitions

@@ -16,33 +16,33 @@ from kvorum.dynamodb.tables.throughput import (
     ON_DEMAND,
     check_bounds,
     described_units,
-    described_warmth,
-    limited,
-    warmed,
+    described_warm_throughput,
+    updated_on_demand_limits,
+    updated_warm_throughput,
 )
 
 LOCAL_MAX: Final = 5
 GLOBAL_MAX: Final = 20
 INCLUDED_MAX: Final = 100  # Maximum total number of NonKeyAttributes over all indexes of a table.
 # Maximum number of attributes in the partition key, or in the sort key, of a global index.
-PARTS_MAX: Final = 4
+KEY_ATTRIBUTES_MAX: Final = 4
 
-Wish = LocalSecondaryIndex | GlobalSecondaryIndex
+IndexDefinition = LocalSecondaryIndex | GlobalSecondaryIndex
 
 
-def index_records(wish: CreateTable, keys: list[str], billing: str) -> list[IndexRecord]:
+def index_records(request: CreateTable, keys: list[str], billing: str) -> list[IndexRecord]:
     """Validate the indexes of a CreateTable request and return their records.
     Raises ``Failure``.
     """
-    local, shared = wish.local_secondary_indexes, wish.global_secondary_indexes
-    for kind, given in (("Local", local), ("Global", shared)):
-        if given is not None and not given:
+    local, global_indexes = request.local_secondary_indexes, request.global_secondary_indexes
+    for kind, listed in (("Local", local), ("Global", global_indexes)):
+        if listed is not None and not listed:
             raise invalid_parameter(f"List of {kind}SecondaryIndexes is empty")
     if len(local or ()) > LOCAL_MAX:
         raise invalid_parameter(
             f"Number of LocalSecondaryIndexes exceeds per-table limit of {LOCAL_MAX}"
         )
-    if len(shared or ()) > GLOBAL_MAX:
+    if len(global_indexes or ()) > GLOBAL_MAX:
         raise invalid_parameter(
             f"GlobalSecondaryIndex count exceeds the per-table limit of {GLOBAL_MAX}"
         )
@@ -51,52 +51,58 @@ def index_records(wish: CreateTable, keys: list[str], billing: str) -> list[Inde
             "Table KeySchema does not have a range key, which is required when specifying a"
             " LocalSecondaryIndex"
         )
-    found: list[IndexRecord] = []
-    wishes: list[Wish] = [*(local or []), *(shared or [])]
-    defined = [each.attribute_name for each in wish.attribute_definitions or ()]
-    for each in wishes:
-        check_defined(each.key_schema, defined)
-        found.append(index_record(each, len(found) + 1, keys, billing, found))
-    return found
+    records: list[IndexRecord] = []
+    definitions: list[IndexDefinition] = [*(local or []), *(global_indexes or [])]
+    defined = [definition.attribute_name for definition in request.attribute_definitions or ()]
+    for definition in definitions:
+        check_defined(definition.key_schema, defined)
+        records.append(index_record(definition, len(records) + 1, keys, billing, records))
+    return records
 
 
 def check_defined(schema: list[KeySchemaElement], defined: list[str]) -> None:
     """Raise ``Failure`` if a key attribute is missing from the request's AttributeDefinitions."""
-    own = [each.attribute_name for each in schema]
-    if set(own) <= set(defined) and len(own) <= len(defined):
+    names = [element.attribute_name for element in schema]
+    if set(names) <= set(defined) and len(names) <= len(defined):
         return
-    if 0 < len(defined) < len(own):
+    if 0 < len(defined) < len(names):
         raise invalid("Invalid KeySchema: Some index key attribute have no definition")
     raise invalid_parameter(
         "Some index key attributes are not defined in AttributeDefinitions."
-        f" Keys: [{', '.join(own)}], AttributeDefinitions: [{', '.join(defined)}]"
+        f" Keys: [{', '.join(names)}], AttributeDefinitions: [{', '.join(defined)}]"
     )
 
 
 def index_record(
-    wish: Wish, number: int, keys: list[str], billing: str, others: Sequence[IndexRecord]
+    definition: IndexDefinition,
+    number: int,
+    keys: list[str],
+    billing: str,
+    others: Sequence[IndexRecord],
 ) -> IndexRecord:
     """Validate one index against the table's keys and other indexes, and return its record."""
-    name = wish.index_name
+    name = definition.index_name
     if any(name == other.name for other in others):
         raise invalid_parameter(f"Duplicate index name: {name}")
-    is_global = isinstance(wish, GlobalSecondaryIndex)
-    own, hashes = composite_keys(wish.key_schema) if is_global else (keys_of(wish.key_schema), 1)
+    is_global = isinstance(definition, GlobalSecondaryIndex)
+    index_keys, hashes = (
+        composite_keys(definition.key_schema) if is_global else (keys_of(definition.key_schema), 1)
+    )
     if not is_global:
-        if len(own) < 2:
+        if len(index_keys) < 2:
             raise invalid_parameter(f"Index KeySchema does not have a range key for index: {name}")
-        if own[0] != keys[0]:
+        if index_keys[0] != keys[0]:
             raise invalid_parameter(
                 "Index KeySchema does not have the same leading hash key as table KeySchema for"
-                f" index: {name}. index hash key: {own[0]}, table hash key: {keys[0]}"
+                f" index: {name}. index hash key: {index_keys[0]}, table hash key: {keys[0]}"
             )
-    _check_projection(wish.projection)
+    _check_projection(definition.projection)
     record = IndexRecord(
         number,
         name,
-        own,
-        wish.projection.projection_type or "ALL",
-        wish.projection.non_key_attributes or [],
+        index_keys,
+        definition.projection.projection_type or "ALL",
+        definition.projection.non_key_attributes or [],
         is_global,
         hashes=hashes,
     )
@@ -105,8 +111,8 @@ def index_record(
         raise invalid_parameter(
             f"Total number of NonKeyAttributes must not exceed {INCLUDED_MAX}; they are {included}"
         )
-    if isinstance(wish, GlobalSecondaryIndex):
-        throughput = wish.provisioned_throughput
+    if isinstance(definition, GlobalSecondaryIndex):
+        throughput = definition.provisioned_throughput
         if billing == ON_DEMAND and throughput is not None:
             raise invalid_parameter(
                 f"ProvisionedThroughput should not be specified for index: {name} when BillingMode"
@@ -120,8 +126,10 @@ def index_record(
             check_bounds(throughput, name)
             record.read_units = throughput.read_capacity_units
             record.write_units = throughput.write_capacity_units
-        record.on_demand = limited({}, wish.on_demand_throughput, billing, is_new=True)
-        record.warm = warmed(record, wish.warm_throughput)
+        record.on_demand = updated_on_demand_limits(
+            {}, definition.on_demand_throughput, billing, is_new=True
+        )
+        record.warm = updated_warm_throughput(record, definition.warm_throughput)
     return record
 
 
@@ -136,7 +144,7 @@ def keys_of(schema: list[KeySchemaElement]) -> list[str]:
             raise invalid(
                 "Both the Hash Key and the Range Key element in the KeySchema have the same name"
             )
-    return [each.attribute_name for each in schema]
+    return [element.attribute_name for element in schema]
 
 
 def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
@@ -145,7 +153,7 @@ def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
     Both the partition key and the sort key may consist of several attributes. Raises ``Failure`` if
     the schema is invalid.
     """
-    kinds = [each.key_type for each in schema]
+    kinds = [element.key_type for element in schema]
     hashes = kinds.count("HASH")
     if len(schema) <= 2 and hashes < 2:
         return keys_of(schema), 1
@@ -153,14 +161,14 @@ def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
         raise invalid(
             "Invalid KeySchema: All HASH key elements must come before RANGE key elements"
         )
-    if not 1 <= hashes <= PARTS_MAX or len(schema) - hashes > PARTS_MAX:
+    if not 1 <= hashes <= KEY_ATTRIBUTES_MAX or len(schema) - hashes > KEY_ATTRIBUTES_MAX:
         raise invalid(
-            f"Invalid KeySchema: An index has 1 to {PARTS_MAX} HASH and at most {PARTS_MAX} RANGE"
+            f"Invalid KeySchema: An index has 1 to {KEY_ATTRIBUTES_MAX} HASH and at most {KEY_ATTRIBUTES_MAX} RANGE"
             " key elements"
         )
-    names = [each.attribute_name for each in schema]
-    for place, name in enumerate(names):
-        if name in names[:place]:
+    names = [element.attribute_name for element in schema]
+    for position, name in enumerate(names):
+        if name in names[:position]:
             raise invalid(f"Invalid KeySchema: Duplicate attribute name: {name}")
     return names, hashes
 
@@ -181,8 +189,8 @@ def _check_projection(projection: Projection) -> None:
 def described_keys(keys: list[str], hashes: int = 1) -> list[dict[str, str]]:
     """Return the KeySchema of a table or index."""
     return [
-        {"AttributeName": name, "KeyType": "HASH" if place < hashes else "RANGE"}
-        for place, name in enumerate(keys)
+        {"AttributeName": name, "KeyType": "HASH" if position < hashes else "RANGE"}
+        for position, name in enumerate(keys)
     ]
 
 
@@ -193,7 +201,7 @@ def described_index(
     projection: dict[str, Any] = {"ProjectionType": index.projection}
     if index.attributes:
         projection["NonKeyAttributes"] = index.attributes
-    told: dict[str, Any] = {
+    description: dict[str, Any] = {
         "IndexName": index.name,
         "KeySchema": described_keys(index.keys, index.hashes),
         "Projection": projection,
@@ -202,12 +210,12 @@ def described_index(
         "IndexArn": f"{arn}/index/{index.name}",
     }
     if index.is_global:
-        told["IndexStatus"] = status if status in ("CREATING", "DELETING") else "ACTIVE"
+        description["IndexStatus"] = status if status in ("CREATING", "DELETING") else "ACTIVE"
         if index.filled_to is not None:
-            told |= {"IndexStatus": "CREATING", "Backfilling": status == "ACTIVE"}
-        told["ProvisionedThroughput"] = described_units(index, now)
+            description |= {"IndexStatus": "CREATING", "Backfilling": status == "ACTIVE"}
+        description["ProvisionedThroughput"] = described_units(index, now)
         if index.on_demand:
-            told["OnDemandThroughput"] = index.on_demand
-        if told["IndexStatus"] == "ACTIVE" or index.warm:
-            told["WarmThroughput"] = described_warmth(index)
-    return told
+            description["OnDemandThroughput"] = index.on_demand
+        if description["IndexStatus"] == "ACTIVE" or index.warm:
+            description["WarmThroughput"] = described_warm_throughput(index)
+    return description

@@ -9,7 +9,7 @@ claims.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvorum.dynamodb.api_call import ASKED_AT_ONCE, Call, Question, Steps
+from kvorum.dynamodb.api_call import REQUESTS_PER_YIELD, ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (
     CLAIM_ENTRY,
@@ -20,42 +20,50 @@ from kvorum.dynamodb.leader_functions import (
     tokens_of,
 )
 from kvorum.dynamodb.schema.attribute_values import Item
-from kvorum.dynamodb.store.catalog import Index, Table
-from kvorum.dynamodb.store.index_maintenance import LEFT_AFTER, Entry, Place, digest_of, place_of
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
+from kvorum.dynamodb.store.index_maintenance import (
+    CLAIM_ABANDONED_AFTER_US,
+    IndexEntry,
+    StorageKey,
+    digest_of,
+    index_entry_key,
+)
 from kvorum.dynamodb.store.locks import lock_of
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 
 # Number of entries that are compared at once. It is small because each may point to an item of 400
 # KB.
-PAGE_ENTRIES: Final = ASKED_AT_ONCE
+PAGE_ENTRIES: Final = REQUESTS_PER_YIELD
 
 
 class Claim(NamedTuple):
     """A claim that a stored item relies on."""
 
     index_id: bytes  # The id of the storage table that holds the index entries.
-    place: Place
+    place: StorageKey
     key: Item  # The primary key of the item.
     token: str
 
 
-def restore_claims(call: Call, claims: Sequence[Claim]) -> Steps[None]:
+def restore_claims(call: ApiCall, claims: Sequence[Claim]) -> Steps[None]:
     """Recreate any of these claims that are missing from their indexes."""
-    entries = yield from call.ask([call.get(each.index_id, each.place) for each in claims])
+    entries = yield from call.send_all(
+        [call.get_request(claim.index_id, claim.place) for claim in claims]
+    )
     wall = call.connection.turns.env.wall
-    yield from call.ask(
+    yield from call.send_all(
         [
-            call.change(
-                each.index_id, each.place, CLAIM_ENTRY, encode([each.key, each.token, wall])
+            call.change_request(
+                claim.index_id, claim.place, CLAIM_ENTRY, encode([claim.key, claim.token, wall])
             )
-            for each, entry in zip(claims, entries, strict=True)
-            if entry is None or each.token not in decode_entry(entry).claims
+            for claim, entry in zip(claims, entries, strict=True)
+            if entry is None or claim.token not in decode_entry(entry).claims
         ]
     )
 
 
 def remove_orphans(
-    call: Call, table: Table, index: Index, position: str, duration: int
+    call: ApiCall, table: DynamoTable, index: SecondaryIndex, position: str, duration: int
 ) -> Steps[str | None]:
     """Release the unused claims of an index from ``position`` on, for ``duration`` microseconds.
 
@@ -67,7 +75,9 @@ def remove_orphans(
     while True:
         # List the keys instead of scanning, because a scan omits the partition keys that are needed
         # to change an entry.
-        page: KeysAnswer = yield from call.tell(KeysQuery(0, index.id, b"", start, PAGE_ENTRIES))
+        page: KeysAnswer = yield from call.send_control(
+            KeysQuery(0, index.id, b"", start, PAGE_ENTRIES)
+        )
         if page.text:
             raise Failure("ServiceUnavailable", page.text)
         yield from _release_unused(call, table, index, page.keys)
@@ -78,44 +88,55 @@ def remove_orphans(
             return start.hex()
 
 
-def _release_unused(call: Call, table: Table, index: Index, places: list[Place]) -> Steps[None]:
-    stored = yield from call.ask([call.get(index.id, place) for place in places])
+def _release_unused(
+    call: ApiCall, table: DynamoTable, index: SecondaryIndex, keys: list[StorageKey]
+) -> Steps[None]:
+    stored = yield from call.send_all([call.get_request(index.id, key) for key in keys])
     entries = {
-        place: decode_entry(value)
-        for place, value in zip(places, stored, strict=True)
+        key: decode_entry(value)
+        for key, value in zip(keys, stored, strict=True)
         if value is not None
     }
-    values = yield from call.ask(
-        [call.get(table.id, table.schema.key_of(entry.key)) for entry in entries.values()]
+    values = yield from call.send_all(
+        [call.get_request(table.id, table.schema.key_of(entry.key)) for entry in entries.values()]
     )
     wall = call.connection.turns.env.wall
 
     def unused() -> list[list[str]]:
         return [
-            _unused_tokens(table, index, place, entry, value, wall)
-            for (place, entry), value in zip(entries.items(), values, strict=True)
+            _unused_tokens(table, index, key, entry, value, wall)
+            for (key, entry), value in zip(entries.items(), values, strict=True)
         ]
 
-    found = yield from call.apart(b"".join([value or b"" for value in values]), unused)
-    releases: list[Question] = [
-        call.change(index.id, place, RELEASE_ENTRY, encode(tokens))
-        for place, tokens in zip(entries, found, strict=True)
+    unused_tokens = yield from call.compute(b"".join([value or b"" for value in values]), unused)
+    releases: list[NodeRequest] = [
+        call.change_request(index.id, key, RELEASE_ENTRY, encode(tokens))
+        for key, tokens in zip(entries, unused_tokens, strict=True)
         if tokens
     ]
-    yield from call.ask(releases)
+    yield from call.send_all(releases)
 
 
 def _unused_tokens(
-    table: Table, index: Index, place: Place, entry: Entry, value: bytes | None, wall: int
+    table: DynamoTable,
+    index: SecondaryIndex,
+    entry_key: StorageKey,
+    entry: IndexEntry,
+    value: bytes | None,
+    wall: int,
 ) -> list[str]:
     """Return the tokens of an entry that can be released, given the stored value of its item."""
     if lock_of(value) is not None:
         return []  # It is not known yet which version of the item will stay.
     used = None
     digest = digest_of(table.schema.key_of(entry.key))
-    if value is not None and place_of(index.schema, decode_item(value), digest) == place:
+    if value is not None and index_entry_key(index.schema, decode_item(value), digest) == entry_key:
         used = tokens_of(value).get(index.number)
         if used not in entry.claims:
             # The item's own claim is missing, so only the other claims keep the item in the index.
             return []
-    return [token for token, at in entry.claims.items() if token != used and at < wall - LEFT_AFTER]
+    return [
+        token
+        for token, at in entry.claims.items()
+        if token != used and at < wall - CLAIM_ABANDONED_AFTER_US
+    ]

@@ -13,20 +13,28 @@ from kvorum.dynamodb.schema.request_types import (
 )
 from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord, not_found
 from kvorum.dynamodb.tables.index_definitions import GLOBAL_MAX, check_defined, index_record
-from kvorum.dynamodb.tables.throughput import ON_DEMAND, UNITS_MAX, limited, provisioned, warmed
+from kvorum.dynamodb.tables.throughput import (
+    ON_DEMAND,
+    UNITS_MAX,
+    updated_on_demand_limits,
+    updated_warm_throughput,
+    with_provisioned_throughput,
+)
 
 
 def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
     """Raise ``Failure`` for index updates that would be invalid for any table."""
     names: list[str] = []
     for update in updates:
-        given = [each for each in (update.update, update.create, update.delete) if each is not None]
-        if len(given) != 1:
+        actions = [
+            action for action in (update.update, update.create, update.delete) if action is not None
+        ]
+        if len(actions) != 1:
             raise invalid_parameter(
                 "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create,"
                 " GlobalSecondaryIndexUpdate.Delete must not be null"
             )
-        names.append(given[0].index_name)
+        names.append(actions[0].index_name)
         if names.count(names[-1]) > 1:
             raise invalid_parameter(
                 "Only one global secondary index update per index is allowed simultaneously."
@@ -35,25 +43,25 @@ def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
 
 
 def with_updates(
-    record: TableRecord, wish: UpdateTable, now: float, complete: Collection[str]
+    record: TableRecord, request: UpdateTable, now: float, complete: Collection[str]
 ) -> TableRecord:
     """Apply a request's global index updates to a table description. Raises ``Failure``.
 
     ``complete`` names the indexes that the caller has just found to be fully backfilled.
     """
-    updates = wish.global_secondary_index_updates or []
+    updates = request.global_secondary_index_updates or []
     changed = [each for each in updates if each.update is None]
-    lacking = [each.name for each in record.indexes if each.filled_to is not None]
-    filling = [name for name in lacking if name not in complete]
-    ended = [each.delete.index_name for each in changed if each.delete is not None]
-    if len(changed) > 1 or (changed and filling and filling != ended):
+    incomplete = [each.name for each in record.indexes if each.filled_to is not None]
+    filling = [name for name in incomplete if name not in complete]
+    deleted = [each.delete.index_name for each in changed if each.delete is not None]
+    if len(changed) > 1 or (changed and filling and filling != deleted):
         raise Failure(
             "LimitExceededException",
             "Subscriber limit exceeded: Only 1 online index can be created or deleted"
             " simultaneously per table",
         )
     for update in updates:
-        record = _with_update(record, wish, update, now)
+        record = _with_update(record, request, update, now)
     for index in record.indexes:
         if record.billing != ON_DEMAND and index.is_global and not index.read_units:
             raise invalid_parameter(
@@ -63,7 +71,7 @@ def with_updates(
 
 
 def _with_update(
-    record: TableRecord, wish: UpdateTable, update: GlobalSecondaryIndexUpdate, now: float
+    record: TableRecord, request: UpdateTable, update: GlobalSecondaryIndexUpdate, now: float
 ) -> TableRecord:
     indexes = {each.name: each for each in record.indexes}
     changes: dict[str, Any] = {}
@@ -72,18 +80,18 @@ def _with_update(
         if update.create.index_name in indexes:
             raise invalid("Attempting to create an index which already exists")
         definitions = {
-            each.attribute_name: each.attribute_type for each in wish.attribute_definitions or ()
+            each.attribute_name: each.attribute_type for each in request.attribute_definitions or ()
         }
         check_defined(update.create.key_schema, list(definitions))
-        made = index_record(update.create, number, record.keys, record.billing, record.indexes)
-        used = {key: definitions[key] for key in made.keys}
+        created = index_record(update.create, number, record.keys, record.billing, record.indexes)
+        used = {key: definitions[key] for key in created.keys}
         if any(record.definitions.get(key, kind) != kind for key, kind in used.items()):
             raise invalid(
                 "Attributes cannot be redefined. Please check that your attribute has the same type"
                 " as previously defined."
             )
-        made.created, made.filled_to = now, ""
-        indexes[made.name] = made
+        created.created, created.filled_to = now, ""
+        indexes[created.name] = created
         if len([each for each in indexes.values() if each.is_global]) > GLOBAL_MAX:
             raise Failure(
                 "LimitExceededException",
@@ -92,32 +100,37 @@ def _with_update(
             )
         changes = {"definitions": record.definitions | used, "last_index": number}
     else:
-        ended = update.delete or update.update
-        assert ended is not None
-        name = ended.index_name
-        held = indexes.get(name)
-        if held is None or not held.is_global:
+        action = update.delete or update.update
+        assert action is not None
+        name = action.index_name
+        existing = indexes.get(name)
+        if existing is None or not existing.is_global:
             if update.delete is not None:
                 raise not_found(name)
             raise _blocked()
         if update.delete is not None:
             del indexes[name]
             keys = {key for each in indexes.values() for key in each.keys} | set(record.keys)
-            kept = {key: kind for key, kind in record.definitions.items() if key in keys}
-            changes = {"definitions": kept, "is_repairing": record.is_repairing and bool(indexes)}
+            remaining = {key: kind for key, kind in record.definitions.items() if key in keys}
+            changes = {
+                "definitions": remaining,
+                "is_repairing": record.is_repairing and bool(indexes),
+            }
         elif update.update is not None:
-            indexes[name] = _with_units(record, held, update.update, now)
+            indexes[name] = _with_units(record, existing, update.update, now)
     return msgspec.structs.replace(record, indexes=list(indexes.values()), **changes)
 
 
 def _with_units(
-    record: TableRecord, index: IndexRecord, wish: UpdateGlobalSecondaryIndexAction, now: float
+    record: TableRecord, index: IndexRecord, request: UpdateGlobalSecondaryIndexAction, now: float
 ) -> IndexRecord:
     """Return the index with the requested throughput settings."""
-    on_demand = limited(index.on_demand, wish.on_demand_throughput, record.billing)
-    units = wish.provisioned_throughput
+    on_demand = updated_on_demand_limits(
+        index.on_demand, request.on_demand_throughput, record.billing
+    )
+    units = request.provisioned_throughput
     if units is None:
-        warm = warmed(index, wish.warm_throughput)
+        warm = updated_warm_throughput(index, request.warm_throughput)
         return msgspec.structs.replace(index, on_demand=on_demand, warm=warm)
     if max(units.read_capacity_units, units.write_capacity_units) > UNITS_MAX:
         raise _blocked()
@@ -126,7 +139,9 @@ def _with_units(
             f"ProvisionedThroughput should not be specified for index: {index.name} when"
             " BillingMode is PAY_PER_REQUEST"
         )
-    return provisioned(msgspec.structs.replace(index, on_demand=on_demand), units, now)
+    return with_provisioned_throughput(
+        msgspec.structs.replace(index, on_demand=on_demand), units, now
+    )
 
 
 def _blocked() -> Failure:

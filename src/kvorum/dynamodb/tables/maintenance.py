@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from kvorum.dynamodb.api_call import TABLE_GONE, Call, Steps, internal_connection
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps, internal_connection
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvorum.dynamodb.service import DynamoApi
 
 TICK_SECONDS: Final = 1.0  # Each tick starts a round, unless the previous round is still running.
-POLL_INTERVAL: Final = 5_000_000  # Interval between reads of all table descriptions.
+POLL_INTERVAL_US: Final = 5_000_000  # Interval between reads of all table descriptions.
 PAGE_TABLES: Final = 100
 ALL_TABLES: Final = "*"  # Logged in place of a table name when the descriptions cannot be read.
 
@@ -73,7 +73,7 @@ class Maintenance:
         self._turns.begin()
         if not self._is_in_round and (self._scheduled or self._is_poll_due):
             self._is_in_round = True
-            Call(self._api, internal_connection(self._api), {}, self._round).begin()
+            ApiCall(self._api, internal_connection(self._api), {}, self._round).begin()
 
     @property
     def _is_poll_due(self) -> bool:
@@ -84,7 +84,7 @@ class Maintenance:
         is_primary = self._turns.node.feature(AtomicTables).groups.primary_region.is_here
         return is_primary or bool(self._progress) or lineage != self._lineage
 
-    def _round(self, call: Call) -> Steps[bytes]:
+    def _round(self, call: ApiCall) -> Steps[bytes]:
         try:
             if self._is_poll_due:
                 yield from self._logging_failures(call, ALL_TABLES, self._poll(call))
@@ -95,7 +95,7 @@ class Maintenance:
             self._is_in_round = False
         return b""
 
-    def _logging_failures(self, call: Call, name: str, steps: Steps[None]) -> Steps[None]:
+    def _logging_failures(self, call: ApiCall, name: str, steps: Steps[None]) -> Steps[None]:
         """Run one table's work and log any failure.
 
         Other tables continue, and a later poll retries.
@@ -105,7 +105,7 @@ class Maintenance:
         except AssertionError:
             raise  # A broken invariant stops the node.
         except Exception as error:
-            if isinstance(error, Failure) and error.name == TABLE_GONE:
+            if isinstance(error, Failure) and error.name == RESOURCE_NOT_FOUND:
                 return  # The table or an index was deleted; a later poll finds any other work.
             if self._failures.get(name) == str(error):
                 return
@@ -116,12 +116,12 @@ class Maintenance:
         else:
             self._failures.pop(name, None)
 
-    def _poll(self, call: Call) -> Steps[None]:
+    def _poll(self, call: ApiCall) -> Steps[None]:
         """Schedule the tables that have pending work, unless another node is making progress on
         them.
         """
         catalog = self._api.catalog
-        self._poll_at = self._turns.env.now + POLL_INTERVAL
+        self._poll_at = self._turns.env.now + POLL_INTERVAL_US
         lineage = catalog.lineage
         progress: dict[str, object] = {}
         after = ""
@@ -138,7 +138,7 @@ class Maintenance:
             yield from call.pause(0)
         self._progress, self._lineage = progress, lineage
 
-    def _work_on(self, call: Call, name: str) -> Steps[None]:
+    def _work_on(self, call: ApiCall, name: str) -> Steps[None]:
         """Run the next step of a table, and keep the table scheduled if another step follows."""
         catalog = self._api.catalog
         del self._scheduled[name]
@@ -148,7 +148,7 @@ class Maintenance:
             call, name, Level.READ, lambda stored: stored, is_repeatable=True
         )
         if backfill.is_due(call, record):
-            advanced = yield from backfill.run_step(call, record, backfill.SHARE)
+            advanced = yield from backfill.run_step(call, record, backfill.STEP_DURATION_US)
             if advanced is None:
                 return
             if record.needs_backfill and not advanced.needs_backfill:

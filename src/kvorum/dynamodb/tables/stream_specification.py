@@ -10,27 +10,29 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import invalid, invalid_parameter
 from kvorum.dynamodb.schema.request_types import StreamSpecification
 from kvorum.dynamodb.store.catalog import StreamRecord, TableRecord
 
-KEPT_SECONDS: Final = 86_400  # How long a stream stays readable after it is disabled.
+STREAM_RETENTION_SECONDS: Final = 86_400  # How long a stream stays readable after it is disabled.
 
 
-def check_specification(wish: StreamSpecification | None) -> None:
+def check_specification(specification: StreamSpecification | None) -> None:
     """Raise ``Failure`` unless a view type is given exactly when the stream is enabled."""
-    if wish is None or wish.stream_enabled == (wish.stream_view_type is not None):
+    if specification is None or specification.stream_enabled == (
+        specification.stream_view_type is not None
+    ):
         return
     raise invalid_parameter(
         "Table is being created with a stream enabled, UpdateViewType must be specified"
-        if wish.stream_enabled
+        if specification.stream_enabled
         else "Table is being created with a stream disabled, UpdateViewType should not be specified"
     )
 
 
 def with_stream(
-    call: Call, record: TableRecord, wish: StreamSpecification, ends: list[int]
+    call: ApiCall, record: TableRecord, specification: StreamSpecification, ends: list[int]
 ) -> TableRecord:
     """Return the description with a stream started or ended at the log indexes ``ends``.
 
@@ -40,13 +42,15 @@ def with_stream(
     now = wall // 1000 / 1000
     enabled = record.streams[-1] if record.streams and not record.streams[-1].ended else None
     streams = readable_streams(record.streams, wall)
-    if call.is_repeated and wish.stream_view_type == (enabled.view if enabled else None):
+    if call.is_retry and specification.stream_view_type == (enabled.view if enabled else None):
         return record  # An earlier attempt of this call has already made the change.
-    if wish.stream_enabled:
+    if specification.stream_enabled:
         if enabled is not None:
             raise invalid(f"Table already has an enabled stream: TableName: {record.name}")
         cluster = call.api.catalog.stream_cluster
-        streams.append(StreamRecord(now, wish.stream_view_type or "", ends, cluster=cluster))
+        streams.append(
+            StreamRecord(now, specification.stream_view_type or "", ends, cluster=cluster)
+        )
     else:
         if enabled is None:
             raise invalid(f"Table has no stream to disable: TableName: {record.name}")
@@ -56,8 +60,8 @@ def with_stream(
 
 def readable_streams(streams: list[StreamRecord], wall: int) -> list[StreamRecord]:
     """Return the streams that are still readable at time ``wall``, oldest first."""
-    ended_before = wall / 1_000_000 - KEPT_SECONDS
-    return [each for each in streams if not each.ended or each.ended > ended_before]
+    ended_before = wall / 1_000_000 - STREAM_RETENTION_SECONDS
+    return [stream for stream in streams if not stream.ended or stream.ended > ended_before]
 
 
 def described_streams(record: TableRecord, table_arn: str) -> dict[str, Any]:
@@ -65,10 +69,10 @@ def described_streams(record: TableRecord, table_arn: str) -> dict[str, Any]:
     if not record.streams:
         return {}
     latest = record.streams[-1]
-    found: dict[str, Any] = {
+    members: dict[str, Any] = {
         "LatestStreamLabel": latest.label,
         "LatestStreamArn": f"{table_arn}/stream/{latest.label}",
     }
     if not latest.ended:
-        found["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": latest.view}
-    return found
+        members["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": latest.view}
+    return members

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.schema import request_types
@@ -18,12 +18,12 @@ from kvorum.model.users import Level
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[a-z0-9-]+:[0-9]+:table/([A-Za-z0-9_.-]{3,255})")
 
 
-def name_in(arn: str) -> str:
+def table_name_in_arn(arn: str) -> str:
     """Return the table name in an ARN. Raises ``Failure`` if it is not a table ARN."""
-    found = _ARN.fullmatch(arn)
-    if found is None:
+    match = _ARN.fullmatch(arn)
+    if match is None:
         raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
-    return found[1]
+    return match[1]
 
 
 def _missing(arn: str) -> Failure:
@@ -32,13 +32,13 @@ def _missing(arn: str) -> Failure:
 
 
 def _change_tags(
-    call: Call, arn: str, made: Callable[[dict[str, str]], dict[str, str]]
+    call: ApiCall, arn: str, edit_tags: Callable[[dict[str, str]], dict[str, str]]
 ) -> Steps[bytes]:
     def changed(record: TableRecord) -> TableRecord:
-        return msgspec.structs.replace(record, tags=made(record.tags))
+        return msgspec.structs.replace(record, tags=edit_tags(record.tags))
 
     try:
-        yield from change(call, name_in(arn), changed)
+        yield from change(call, table_name_in_arn(arn), changed)
     except Failure as failure:
         if failure.name == "ResourceNotFoundException":
             raise _missing(arn) from None
@@ -46,7 +46,7 @@ def _change_tags(
     return b""
 
 
-def tag_resource(call: Call) -> Steps[bytes]:
+def tag_resource(call: ApiCall) -> Steps[bytes]:
     """TagResource: add tags to a table, or replace their values."""
     request = decode(request_types.TagResource, call.body)
     if not request.tags:
@@ -58,7 +58,7 @@ def tag_resource(call: Call) -> Steps[bytes]:
     return (yield from _change_tags(call, request.resource_arn, made))
 
 
-def untag_resource(call: Call) -> Steps[bytes]:
+def untag_resource(call: ApiCall) -> Steps[bytes]:
     """UntagResource: remove tags from a table."""
     request = decode(request_types.UntagResource, call.body)
     if not request.tag_keys:
@@ -70,10 +70,12 @@ def untag_resource(call: Call) -> Steps[bytes]:
     return (yield from _change_tags(call, request.resource_arn, made))
 
 
-def list_tags_of_resource(call: Call) -> Steps[bytes]:
+def list_tags_of_resource(call: ApiCall) -> Steps[bytes]:
     """ListTagsOfResource: return all tags of a table."""
     request = decode(request_types.ListTagsOfResource, call.body)
-    _, record = yield from call.api.catalog.read(call, name_in(request.resource_arn), Level.READ)
+    _, record = yield from call.api.catalog.read(
+        call, table_name_in_arn(request.resource_arn), Level.READ
+    )
     if record is None:
         raise _missing(request.resource_arn)
     return encode({"Tags": [{"Key": key, "Value": value} for key, value in record.tags.items()]})

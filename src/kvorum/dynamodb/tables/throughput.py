@@ -16,30 +16,32 @@ from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
 # The initial warm throughput of an on-demand table.
-WARM: Final = {"ReadUnitsPerSecond": 12_000, "WriteUnitsPerSecond": 4000}
+DEFAULT_WARM_THROUGHPUT: Final = {"ReadUnitsPerSecond": 12_000, "WriteUnitsPerSecond": 4000}
 UNLIMITED: Final = -1  # Requesting this value removes an on-demand limit.
 UNITS_MAX: Final = 1_000_000_000_000
-DAY: Final = 86_400
+DAY_SECONDS: Final = 86_400
 Record = TypeVar("Record", TableRecord, IndexRecord)
 
 
-def check_bounds(wish: ProvisionedThroughput, index: str = "") -> None:
+def check_bounds(requested: ProvisionedThroughput, index: str = "") -> None:
     """Raise ``Failure`` if the throughput requested for a table or index exceeds AWS's maximum."""
     for name, units in (
-        ("ReadCapacityUnits", wish.read_capacity_units),
-        ("WriteCapacityUnits", wish.write_capacity_units),
+        ("ReadCapacityUnits", requested.read_capacity_units),
+        ("WriteCapacityUnits", requested.write_capacity_units),
     ):
         if units > UNITS_MAX:
             end = f" for index {index}" if index else ""
             raise invalid(f"Given value {units} for {name} is out of bounds{end}")
 
 
-def provisioned(record: Record, wish: ProvisionedThroughput, now: float) -> Record:
+def with_provisioned_throughput(
+    record: Record, requested: ProvisionedThroughput, now: float
+) -> Record:
     """Return a table or index with new provisioned throughput.
 
     Raises ``Failure`` if it is unchanged.
     """
-    read, write = wish.read_capacity_units, wish.write_capacity_units
+    read, write = requested.read_capacity_units, requested.write_capacity_units
     if (read, write) == (record.read_units, record.write_units):
         kind = "table" if isinstance(record, TableRecord) else "index"
         name = kind if kind == "table" else f"index {record.name}"
@@ -60,33 +62,39 @@ def provisioned(record: Record, wish: ProvisionedThroughput, now: float) -> Reco
 
 def _decreases(record: TableRecord | IndexRecord, now: float) -> int:
     """Return how often the throughput of a table or index has been decreased today."""
-    return record.decreases if record.lowered // DAY == now // DAY else 0
+    return record.decreases if record.lowered // DAY_SECONDS == now // DAY_SECONDS else 0
 
 
 def described_units(record: TableRecord | IndexRecord, now: float) -> dict[str, float]:
     """Return the ProvisionedThroughput of a table or index."""
-    found: dict[str, float] = {
+    description: dict[str, float] = {
         "NumberOfDecreasesToday": _decreases(record, now),
         "ReadCapacityUnits": record.read_units,
         "WriteCapacityUnits": record.write_units,
     }
     if record.raised:
-        found["LastIncreaseDateTime"] = record.raised
+        description["LastIncreaseDateTime"] = record.raised
     if record.lowered:
-        found["LastDecreaseDateTime"] = record.lowered
-    return found
+        description["LastDecreaseDateTime"] = record.lowered
+    return description
 
 
-def warmed(record: Record, wish: WarmThroughput | None, is_new: bool = False) -> dict[str, int]:
+def updated_warm_throughput(
+    record: Record, requested: WarmThroughput | None, is_new: bool = False
+) -> dict[str, int]:
     """Return a table's or index's new warm throughput. Raises ``Failure`` if it would decrease.
 
     ``is_new`` is true for a table that is being created.
     """
-    if wish is None:
+    if requested is None:
         return record.warm
-    given = (wish.read_units_per_second, wish.write_units_per_second)
-    wanted = {name: units for name, units in zip(WARM, given, strict=True) if units is not None}
-    present = described_warmth(record)
+    values = (requested.read_units_per_second, requested.write_units_per_second)
+    wanted = {
+        name: units
+        for name, units in zip(DEFAULT_WARM_THROUGHPUT, values, strict=True)
+        if units is not None
+    }
+    present = described_warm_throughput(record)
     for name, units in wanted.items():
         if units >= present[name]:
             continue
@@ -101,27 +109,34 @@ def warmed(record: Record, wish: WarmThroughput | None, is_new: bool = False) ->
     return record.warm | wanted
 
 
-def described_warmth(record: TableRecord | IndexRecord, status: str = "ACTIVE") -> dict[str, Any]:
+def described_warm_throughput(
+    record: TableRecord | IndexRecord, status: str = "ACTIVE"
+) -> dict[str, Any]:
     """Return the WarmThroughput of a table or index."""
-    units = WARM
+    units = DEFAULT_WARM_THROUGHPUT
     if record.read_units:
-        units = dict(zip(WARM, (record.read_units, record.write_units), strict=True))
+        units = dict(
+            zip(DEFAULT_WARM_THROUGHPUT, (record.read_units, record.write_units), strict=True)
+        )
     return {**units, **record.warm, "Status": status}
 
 
-def limited(
-    held: dict[str, int], wish: OnDemandThroughput | None, billing: str, is_new: bool = False
+def updated_on_demand_limits(
+    current: dict[str, int],
+    requested: OnDemandThroughput | None,
+    billing: str,
+    is_new: bool = False,
 ) -> dict[str, int]:
     """Return the on-demand limits after applying a request. Raises ``Failure`` if it is invalid."""
     if billing != ON_DEMAND:
-        held = {}
-    if wish is None:
-        return held
-    given = {
-        "MaxReadRequestUnits": wish.max_read_request_units,
-        "MaxWriteRequestUnits": wish.max_write_request_units,
+        current = {}
+    if requested is None:
+        return current
+    values = {
+        "MaxReadRequestUnits": requested.max_read_request_units,
+        "MaxWriteRequestUnits": requested.max_write_request_units,
     }
-    wanted = {name: units for name, units in given.items() if units is not None}
+    wanted = {name: units for name, units in values.items() if units is not None}
     for name in wanted:
         if billing != ON_DEMAND:
             table, end = ("table", ".") if is_new else ("the table", "")
@@ -134,4 +149,4 @@ def limited(
             raise invalid_parameter(
                 f"Requested {name} for OnDemandThroughput for table is outside of valid range"
             )
-    return {name: units for name, units in (held | wanted).items() if units != UNLIMITED}
+    return {name: units for name, units in (current | wanted).items() if units != UNLIMITED}

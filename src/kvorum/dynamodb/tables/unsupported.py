@@ -10,30 +10,32 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import TABLE_GONE, Call, Operation, Steps
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import TableRecord, not_found
 from kvorum.dynamodb.tables.operations import change, checked_name
-from kvorum.dynamodb.tables.tags import name_in
+from kvorum.dynamodb.tables.tags import table_name_in_arn
 from kvorum.model.users import MONITOR, Level
 
 RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
-BACKUPS: Final = (
+NO_BACKUPS_MESSAGE: Final = (
     "Backups are not available through the DynamoDB API. Use kvorum backup to back up the cluster"
 )
 
 
-def _record(call: Call, given: str | None, missing: str = TABLE_GONE) -> Steps[TableRecord]:
+def _record(
+    call: ApiCall, table_name: str | None, missing: str = RESOURCE_NOT_FOUND
+) -> Steps[TableRecord]:
     """Return a table's description. If there is none, raise the ``Failure`` named
     by ``missing``.
     """
-    name = checked_name(given)
+    name = checked_name(table_name)
     _, record = yield from call.api.catalog.read(call, name, Level.READ)
     if record is None:
-        raise not_found(name) if missing == TABLE_GONE else _no_table(name)
+        raise not_found(name) if missing == RESOURCE_NOT_FOUND else _no_table(name)
     return record
 
 
@@ -45,27 +47,27 @@ def _no_table(name: str) -> Failure:
 # Backups.
 
 
-def describe_continuous_backups(call: Call) -> Steps[bytes]:
+def describe_continuous_backups(call: ApiCall) -> Steps[bytes]:
     """DescribeContinuousBackups: report the stored point-in-time recovery setting."""
     request = decode(request_types.NamedTable, call.body)
     return _described((yield from _record(call, request.table_name, "TableNotFoundException")))
 
 
-def update_continuous_backups(call: Call) -> Steps[bytes]:
+def update_continuous_backups(call: ApiCall) -> Steps[bytes]:
     """UpdateContinuousBackups: store the point-in-time recovery setting, which has no effect."""
     request = decode(request_types.UpdateContinuousBackups, call.body)
-    wish = request.point_in_time_recovery_specification
-    days = wish.recovery_period_in_days or RECOVERY_DAYS
+    specification = request.point_in_time_recovery_specification
+    days = specification.recovery_period_in_days or RECOVERY_DAYS
     name = checked_name(request.table_name)
 
     def changed(record: TableRecord) -> TableRecord:
-        kept = days if wish.point_in_time_recovery_enabled else 0
-        return msgspec.structs.replace(record, recovery_days=kept)
+        recovery_days = days if specification.point_in_time_recovery_enabled else 0
+        return msgspec.structs.replace(record, recovery_days=recovery_days)
 
     try:
         return _described((yield from change(call, name, changed)))
     except Failure as failure:
-        raise _no_table(name) if failure.name == TABLE_GONE else failure from None
+        raise _no_table(name) if failure.name == RESOURCE_NOT_FOUND else failure from None
 
 
 def _described(record: TableRecord) -> bytes:
@@ -77,27 +79,27 @@ def _described(record: TableRecord) -> bytes:
             "RecoveryPeriodInDays": record.recovery_days,
         }
     # AWS reports continuous backups as enabled for every table.
-    told = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
-    return encode({"ContinuousBackupsDescription": told})
+    description = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
+    return encode({"ContinuousBackupsDescription": description})
 
 
-def create_backup(call: Call) -> Steps[bytes]:
+def create_backup(call: ApiCall) -> Steps[bytes]:
     """CreateBackup: always fails, because backups are made with ``kvorum backup``."""
     request = decode(request_types.CreateBackup, call.body)
     yield from _record(call, request.table_name, "TableNotFoundException")
-    raise Failure("ContinuousBackupsUnavailableException", BACKUPS)
+    raise Failure("ContinuousBackupsUnavailableException", NO_BACKUPS_MESSAGE)
 
 
-def restore_table_to_point_in_time(call: Call) -> Steps[bytes]:
+def restore_table_to_point_in_time(call: ApiCall) -> Steps[bytes]:
     """RestoreTableToPointInTime: always fails, because there is no point-in-time recovery."""
     yield from ()
-    raise Failure("PointInTimeRecoveryUnavailableException", BACKUPS)
+    raise Failure("PointInTimeRecoveryUnavailableException", NO_BACKUPS_MESSAGE)
 
 
 def _empty_list(member: str) -> Operation:
     """Return an operation that responds with an empty list named ``member``."""
 
-    def listed(call: Call) -> Steps[bytes]:
+    def listed(call: ApiCall) -> Steps[bytes]:
         yield from ()
         call.check(Level.READ, MONITOR)
         return encode({member: []})
@@ -108,29 +110,29 @@ def _empty_list(member: str) -> Operation:
 # Insights and policies.
 
 
-def describe_contributor_insights(call: Call) -> Steps[bytes]:
+def describe_contributor_insights(call: ApiCall) -> Steps[bytes]:
     """DescribeContributorInsights: always reports that insights are disabled."""
     return _insights(call)
 
 
-def update_contributor_insights(call: Call) -> Steps[bytes]:
+def update_contributor_insights(call: ApiCall) -> Steps[bytes]:
     """UpdateContributorInsights: accepts disabling insights, and rejects enabling them."""
     return _insights(call)
 
 
-def _insights(call: Call) -> Steps[bytes]:
+def _insights(call: ApiCall) -> Steps[bytes]:
     request = decode(request_types.ContributorInsights, call.body)
     record = yield from _record(call, request.table_name)
     index = request.index_name
-    if index is not None and all(each.name != index for each in record.indexes):
+    if index is not None and all(candidate.name != index for candidate in record.indexes):
         raise not_found(f"{record.name}/index/{index}")
     if request.contributor_insights_action == "ENABLE":
         raise invalid("kvorum does not support Contributor Insights, so they cannot be enabled")
-    told = {"TableName": record.name, "ContributorInsightsStatus": "DISABLED"}
-    return encode(told | ({} if index is None else {"IndexName": index}))
+    response = {"TableName": record.name, "ContributorInsightsStatus": "DISABLED"}
+    return encode(response | ({} if index is None else {"IndexName": index}))
 
 
-def put_resource_policy(call: Call) -> Steps[bytes]:
+def put_resource_policy(call: ApiCall) -> Steps[bytes]:
     """PutResourcePolicy: always fails, because access rights are managed with ``kvorum user``."""
     yield from _resource(call)
     raise invalid(
@@ -138,23 +140,23 @@ def put_resource_policy(call: Call) -> Steps[bytes]:
     )
 
 
-def get_resource_policy(call: Call) -> Steps[bytes]:
+def get_resource_policy(call: ApiCall) -> Steps[bytes]:
     """GetResourcePolicy: always reports that there is no policy."""
     arn = yield from _resource(call)
     text = f"Resource-based policy not found for the provided ResourceArn: {arn}"
     raise Failure("PolicyNotFoundException", text)
 
 
-def delete_resource_policy(call: Call) -> Steps[bytes]:
+def delete_resource_policy(call: ApiCall) -> Steps[bytes]:
     """DeleteResourcePolicy: succeeds without effect, because there is never a policy."""
     yield from _resource(call)
     return b"{}"
 
 
-def _resource(call: Call) -> Steps[str]:
+def _resource(call: ApiCall) -> Steps[str]:
     """Return the ARN that a request names. Raises ``Failure`` if its table does not exist."""
     arn = decode(request_types.NamedResource, call.body).resource_arn
-    yield from _record(call, name_in(arn.partition("/stream/")[0]))
+    yield from _record(call, table_name_in_arn(arn.partition("/stream/")[0]))
     return arn
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from kvorum.backup.data_file import Row
 from kvorum.cli.data.dynamodb_restore import TableRestore
 from kvorum.dynamodb.store.catalog import TableRecord
-from kvorum.dynamodb.store.commit_records import place_of_decision
+from kvorum.dynamodb.store.commit_records import commit_record_key
 from kvorum.dynamodb.store.locks import ABORTED, COMMITTED, Lock, locked
 from kvorum.model.key_hashing import Locator
 from kvorum.model.records.record import NO_PUT_ID, lww_record, pack_value
@@ -24,8 +24,8 @@ def test_restore_resolves_locks_and_leaves_out_deleted_and_expired_items():
         return locked(old, Lock(decision, 0, b'{"new":1}\n{"1":"token"}'))
 
     rows = [
-        row(CATALOG, place_of_decision(b"yes")[0], COMMITTED),
-        row(CATALOG, place_of_decision(b"no")[0], ABORTED),
+        row(CATALOG, commit_record_key(b"yes")[0], COMMITTED),
+        row(CATALOG, commit_record_key(b"no")[0], ABORTED),
         row(ITEMS, b"committed", in_transaction(b"yes", b'{"old":1}')),
         row(ITEMS, b"aborted", in_transaction(b"no", b'{"old":1}')),
         row(ITEMS, b"undecided", in_transaction(b"open", b'{"old":1}')),

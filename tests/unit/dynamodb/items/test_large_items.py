@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvorum.dynamodb import api_call, leader_functions
-from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.store import writes
 from tests.support.fakes.dynamodb import DynamoNode, table
 
@@ -90,7 +90,7 @@ def test_a_request_that_a_thread_has_worked_on_leaves_no_garbage() -> None:
     gc.disable()
     try:
         answer = node.call("PutItem", json.dumps({"TableName": "tab", "Item": item}).encode())
-        left = [each for each in gc.get_objects() if type(each) is Call]
+        left = [each for each in gc.get_objects() if type(each) is ApiCall]
     finally:
         gc.enable()
     assert (answer.status, left) == (200, [])
@@ -124,9 +124,9 @@ def test_others_go_first_after_a_question_that_took_long(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(api_call, "perf_counter", count(step=0.01).__next__)
-    ask, turns = Call._send, list[int]()
+    ask, turns = ApiCall._send, list[int]()
     monkeypatch.setattr(
-        Call, "_send", lambda call, frame: turns.append(node.one.env.now) or ask(call, frame)
+        ApiCall, "_send", lambda call, frame: turns.append(node.one.env.now) or ask(call, frame)
     )
     puts = [{"PutRequest": {"Item": {"p": {"S": str(number)}}}} for number in range(9)]
     node.call("BatchWriteItem", json.dumps({"RequestItems": {"tab": puts}}).encode())

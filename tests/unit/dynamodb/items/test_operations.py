@@ -158,8 +158,8 @@ def test_a_long_answer_comes_in_parts(node: DynamoNode, monkeypatch: pytest.Monk
     keys = {"Keys": [key(number) for number in (1, 9, 2)]}
     body = json.dumps({"RequestItems": {"tab": keys}, "ReturnConsumedCapacity": "TOTAL"}).encode()
     whole = node.call("BatchGetItem", body)
-    monkeypatch.setattr(batch, "LARGE", 0)
-    monkeypatch.setattr(api_call, "LARGE", 0)
+    monkeypatch.setattr(batch, "LARGE_WORK_BYTES", 0)
+    monkeypatch.setattr(api_call, "LARGE_WORK_BYTES", 0)
     client = node.sent("BatchGetItem", body)
     assert node.call("DescribeEndpoints", b"{}").status == 200  # Others go first.
     parts = node.answer_to(client)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.items import transactions
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.schema import attribute_values
@@ -214,9 +214,9 @@ def test_others_go_first_between_the_large_items_of_a_transaction(
     client = DynamoNode().boto3()
     create(client)
     items = [account(number) | {"text": {"S": "x" * 390_000}} for number in range(4)]
-    pauses, pause = list[float](), Call.pause
+    pauses, pause = list[float](), ApiCall.pause
     monkeypatch.setattr(
-        Call, "pause", lambda call, seconds: pauses.append(seconds) or pause(call, seconds)
+        ApiCall, "pause", lambda call, seconds: pauses.append(seconds) or pause(call, seconds)
     )
     client.transact_write_items(
         TransactItems=[{"Put": {"TableName": "bank", "Item": item}} for item in items]
@@ -263,9 +263,9 @@ class Schedule:
         self.random = Random(seed)
         self.node = DynamoNode()
         create(self.node.boto3())
-        self.waiting: list[Call] = []
-        self.honest = Call._go_on
-        patch.setattr(Call, "_go_on", lambda call: self.waiting.append(call))
+        self.waiting: list[ApiCall] = []
+        self.honest = ApiCall._run_next_step
+        patch.setattr(ApiCall, "_run_next_step", lambda call: self.waiting.append(call))
         self.open: list[Client] = []
 
     def send(self, operation: str, items: list[dict[str, Any]]) -> Client:

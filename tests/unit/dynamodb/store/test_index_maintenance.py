@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb.store.index_maintenance import DAY
+from kvorum.dynamodb.store.index_maintenance import CLAIM_GRACE_US
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
@@ -371,7 +371,7 @@ def test_entries_of_items_that_expire_end_after_them_and_never_before() -> None:
         assert client.scan(TableName="sessions", IndexName="by-user")["Count"] == 1
         assert entries() == 1
     for _ in range(3):
-        node.pass_time(DAY)
+        node.pass_time(CLAIM_GRACE_US)
         for _ in range(3):
             node.step()
     assert client.scan(TableName="sessions")["Count"] == 0

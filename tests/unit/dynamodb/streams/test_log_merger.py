@@ -8,9 +8,9 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from kvorum.dynamodb.api_call import Call, Steps
-from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOGS_AT_ONCE, RowReader, Span
-from kvorum.dynamodb.streams.records import place_of_number
+from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOGS_AT_ONCE, LogEntryReader, Span
+from kvorum.dynamodb.streams.records import parse_sequence_number
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.features.atomic.raft.entry import log_key
@@ -27,7 +27,7 @@ def test_who_misses_changes_that_are_gone_is_told_so_or_begins_with_the_oldest(
     numbers = [each["dynamodb"]["SequenceNumber"] for each in table.follow([table.iterator(shard)])]
     answer = table.streams.get_records(ShardIterator=table.iterator(shard), Limit=1)
     for seat in table.node.one.node.feature(AtomicTables).groups._logs.values():
-        seat._store.drop_range(seat._key(0), seat._key(place_of_number(numbers[1])[2] + 1))
+        seat._store.drop_range(seat._key(0), seat._key(parse_sequence_number(numbers[1])[2] + 1))
     follows = {"ShardIterator": answer["NextShardIterator"]}
     assert "TrimmedDataAccessException" in refused(table.streams.get_records, **follows)
     iterators = table.iterators()
@@ -111,8 +111,8 @@ def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_anothe
     node = table.node
     (iterator,) = table.iterators()
     table.put(1)
-    go_on, waiting = Call._go_on, list[Call]()
-    monkeypatch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+    go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
+    monkeypatch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
     body = json.dumps({"ShardIterator": iterator}).encode()
     reader = node.sent("", body, X_Amz_Target="DynamoDBStreams_20120810.GetRecords")
     put = json.dumps({"TableName": "others", "Item": {"Id": {"N": "1"}}}).encode()
@@ -128,7 +128,7 @@ def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_anothe
     assert len(node.answer_to(reader).json()["Records"]) == 1
 
 
-def reader_of(answers: list[bytes]) -> RowReader:
+def reader_of(answers: list[bytes]) -> LogEntryReader:
     """Return a reader of rows whose questions, to leaders and owners, have these answers."""
 
     def answered(questions: list[Any]) -> Steps[list[Any]]:
@@ -139,10 +139,10 @@ def reader_of(answers: list[bytes]) -> RowReader:
     node = SimpleNamespace(feature=lambda _: SimpleNamespace(groups=groups))
     connection = SimpleNamespace(turns=SimpleNamespace(node=node, env=None))
     call = SimpleNamespace(connection=connection, ask=answered, try_all=answered)
-    return RowReader(cast(Call, call), b"")
+    return LogEntryReader(cast(ApiCall, call), b"")
 
 
-def read_by(reader: RowReader, *asked: Span) -> list[LeaderScanResult]:
+def read_by(reader: LogEntryReader, *asked: Span) -> list[LeaderScanResult]:
     with pytest.raises(StopIteration) as end:
         next(reader.read(asked))
     return cast(list[LeaderScanResult], end.value.value)
@@ -196,11 +196,11 @@ def test_a_program_that_follows_misses_nothing_whatever_the_clock_says(table: St
 def test_who_goes_on_from_a_sequence_number_misses_nothing_that_is_written_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("kvorum.dynamodb.api_call.ASKED_AT_ONCE", 1)
+    monkeypatch.setattr("kvorum.dynamodb.api_call.REQUESTS_PER_YIELD", 1)
     table = Streamed()
     node, random = table.node, Random(3)
     (shard,) = table.shards
-    go_on, waiting, written = Call._go_on, list[Call](), 0
+    go_on, waiting, written = ApiCall._run_next_step, list[ApiCall](), 0
     seen: list[dict[str, Any]] = []
     is_over = False
     while not is_over:
@@ -209,7 +209,7 @@ def test_who_goes_on_from_a_sequence_number_misses_nothing_that_is_written_meanw
         body = json.dumps({"ShardIterator": table.iterator(shard, kind, **place)}).encode()
         target = "DynamoDBStreams_20120810.GetRecords"
         with monkeypatch.context() as patch:
-            patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+            patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
             reader = node.sent("", body, X_Amz_Target=target)
             while waiting or not reader.transport.written:
                 if random.random() < 0.3 and written < 150:

@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb.api_call import Call, Steps
+from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items.operations import write_of
 from kvorum.dynamodb.schema.request_types import PutItem
 from kvorum.dynamodb.store.catalog import CATALOG, Catalog, TableRecord
 from kvorum.dynamodb.store.writes import write_one
-from kvorum.dynamodb.streams.records import place_of_number, sequence_number
+from kvorum.dynamodb.streams.records import parse_sequence_number, sequence_number
 from tests.support.fakes.dynamodb import DynamoNode, refused
 from tests.support.fakes.streams import BOTH, Streamed, told
 
@@ -187,7 +187,7 @@ def test_the_stream_of_a_deleted_table_is_whole(
     table.put(1)
     drop = Catalog.drop
 
-    def drop_later(catalog: Catalog, call: Call, record: TableRecord) -> Steps[None]:
+    def drop_later(catalog: Catalog, call: ApiCall, record: TableRecord) -> Steps[None]:
         """Drop a table after somebody else has written, or fail."""
         if fails:
             raise Failure("InternalServerError", "no majority")
@@ -320,4 +320,4 @@ def test_what_no_stream_has_is_refused(table: Streamed) -> None:
 def test_sequence_numbers_are_no_longer_than_those_of_the_service() -> None:
     place = 253_402_300_799_999_999 // 100, 65_535, (1 << 63) - 1
     assert len(sequence_number(*place)) == 40
-    assert place_of_number(sequence_number(*place)) == place
+    assert parse_sequence_number(sequence_number(*place)) == place

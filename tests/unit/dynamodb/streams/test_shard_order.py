@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from kvorum.dynamodb.api_call import Call
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.store.catalog import Catalog, TableRecord
-from kvorum.dynamodb.streams.records import place_of_number
-from kvorum.dynamodb.streams.shard_order import Order, Placed
+from kvorum.dynamodb.streams.records import parse_sequence_number
+from kvorum.dynamodb.streams.shard_order import ShardOrder, StoredPage
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.features.atomic.raft import leader
@@ -78,7 +78,7 @@ def test_everybody_is_told_every_change_once_and_under_the_same_number(
     wrong_clocks: Random, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     table, random = Streamed(), Random(seed)
-    go_on, waiting = Call._go_on, list[Call]()
+    go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
     followers = [Follower(table, "TRIM_HORIZON", 0)]
     written = 0
     while written < 150 or any(each.since + len(each.told) < written for each in followers):
@@ -91,12 +91,12 @@ def test_everybody_is_told_every_change_once_and_under_the_same_number(
             kind = "LATEST" if is_late else "TRIM_HORIZON"
             followers.append(Follower(table, kind, written if is_late else 0))
         with monkeypatch.context() as patch:  # All ask at once, and go on in any order.
-            patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+            patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
             for each in followers:
                 if random.random() < 0.2:
-                    patch.setattr(Call, "_go_on", go_on)
+                    patch.setattr(ApiCall, "_run_next_step", go_on)
                     each.begin_again(table)
-                    patch.setattr(Call, "_go_on", lambda call: waiting.append(call))
+                    patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
                 each.ask(table, random.choice((1, 3, 1000)))
             while waiting:
                 go_on(waiting.pop(random.randrange(len(waiting))))
@@ -142,7 +142,7 @@ def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
     assert not orders_in(table)
     numbers = numbers_of(table, table.iterator(shard))
     wall = table.node.one.env.wall
-    assert all(wall - 1_000_000 < place_of_number(number)[0] <= wall for number in numbers)
+    assert all(wall - 1_000_000 < parse_sequence_number(number)[0] <= wall for number in numbers)
     for number in range(12):
         table.put(number, a="later")
     everything = numbers_of(table, table.iterator(shard), Limit=5)
@@ -179,7 +179,7 @@ def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_o
     for number in range(400):
         table.put(number % 7, a=str(number))
     with monkeypatch.context() as patch:
-        patch.setattr("kvorum.dynamodb.streams.shard_reader.READING", 0)
+        patch.setattr("kvorum.dynamodb.streams.shard_reader.SEARCH_TIME_US", 0)
         patch.setattr("kvorum.dynamodb.streams.shard_reader.RECORDS_MAX", 3)
         (latest,) = table.iterators("LATEST")
     table.put(1, a="400")
@@ -208,14 +208,14 @@ def test_who_begins_at_a_time_is_spared_the_pages_of_long_before(
     records = list(table.follow([table.iterator(shard)], Limit=1))
     time = records[30]["dynamodb"]["ApproximateCreationDateTime"]
     iterator = table.iterator(shard, "AT_TIMESTAMP", Timestamp=time)
-    pages, pages_in = list[int](), Order._pages_in
+    pages, pages_in = list[int](), ShardOrder._pages_in
 
-    def counted(order: Order, rows: Any) -> list[Placed]:
+    def counted(order: ShardOrder, rows: Any) -> list[StoredPage]:
         found = pages_in(order, rows)
         pages.append(len(found))
         return found
 
-    monkeypatch.setattr(Order, "_pages_in", counted)
+    monkeypatch.setattr(ShardOrder, "_pages_in", counted)
     assert list(table.follow([iterator])) == records[30:]
     assert sum(pages) < 20
 
@@ -276,7 +276,9 @@ def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
         numbers = numbers_of(table, first, Limit=3)
         assert numbers == sorted(set(numbers))
         assert len(numbers) == 20
-        assert max(place_of_number(each)[1] for each in numbers) < table.node.one.ring.partitions
+        assert (
+            max(parse_sequence_number(each)[1] for each in numbers) < table.node.one.ring.partitions
+        )
         assert numbers_of(table, after(table, numbers[7])) == numbers[8:]
         table.put(30)
         assert told(table.follow([latest])) == [("INSERT", "30")]

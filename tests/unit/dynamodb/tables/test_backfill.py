@@ -7,11 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.dynamodb.api_call import Call, Steps, internal_connection
+from kvorum.dynamodb.api_call import ApiCall, Steps, internal_connection
 from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
 from kvorum.dynamodb.store import catalog
-from kvorum.dynamodb.store.catalog import TABLES, TableRecord
-from kvorum.dynamodb.store.index_maintenance import LEFT_AFTER, digest_of, place_of
+from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
+from kvorum.dynamodb.store.index_maintenance import (
+    CLAIM_ABANDONED_AFTER_US,
+    digest_of,
+    index_entry_key,
+)
 from kvorum.dynamodb.store.lineage import Lineage, lineage_of, may_have_lost_writes
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.rebalancing.transitions import RECOVERED
@@ -85,15 +89,15 @@ def replace_node(node: DynamoNode) -> None:
     node.api.maintenance.start()
 
 
-def internally(node: DynamoNode, steps: Callable[[Call], Steps[Any]]) -> Any:
+def internally(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) -> Any:
     """Run steps at the node, to read or to damage what the API stores."""
     results = []
 
-    def operation(call: Call) -> Steps[bytes]:
+    def operation(call: ApiCall) -> Steps[bytes]:
         results.append((yield from steps(call)))
         return b""
 
-    Call(node.api, internal_connection(node.api), {}, operation).begin()
+    ApiCall(node.api, internal_connection(node.api), {}, operation).begin()
     node.run_for(0.02)
     return results[0]
 
@@ -106,15 +110,18 @@ def description(node: DynamoNode) -> TableRecord:
 def store_description(node: DynamoNode, **changes: Any) -> None:
     value = encode(msgspec.structs.replace(description(node), **changes))
     table_id = node.one.node.registry.by_name("dynamodb").id  # type: ignore[union-attr]
-    place = TABLES, b"items"
-    internally(node, lambda call: call.ask([call.change(table_id, place, REPLACE_ITEM, value)]))
+    place = DESCRIPTIONS_KEY, b"items"
+    internally(
+        node,
+        lambda call: call.send_all([call.change_request(table_id, place, REPLACE_ITEM, value)]),
+    )
     node.api.catalog.forget("items")
 
 
 def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
     """Remove index entries without their items, and items without their entries."""
 
-    def steps(call: Call) -> Steps[None]:
+    def steps(call: ApiCall) -> Steps[None]:
         opened = yield from node.api.catalog.find(call, "items", Level.WRITE)
         (by_group,) = opened.indexes
         delete = encode({"TableName": "items", "Key": {"id": {"S": "any"}}})
@@ -122,8 +129,8 @@ def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
             table_id, place = opened.id, opened.schema.key_of({"id": item(number)["id"]})
             if number in entries:
                 table_id = by_group.id
-                place = place_of(by_group.schema, item(number), digest_of(place))
-            yield from call.ask([call.change(table_id, place, DELETE_ITEM, delete)])
+                place = index_entry_key(by_group.schema, item(number), digest_of(place))
+            yield from call.send_all([call.change_request(table_id, place, DELETE_ITEM, delete)])
 
     internally(node, steps)
 
@@ -190,7 +197,7 @@ class TestLargeTable:
         before = description(node)
         node.run_in_background(2)
         assert description(node) != before
-        waiting.pop()._go_on()
+        waiting.pop()._run_next_step()
         assert node.answer_to(client).status == 200
 
     def test_index_cannot_be_read_until_it_is_repaired(self) -> None:
@@ -247,7 +254,7 @@ def test_first_read_after_a_failover_waits_for_the_repair(monkeypatch: pytest.Mo
             msgspec.structs.replace(topology, removals=("",)), settings
         ),
     )
-    node.pass_time(catalog.FRESH)
+    node.pass_time(catalog.DESCRIPTION_CACHE_US)
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 
@@ -284,13 +291,13 @@ def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> Non
     node.api.maintenance.start()
     node.run_in_background(2)
     lose(node, entries=[7], items=[])  # As if anti-entropy had brought item 7 only now.
-    node.pass_time(LEFT_AFTER - 3_000_000)
+    node.pass_time(CLAIM_ABANDONED_AFTER_US - 3_000_000)
     client, waiting = suspended(node, 3, "PutItem", {"TableName": "items", "Item": item(99)})
     assert any(b'"99"' in entry for entry in stored_values(node, "items", index_number=1))
     assert 99 not in ids(node)
     node.run_in_background(20)
     assert not description(node).has_pending_work
-    waiting.pop()._go_on()
+    waiting.pop()._run_next_step()
     assert node.answer_to(client).status == 200
     entries = [decode_entry(value) for value in stored_values(node, "items", index_number=1)]
     assert [len(entry.claims) for entry in entries] == [1] * ITEMS
@@ -318,7 +325,7 @@ def test_table_is_not_created_empty_while_a_restore_has_yet_to_rename_it() -> No
     node = with_items(indexed=True)
     name = description(node).stored_in
     rename = TableSet(0, name, new_name=f"{name}.restoring-0123456789abcdef")
-    internally(node, lambda call: call.tell(rename))
+    internally(node, lambda call: call.send_control(rename))
     restore(node)
     replace_node(node)
     node.run_in_background(2)
