@@ -1,7 +1,7 @@
-"""The parts of a node, in the order in which they are told what happens to it.
+"""The list of all features, in the order in which a node notifies them of events.
 
-Whoever makes nodes gives them this list. It does not stand in ``features/__init__.py``, so that one
-part can be imported without all others.
+The server and the simulator pass this list to ``Node``. It is not in ``features/__init__.py``, so
+that one feature can be imported without importing all the others.
 """
 
 from typing import Final

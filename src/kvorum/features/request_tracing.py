@@ -1,13 +1,15 @@
-"""Traces one request: when each replica was asked and answered, and when its disk had the write.
+"""Traces one request: when each replica was asked, when it responded, and when it synced.
 
-Requests without a trace pay nothing for this. A traced request is started like any other, with its
-``Trace`` as the client. Then a ``Watcher`` replaces the coordinator in the queues of the links
-(``Link.divert``): it notes each event and passes it on. Times are those of turns.
+Requests that are not traced pay nothing for this. A traced request is started like any other, with
+its ``RequestTrace`` in place of the client. A ``TracingHandler`` then replaces the coordinator in
+the queues of the links (``Link.divert``), where it records each event and passes it on. Times have
+the resolution of event loop iterations, and come from the coordinator's monotonic clock.
 
-The trace is sent when all replicas that were asked have answered, or one second after the client's
-own answer. A replica that has not answered by then is listed as late.
+The trace is sent when all replicas that were asked have responded, or one second after the client's
+own response. A replica that has not responded by then is listed as late. No state outlives the
+request.
 
-Nothing outlives the request. Times are of the steady clock of the node that coordinates it.
+The names of the events are part of the JSON output of ``kvorum trace``, and must not change.
 """
 
 from collections.abc import Mapping
@@ -30,13 +32,13 @@ from kvorum.wire.framing import LENGTH_BYTES, PUT
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent, TraceQuery
 
-TRACES_MAX: Final = 32  # at a time
-PATIENCE: Final = 1_000_000  # for late replicas
+TRACES_MAX: Final = 32  # Maximum number of requests that are traced at the same time.
+PATIENCE: Final = 1_000_000  # How long a trace waits for late replicas after the client's response.
 CLIENT_ID_BYTES: Final = 8
 
 
 class Watcher(ReplyHandler):
-    """Notes the events of a link, and passes them on to the coordinator."""
+    """Records the events of a link, and passes them on to the coordinator."""
 
     __slots__ = ("handler", "trace")
 
@@ -92,7 +94,7 @@ class Watcher(ReplyHandler):
 
 
 class Trace(ClientPort):
-    """The trace of one request, in the place of its client until that is sent the trace."""
+    """The trace of one request. It stands in for the client until the trace is complete."""
 
     __slots__ = (
         "_answer", "_awaits_disk", "_begun", "_client", "_core", "_events", "_open", "_pending",
@@ -110,14 +112,17 @@ class Trace(ClientPort):
         self._started_at = core.env.now
         self._answer = b""
         self._begun = False
-        self._pending: dict[int, None] = {}  # members whose last event is still to come
-        self._awaits_disk = False  # this node's own write is not on disk yet
+        # The members from which a final event is still expected.
+        self._pending: dict[int, None] = {}
+        # Whether this node's own write is still waiting to be synced to disk.
+        self._awaits_disk = False
         self._repairs_seen = self._repairs()
-        self._watcher: Watcher | None = None  # None: the request was answered or forwarded at once
+        # None if the request was answered or forwarded immediately.
+        self._watcher: Watcher | None = None
         self._events: list[TraceEvent] = []
 
     def start(self, payload: bytes) -> None:
-        """Start the get or put, and watch its coordinator. Raises ``FrameInvalid``."""
+        """Start the get or put, and observe its coordinator. Raises ``FrameInvalid``."""
         core = self._core
         before = core.store.position
         self._note(core.me, "taken")
@@ -125,7 +130,7 @@ class Trace(ClientPort):
             PutCoordinator(core.requests, self).begin(payload)
         else:
             core.requests.on_get(self, payload)
-        # It is nearly always the last one; a repeated put stays at its old place.
+        # Search from the end, where a new request is. Only a retried put keeps an earlier position.
         opened = reversed(core.requests.open)
         begun = next((each for each in opened if each.client is self), None)
         noted = len(self._events)
@@ -135,12 +140,13 @@ class Trace(ClientPort):
         elif not self._answer:
             self._note(core.me, "passed on", "another node coordinates it")
         if len(self._events) > noted:
-            self._events.insert(1, self._events.pop())  # It came before the events noted so far.
+            # The local operation happened before the other events recorded so far.
+            self._events.insert(1, self._events.pop())
         self._begun = True
         self.look("asked")
 
     def _note_own_part(self, begun: PutCoordinator | QuorumRead, before: int) -> None:
-        """Note what this node did itself; its log was at the position ``before``."""
+        """Record this node's local read or write. ``before`` is its earlier log position."""
         core = self._core
         if isinstance(begun, QuorumRead):
             self._note(core.me, "read", "its own copy")
@@ -150,7 +156,7 @@ class Trace(ClientPort):
             self._note_write()
 
     def _note_write(self) -> None:
-        """Note this node's own write, and wait for its disk."""
+        """Record this node's own write, and wait until it is synced to disk."""
         core = self._core
         self._note(core.me, "written", "to memory" if core.store.volatile else "to its log")
         if not core.when_durable.all_on_disk:
@@ -158,12 +164,12 @@ class Trace(ClientPort):
             core.when_durable.then(self._on_durable)
 
     def _note(self, member: int, what: str, detail: str = "") -> None:
-        """Add an event."""
+        """Add an event to the trace."""
         at = self._core.env.now - self._started_at
         self._events.append(TraceEvent(at, what, member, detail))
 
     def look(self, what: str) -> None:
-        """Note which members the coordinator has asked since the last call."""
+        """Record the members that the coordinator has sent requests to since the last call."""
         repairs = self._repairs()
         if repairs != self._repairs_seen:
             self._note(self._core.me, "mended", "copies that were behind are sent what they lack")
@@ -178,7 +184,9 @@ class Trace(ClientPort):
         self._try_to_finish()
 
     def _follow_on(self, watcher: Watcher) -> Watcher:
-        """Return the watcher to go on with: an overwrite is a get at first, and then a put."""
+        """Return the handler for the current coordinator. An overwrite is a get
+        followed by a put.
+        """
         opened = self._core.requests.open
         put = opened[-1] if opened else None
         if isinstance(put, PutCoordinator) and put.client is self and put is not watcher.handler:
@@ -187,7 +195,7 @@ class Trace(ClientPort):
         return watcher
 
     def on_news(self, member: int, what: str, detail: str = "", *, settled: bool = True) -> None:
-        """Note an event of a link; ``settled`` says that it is the member's last one."""
+        """Record an event of a link. ``settled`` says that it is the member's final event."""
         self._note(member, what, detail)
         if settled:
             self._pending.pop(member, None)
@@ -198,12 +206,13 @@ class Trace(ClientPort):
         self._try_to_finish()
 
     def send(self, frame: bytes) -> None:
-        """Keep the answer for the client."""
+        """Keep the response, which is sent to the client together with the trace."""
         self._answer = frame[LENGTH_BYTES:]
         self._note(self._core.me, "answered")
         self._core.timers.at(self._core.env.now + PATIENCE, self._finish)
         if self._watcher is None:
-            self._try_to_finish()  # Else the coordinator may yet repair replicas.
+            # If there is a coordinator, the trace stays open, because read repair may follow.
+            self._try_to_finish()
 
     def _try_to_finish(self) -> None:
         if self._begun and self._answer and not self._pending and not self._awaits_disk:
@@ -211,7 +220,7 @@ class Trace(ClientPort):
 
     def _finish(self) -> None:
         if self not in self._open:
-            return  # It was sent before.
+            return  # The trace has already been sent.
         del self._open[self]
         for member in self._pending:
             self._note(member, "late", "nothing more was heard of it")
@@ -224,7 +233,7 @@ class Trace(ClientPort):
 
 
 class Tracer(Feature):
-    """Traces requests on one node."""
+    """The feature that traces single requests for ``kvorum trace``."""
 
     __slots__ = ("_core", "open")
 
@@ -274,7 +283,7 @@ class Tracer(Feature):
         self.start_trace(client, query.request, frame[LENGTH_BYTES:])
 
     def on_request(self, client: ClientPort, request: int, payload: bytes) -> None:
-        """Take a client's get or put and answer it by a ``TraceAnswer`` to ``request``."""
+        """Trace a client's get or put frame, and respond to ``request`` with the trace."""
         port = self._core.limits.admit(client, payload)
         if port is not None:
             self.start_trace(port, request, payload)
@@ -298,7 +307,7 @@ def _needs(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
 
 
 def _check(query: TraceQuery) -> None:
-    """Raise ``BadRequest`` if a field has a value that no request can have."""
+    """Raise ``BadRequest`` if the query does not describe a valid request."""
     if len(query.table_id) != TABLE_ID_BYTES:
         raise BadRequest(f"a table id has {TABLE_ID_BYTES} bytes")
     if query.put and len(query.client) != CLIENT_ID_BYTES:
@@ -310,6 +319,6 @@ def _check(query: TraceQuery) -> None:
 
 
 def _queue_text(link: Link) -> str:
-    """Describe the queue that a request joins, and the peer's usual latency."""
+    """Describe the queue that a request joins, and the peer's mean latency."""
     usual = f"it usually answers in {link.latency.mean / 1000:.1f} ms"
     return f"behind {len(link.in_flight)} batches; {usual}" if link.in_flight else usual

@@ -1,14 +1,15 @@
-"""Tells the planner how far this node is with what moves, some partitions in each turn.
+"""Reports this node's rebalancing progress to the planner.
 
-A next owner is ready when it has exchanged with all owners. A keeper has been a holder, so it may
-have the only copy of an acknowledged write. It is *clean* in an epoch of the entry when
+A future owner is ready when it has run anti-entropy with all current owners. A draining node (a
+"keeper" in the topology) was assigned to the partition before, so it may have the only replica of
+an acknowledged write. It has *drained* the partition when, under the current assignment,
 
-- it has exchanged with every owner, in exchanges that began in this epoch;
-- none of its hints for the partition is left, and no put that it coordinates is under way;
-- every owner has on its disk all that it had by then.
+- it has run anti-entropy with every owner, in runs that began under this assignment;
+- it has no hints for the partition left, and coordinates no put for it; and
+- every owner has synced to disk everything that it had received by then.
 
-For the last point it sends each owner one record that the owner has already, and waits for the
-durability mark: a mark covers the owner's whole log up to there.
+To establish the last point, the node sends each owner one record that the owner already has, and
+waits for the durable ack. That ack covers the owner's whole write-ahead log up to that record.
 """
 
 from collections.abc import Iterator
@@ -27,23 +28,24 @@ from kvorum.wire.batch_client import OK
 if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import RebalanceController
 
-VISITS_MAX: Final = 64  # partitions in one turn
-SLICE_PAUSE: Final = 4_000  # between two such turns
+VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
+SLICE_PAUSE: Final = 4_000  # Pause between two steps of a report.
 
 
 class _Farewell:
-    """The confirmations that owners of one partition still owe a keeper."""
+    """The durable acks that a draining node still needs from one partition's owners."""
 
     __slots__ = ("awaited", "epoch", "failed")
 
     def __init__(self, epoch: int, awaited: tuple[int, ...]) -> None:
-        self.epoch = epoch  # of the entry
-        self.failed = False  # some owner cannot be asked, or has refused: try again
+        self.epoch = epoch  # The epoch of the partition's assignment.
+        # Whether an owner was unreachable or refused, so that the confirmation must be repeated.
+        self.failed = False
         self.awaited = dict.fromkeys(awaited)
 
 
 class _Confirmation(RecordSender):
-    """Asks one owner whether it has everything on its disk."""
+    """Asks one owner to confirm that everything it has received is on its disk."""
 
     __slots__ = ("_farewell",)
 
@@ -60,23 +62,26 @@ class _Confirmation(RecordSender):
 
 
 class Reporter:
-    """Finds out which partitions this node has exchanged with all owners, as it must."""
+    """Determines which moving partitions this node has finished, and reports them."""
 
     __slots__ = ("_core", "_farewells", "_planning", "_putting", "_report")
 
     def __init__(self, core: Core, planning: "RebalanceController") -> None:
         self._core = core
         self._planning = planning
-        self._report: Iterator[None] | None = None  # the present one, which takes many turns
-        self._farewells: dict[int, _Farewell] = {}  # by partition that this node is a keeper of
-        self._putting: dict[int, None] = {}  # partitions with open puts
+        # The report in progress, which spans many event loop iterations.
+        self._report: Iterator[None] | None = None
+        # The pending confirmations for each partition that this node is draining.
+        self._farewells: dict[int, _Farewell] = {}
+        # The partitions for which this node is coordinating a put.
+        self._putting: dict[int, None] = {}
 
     def on_topology(self) -> None:
-        """Forget what was found out: it holds for the entries of another topology."""
+        """Abandon the report in progress, because it refers to the previous topology."""
         self._report = None
 
     def speak(self, planner: int) -> None:
-        """Make a word for the planner, unless one is being made."""
+        """Start a progress report for the planner, unless one is already in progress."""
         if self._report is None:
             self._report = self._make_word(planner)
             self._go_on()
@@ -86,10 +91,13 @@ class Reporter:
             next(self._report, None)
 
     def _make_word(self, planner: int) -> Iterator[None]:
-        """Look at all partitions that move, some in each turn, and tell the planner of them."""
+        """Examine all moving partitions, a few per iteration, and send the result
+        to the planner.
+        """
         core = self._core
         ready: list[int] = []
-        nearly: list[tuple[int, int]] = []  # those where it lacks only one owner
+        # Pairs of a partition and the only owner that this node has not synced it with yet.
+        nearly: list[tuple[int, int]] = []
         for visited, number in enumerate(core.ring.unsettled()):
             if visited % VISITS_MAX == 0:
                 if visited:
@@ -111,17 +119,18 @@ class Reporter:
                 yield
             has_logs = has_logs and core.features_are_ready(number)
         if has_logs:
-            ready.append(
-                core.ring.partitions
-            )  # stands for all of them (``primary_region_change.py``)
+            # The partition count, which is not a valid partition number, means "all Raft logs have
+            # been received" (see ``primary_region_change.py``).
+            ready.append(core.ring.partitions)
         self._report = None
         word = Word(self._planning.stored, ready, nearly, self._planning.paxos.disk)
         core.when_durable.then(partial(self._planning.send_report, planner, word))
 
     def lacking(self, number: int) -> list[int] | None:
-        """Return the members with which this node has yet to exchange a partition.
+        """Return the members with which this node must still sync a partition.
 
-        None if that does not matter, or if a keeper has more to do than that.
+        Returns None if the planner does not need to know, or if other work remains besides those
+        syncs.
         """
         core = self._core
         partition = core.partitions.get(number)
@@ -134,10 +143,10 @@ class Reporter:
             return lacking
         return None
 
-    # Keepers.
+    # Draining.
 
     def note_puts(self) -> None:
-        """Note which partitions this node coordinates puts of, before ``is_clean`` is asked."""
+        """Record the partitions with puts in flight. Call this before ``is_drained``."""
         requests = self._core.requests
         self._putting = {
             self._core.ring.partition_of_engine_key(each.key): None
@@ -146,9 +155,12 @@ class Reporter:
         }
 
     def is_clean(self, partition: Partition) -> bool:
-        """Return whether all owners have what this node has; ask them if that is still unknown."""
+        """Return whether all owners have this node's data on disk, and ask them if
+        that is unknown.
+        """
         core, number = self._core, partition.number
-        has_hints = not core.hints.loaded or core.hints.keys_of(number)  # or may have some
+        # Until the hints have been loaded, assume that there are some.
+        has_hints = not core.hints.loaded or core.hints.keys_of(number)
         if partition.unsynced_owners or number in self._putting or has_hints:
             self._farewells.pop(number, None)
             return False
@@ -165,10 +177,10 @@ class Reporter:
         try:
             rows = core.store.scan(low, high, 1)
         except EngineFailed:
-            farewell.failed = True  # It is asked again.
+            farewell.failed = True  # The next report tries again.
             return
         if not rows:
-            farewell.awaited.clear()  # It has nothing that could be lost.
+            farewell.awaited.clear()  # The replica is empty, so no data can be lost.
             return
         key, copy = rows[0]
         generation = core.partitions.current[number]

@@ -1,11 +1,12 @@
-"""Takes over new addresses from a topology file that somebody has edited.
+"""Picks up new addresses from a topology file that an operator has edited.
 
-The file founds the cluster. After that the cluster decides its topology, and a node goes on with
-the newest one that it knows, whatever file it is started with. But people change addresses where
-they wrote them: in the file. So a node remembers where the members were in the file of its last
-start. Whoever is elsewhere now is reached there at once, and the change is proposed to the voters:
-by each node for itself, and for others as soon as they have answered there. A typing error thus
-moves nobody. A node's own zone is taken over, too.
+The file only bootstraps the cluster. After that, the cluster agrees on its topology, and a node
+uses the newest one that it knows, whichever file it is started with. But operators expect to change
+an address where they first wrote it, in the file. A node therefore remembers the addresses in the
+file of its last start. If a member's address has changed since then, the node connects to the new
+address immediately and proposes the change to the voters. It proposes its own address at once, and
+another member's only after that member has responded there, so that a typing error moves nobody. A
+change of the node's own zone is picked up too.
 """
 
 from typing import Final
@@ -19,7 +20,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.storage.store import Store
 
-Place = tuple[str, int, str]  # host, port and zone of a member
+Place = tuple[str, int, str]  # A member's host, port and zone.
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(dict[int, Place]).decode
@@ -39,19 +40,19 @@ def _moved_to(member: Member, place: Place) -> Member:
 
 
 def moved_members(store: Store, given: Topology, newest: Topology, me: int) -> dict[int, Member]:
-    """Return the members that ``given``, an edited file, has elsewhere than ``newest``.
+    """Return the members whose location was edited in the file ``given`` and differs in ``newest``.
 
-    Each as it should be in the topology.
+    Each member is returned with its new location.
     """
     if not is_agreed(newest):
-        return {}  # What the file says is in force.
+        return {}  # The cluster has not agreed on a topology yet, so the file applies as it is.
     kept = store.get(KEY_FILE)
     before = _decode(kept) if kept else {}
     places = _places(given)
     found: dict[int, Member] = {}
     for member in newest.members:
         place = places.get(member.id)
-        # What the last file said is unknown if the node was killed right after its first start.
+        # The previous file is unknown if the node was killed right after its first start.
         known = before.get(member.id, None if member.id == me else place)
         if place is None or place == known:
             continue
@@ -62,7 +63,7 @@ def moved_members(store: Store, given: Topology, newest: Topology, me: int) -> d
 
 
 class EditedFile:
-    """The edits of its topology file that a node has yet to bring into the topology."""
+    """The edits to a node's topology file that have not reached the agreed topology yet."""
 
     __slots__ = ("_begun", "_core", "_given", "_reason", "_stale", "moved")
 
@@ -70,19 +71,20 @@ class EditedFile:
         self._core = core
         self._given = given
         topology = core.ring.topology
-        # Members that are not where the file has them.
+        # The members whose location in the file differs from the topology.
         self.moved = moved_members(core.store, given, topology, core.me)
-        # Where these are by the topology. If that changes, somebody else has decided it.
+        # The locations of those members in the topology. If one of them changes, another change has
+        # been chosen, and the edit is dropped.
         self._stale = {each.id: _place(each) for each in topology.members if each.id in self.moved}
         self._reason = ""
-        self._begun = topology  # what this node went by before the present topology
+        self._begun = topology  # The topology that this node used before the current one.
         if is_agreed(topology) and not self.moved:
             self._remember()
 
     def on_topology(self) -> None:
-        """Note the node's own address where it has begun with nothing but the file.
+        """Check this node's own address when it replaces the file by the first agreed topology.
 
-        The cluster may know another one from the time before its disk was replaced.
+        After a disk replacement, the cluster may still know the node under its old address.
         """
         before, self._begun = self._begun, self._core.ring.topology
         if is_agreed(before) or not is_agreed(self._begun):
@@ -97,7 +99,9 @@ class EditedFile:
             self._remember()
 
     def successor(self) -> Topology | None:
-        """Return the next epoch, with all moved members that are known to be there."""
+        """Return the next topology, with every moved member that is reachable at
+        its new address.
+        """
         core = self._core
         topology = core.ring.topology
         for member in topology.members:
@@ -127,7 +131,7 @@ class EditedFile:
         return found
 
     def _remember(self) -> None:
-        """Keep what the file says, to notice the next edit."""
+        """Store the locations in the file, so that the next edit can be detected."""
         store = self._core.store
         places = _encode(_places(self._given))
         if store.writable and store.get(KEY_FILE) != places:

@@ -1,20 +1,25 @@
-"""Which topology may follow which, and the steps by which partitions get to other owners.
+"""The rules for valid topology transitions, and the steps by which a partition changes owners.
 
-A partition never changes hands at once (``model/cluster/topology.py`` names the phases). From one epoch to
-the next its entry takes at most one of these steps:
+A partition never changes owners in a single step (``model/cluster/topology.py`` describes the
+phases). From one epoch to the next, its assignment takes at most one of these steps:
 
-- *settled* to *fill*, at any time;
-- *fill* to another *fill*, or back to *settled*, at any time: a newcomer has gone, say;
-- *fill* to *turn*, when every next owner has exchanged with every owner;
-- *turn* to *settled*, when all of both sets have the document on their disks;
-- one dead owner may be *passed* over in both, if it is not the only one; it goes on as a keeper;
-- a keeper goes when it has given all owners what it had; fallbacks are exchanged for others.
+- from *settled* to *transfer*, at any time;
+- from *transfer* to a transfer to other nodes, or back to *settled*, at any time, for example
+  because a new member has left again;
+- from *transfer* to *cutover*, once every future owner has run anti-entropy with every current
+  owner;
+- from *cutover* to *settled*, once all old and new owners have the topology on disk;
+- in both of these steps, one dead owner may be skipped (``passed``) if it is not the only owner; it
+  remains assigned as a draining node;
+- a draining node (``keepers``) is removed once all owners have its data, and fallback nodes are
+  replaced.
 
-Whoever holds a partition goes on holding it in the next epoch, and be it as a keeper. The only
-exceptions are keepers that have said that they are clean, and members that a person has declared
-lost. Voters refuse every document that breaks this (``objection``), whoever has planned it.
+A node that is assigned to a partition is still assigned in the next epoch, at least as a draining
+node. The only exceptions are draining nodes that have reported that they are done, and members that
+an operator has declared lost. Voters refuse any topology that breaks these rules
+(``transition_error``), whoever proposed it.
 
-How far members are, they say in a ``Word``.
+The steps are based on the progress reports that members send to the planner.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -42,12 +47,15 @@ from kvorum.model.cluster.topology import (
 from kvorum.model.placement.legacy_fallbacks import written_down
 from kvorum.model.placement.rebalance import Placed
 
-VOTERS: Final = 3  # from three members on; one before
-RECOVERED: Final = 1 << 20  # so many epochs a recovered topology is ahead of all that may return
+# Number of voters in a cluster with at least three members. Smaller clusters have one.
+VOTERS: Final = 3
+# A recovery topology jumps ahead by this many epochs, so that it supersedes anything that lost
+# voters may have chosen.
+RECOVERED: Final = 1 << 20
 
 
 class Steps:
-    """The steps that entries can take now, by what members have said."""
+    """Computes the next step of each partition from the members' progress reports."""
 
     __slots__ = ("_absent", "_dead", "_epochs", "_lost", "_nearly", "_ready")
 
@@ -58,9 +66,10 @@ class Steps:
         absent: Collection[int],
         dead: Collection[int] = (),
     ) -> None:
-        """``absent`` members do not answer; nobody waits for their last word as keepers.
+        """Index the progress reports.
 
-        ``dead`` ones have not answered for so long that they are replaced.
+        ``absent`` members are not responding, so nothing waits for them to finish draining.
+        ``dead`` members have been down for so long that they are being replaced.
         """
         self._dead = dead
         self._nearly = {member: dict(word.nearly) for member, word in words.items()}
@@ -72,7 +81,7 @@ class Steps:
     def next_entry(
         self, number: int, entry: PartitionEntry, target: Placed, epoch: int
     ) -> PartitionEntry:
-        """Return the partition's next entry; the same one if there is nothing to do yet."""
+        """Return the partition's next assignment, or the same object if it must wait."""
         found = self._step(number, self._without_lost(entry, target), target)
         if found is entry and not entry.passed:
             return entry
@@ -84,11 +93,12 @@ class Steps:
         if kept:
             found = msgspec.structs.replace(found, keepers=(*found.keepers, *kept))
         if found.passed and found.passed not in found.last_owners + found.keepers:
-            found = msgspec.structs.replace(found, passed=0)  # It has given what it had.
+            # The skipped owner has handed over its data.
+            found = msgspec.structs.replace(found, passed=0)
         return entry if found == entry else msgspec.structs.replace(found, epoch=epoch)
 
     def _stays(self, number: int, entry: PartitionEntry, member: int) -> bool:
-        """Return whether a member that is in no list any more has to be a keeper."""
+        """Return whether a member that is no longer in any list must stay as a draining node."""
         if member in self._lost:
             return False
         return member not in entry.keepers or not self._is_ready(number, entry, member)
@@ -97,7 +107,10 @@ class Steps:
         return self._has_entered(entry, member) and number in self._ready[member]
 
     def _passable(self, number: int, entry: PartitionEntry) -> int:
-        """Return the one dead owner that the next owners lack; 0 if they lack more or none."""
+        """Return the dead owner that can be skipped, or 0 if there is none.
+
+        An owner can be skipped if it is the only one that the future owners have not synced with.
+        """
         if entry.passed or len(entry.owners) < 2:
             return 0
         for dead in entry.owners:
@@ -113,11 +126,12 @@ class Steps:
         return self._epochs.get(member, 0) >= entry.epoch
 
     def _without_lost(self, entry: PartitionEntry, target: Placed) -> PartitionEntry:
-        """Return the entry without members that are lost for good."""
+        """Return the assignment without the members that were declared lost."""
         lost = self._lost
         if not lost or not any(each in lost for each in holders(entry)):
             return entry
-        # If nobody is left who had a copy, the partition begins anew with what hints have.
+        # If no node with a replica is left, the partition starts empty, apart from what hints
+        # contain.
         return msgspec.structs.replace(
             entry,
             owners=_but(entry.owners, lost) or _but(entry.others, lost) or target.owners,
@@ -138,7 +152,9 @@ class Steps:
         if all(owner in self._absent for owner in owners) and not _same(
             wanted, entry.next_owners or owners
         ):
-            return entry  # They could give others nothing, and only fallbacks can take writes now.
+            # All owners are down, so they cannot transfer data, and only the fallback nodes can
+            # accept writes.
+            return entry
         if entry.next_owners:
             if _same(wanted, entry.next_owners):
                 dead = self._passable(number, entry)
@@ -157,7 +173,7 @@ class Steps:
         keepers = [each for each in entry.keepers if not self._is_ready(number, entry, each)]
         if all(each in self._absent for each in keepers) and len(keepers) < len(entry.keepers):
             return msgspec.structs.replace(entry, keepers=tuple(keepers))
-        # The first owner takes most requests, so the order matters, too.
+        # The order of the owners matters too, because the first owner handles most requests.
         fallbacks = _but(target.fallbacks, entry.keepers)
         if (wanted, fallbacks) == (owners, entry.fallbacks):
             return entry
@@ -169,7 +185,7 @@ def _settled(entry: PartitionEntry, owners: tuple[int, ...]) -> PartitionEntry:
 
 
 def _fill(entry: PartitionEntry, wanted: tuple[int, ...]) -> PartitionEntry:
-    """Return the entry with other next owners, who may be among its fallbacks and keepers now."""
+    """Return the assignment with new future owners, who stop being fallback or draining nodes."""
     takers = entry.owners + wanted
     return msgspec.structs.replace(
         entry,
@@ -188,10 +204,11 @@ def _same(some: tuple[int, ...], others: tuple[int, ...]) -> bool:
 
 
 def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
-    """Return the members that are to hold nothing: they leave, are lost, or are replaced as dead.
+    """Return the members that should store nothing: those leaving, lost, or replaced as dead.
 
-    There are never fewer left than a put may need. A member that leaves waits while too few of
-    those that stay are alive; and dead members are replaced only as far as there are others.
+    Enough members always remain for a put. A leaving member is kept while too few of the staying
+    ones are alive, and dead members are replaced only as far as there are others to take their
+    place.
     """
     staying = topology.staying
     copies = min(topology.n, len(staying))
@@ -206,15 +223,16 @@ def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
 def choose_voters(
     members: Sequence[Member], present: Sequence[int], absent: Collection[int] = ()
 ) -> tuple[int, ...]:
-    """Return who votes on the next epoch: present voters as long as they stay, then others.
+    """Return the voters for the next epoch. Current voters are kept for as long as they stay.
 
-    Members whose disk is unknown do not vote as long as another's is known: they may never have
-    started. Members that are ``absent``, or keep nothing on a disk, vote only if there are no
-    others: a restart costs the latter their votes, and if that happened to most voters nothing
-    could be decided any more.
+    A member whose disk is unknown may never have started, so it does not vote if any member's disk
+    is known. Members that are ``absent`` or that keep their data in memory vote only if there are
+    no others. An in-memory voter loses its votes in a restart, and if that happened to a majority,
+    no topology could be chosen any more.
 
-    With two regions all voters are at home: a cut never stops that side, nor does one dead voter.
-    With more, each stands in another region, the one at home first.
+    With two regions, all voters are in the primary region, so that neither a network partition nor
+    one dead voter stops that region. With more regions, each voter is in a different region, and
+    the first one is in the primary region.
     """
     home = home_of(members, present)
     staying = [member for member in members if not member.state]
@@ -245,10 +263,10 @@ def succeed(
     next_member: int = 0,
     absent: Collection[int] = (),
 ) -> Topology:
-    """Return the next epoch, with other members or entries.
+    """Return the topology for the next epoch, with different members or assignments.
 
-    Members that are about to go are left out as soon as nothing names them. ``absent`` ones do not
-    vote on the epoch after this one if there are enough others.
+    A leaving or lost member is removed as soon as no assignment refers to it. ``absent`` members
+    are not chosen as voters for the following epoch if there are enough others.
     """
     entries = written_down(topology) if partitions is None else partitions
     kept = tuple(topology.members if members is None else members)
@@ -259,7 +277,9 @@ def succeed(
         present = tuple([each.id for each in kept if each.region == home and not each.state][:1])
     voters = choose_voters(kept, present, absent)
     removals = removals_after(topology, kept)
-    if regions_of(kept) == topology.regions:  # Else voters must see who was lost with a region.
+    # When a region is removed, its members stay for one epoch, so that the voters can see who was
+    # lost with it.
+    if regions_of(kept) == topology.regions:
         kept = tuple(each for each in kept if not each.state or _is_named(entries, each.id))
     return msgspec.structs.replace(
         topology,
@@ -277,7 +297,7 @@ def succeed(
 
 
 def _home_after(topology: Topology, members: Sequence[Member]) -> str:
-    """Return the region that is home with other members: that of before if any of them is there."""
+    """Return the primary region after a membership change. It stays if any member stays in it."""
     last = home_of(topology.members, topology.voters)
     if any(each.region == last and not each.state for each in members):
         return last
@@ -287,7 +307,7 @@ def _home_after(topology: Topology, members: Sequence[Member]) -> str:
 def _home_change(
     topology: Topology, members: Sequence[Member], removals: tuple[str, ...], home: str
 ) -> HomeChange | None:
-    """Return how far a change of home is; it ends if either of the two regions has gone."""
+    """Return the state of a region promotion. It is canceled if either region has been removed."""
     change = topology.home_change
     if change is None or needed_format(members, removals) == TOPOLOGY_FORMAT:
         return None
@@ -296,29 +316,30 @@ def _home_change(
 
 
 def _is_named(entries: Sequence[PartitionEntry], member: int) -> bool:
-    """Return whether a member is a holder of any partition."""
+    """Return whether a member is assigned to any partition."""
     return any(member in holders(entry) for entry in entries)
 
 
 def recovered(topology: Topology, planner: int, members: Sequence[Member]) -> Topology:
-    """Return a topology that needs no votes: most voters are lost for good.
+    """Return a topology that takes effect without a vote, because most voters are lost.
 
-    It is so many epochs ahead that it wins against whatever they may have decided last. If two
-    planners do that at once, one of them wins.
+    Its epoch is so far ahead that it supersedes anything that those voters may have chosen. If two
+    nodes recover at the same time, their epochs differ and the higher one wins.
     """
-    first = topology.voters[:1] if len(topology.regions) > 1 else ()  # It says where home is.
+    # The first voter determines the primary region, so it is kept.
+    first = topology.voters[:1] if len(topology.regions) > 1 else ()
     epoch = topology.epoch + RECOVERED + planner
     ahead = msgspec.structs.replace(topology, epoch=epoch - 1, voters=first)
     return succeed(ahead, planner, members)
 
 
 def next_member_id(topology: Topology) -> int:
-    """Return the id for a new member. No id is ever given twice."""
+    """Return the id for a new member. Ids are never reused."""
     return max(topology.next_member, 1 + max(member.id for member in topology.members))
 
 
 def objection(before: Topology, after: Topology) -> str:
-    """Return why ``after`` must not be the next epoch after ``before``; empty if it may be."""
+    """Return why ``after`` is not a valid successor of ``before``, or an empty string if it is."""
     try:
         check_topology(after, checked=before)
     except TopologyInvalid as error:
@@ -348,7 +369,7 @@ def objection(before: Topology, after: Topology) -> str:
 
 
 def _may_be_home(before: Topology, after: Topology) -> bool:
-    """Return whether home has the logs of atomic tables (``primary_region_change.py``), or they are lost."""
+    """Return whether the new primary region has the Raft logs, or the old one was declared lost."""
     last, home = (home_of(each.members, each.voters) for each in (before, after))
     change = before.home_change
     is_next = change is not None and change.joint and change.next == home
@@ -356,7 +377,7 @@ def _may_be_home(before: Topology, after: Topology) -> bool:
 
 
 def _break(old: PartitionEntry, new: PartitionEntry, epoch: int, lost: Mapping[int, None]) -> str:
-    """Return which rule is broken by the way from one entry to the next."""
+    """Return the rule that a change of one assignment violates, or an empty string."""
     if new.epoch != epoch:
         return "its entry has changed under an old epoch"
     still = holders(new)
@@ -364,7 +385,7 @@ def _break(old: PartitionEntry, new: PartitionEntry, epoch: int, lost: Mapping[i
         if member not in still and member not in old.keepers and member not in lost:
             return f"member {member} may have records of it, and is in no list any more"
     if any(each in lost for each in holders(old)):
-        return ""  # Whoever is left goes on.
+        return ""  # After a loss, any assignment of the remaining nodes is acceptable.
     if old.last_owners and not (new.last_owners or _same(new.owners, old.owners)):
         return "its turn cannot be taken back"
     if new.last_owners:

@@ -1,12 +1,13 @@
-"""Joins what removes tombstones: the scans for records that can go, and the reap rounds.
+"""The tombstone removal feature: combines the scans for reapable records with the reap rounds.
 
-A node without this part keeps every tombstone. What the rounds are fenced by, the generations of
-partitions, belongs to the spine, since each record between nodes carries one.
+A node without this feature keeps every tombstone. The reap generations that fence the rounds belong
+to the core protocol, because every record sent between nodes carries one.
 
-- **A dropped table:** ``protocol/tables/drop_cleanup.py`` removes its records without a round.
-- **A restore** writes deletes as clients do, so they are noted, and go as all others.
-- **A clock that was set:** what a delete has replaced cannot come back, as that is proved, and goes
-  by no clock. Values that expire, and deletes where the last write wins, wait for the slowest one.
+- **A dropped table** needs no round; ``protocol/tables/drop_cleanup.py`` removes its records.
+- **A restore** writes deletes just as clients do, so they are reaped like any others.
+- **A change of the wall clock** cannot bring a deleted value back, because reaping relies on
+  agreement among the replicas and not on time. Expired values, and tombstones in last-write-wins
+  tables, are kept until even the slowest clock has passed them.
 """
 
 from collections.abc import Mapping
@@ -29,7 +30,7 @@ from kvorum.wire.messages.reaping import (
 
 
 class Deletes(Feature):
-    """The part of a node that removes tombstones."""
+    """Removes (reaps) the tombstones and expired records that no replica needs any more."""
 
     __slots__ = ("_core", "reaping", "scan")
 
@@ -51,7 +52,7 @@ class Deletes(Feature):
         }
 
     def on_checkpoint(self) -> None:
-        # Scans that are not over begin anew after the start.
+        # Mark unfinished scans as due, so that they restart after the next start.
         self._core.records.due.update(dict.fromkeys(self.scan.walks, NOW))
 
     def describe(self, status: StatusAnswer) -> None:

@@ -1,30 +1,31 @@
-"""Removes tombstones by proof: this node's part in reap rounds, its own and those of others.
+"""Reap rounds: the replicas of a partition agree that tombstones can be removed safely.
 
-A tombstone must stay until no older copy of its key is left anywhere. No timeout can guarantee
-that, so the holders of a partition agree on it in a *round*. A round removes tombstones and retired
-actors from a few keys. It is a two-phase commit, fenced by a reap generation
-(``protocol/replicas/reap_generations.py``):
+A tombstone must be kept until no older version of its key is left anywhere. No timeout can
+guarantee that, so all nodes that are assigned to the partition agree on it in a *round*. A round
+removes the tombstones and retired actors of a few keys. It is a two-phase commit, fenced by a reap
+generation (``protocol/replicas/reap_generations.py``):
 
-1. ASKING: each holder reports its generation.
-2. RESERVING: the owner that runs the round draws a higher generation, and stores it before anybody
-   hears of it.
-3. STATING: each holder enters that generation, and states what it held of the keys at that moment.
-   A key can be reaped if all owners stated the same version on disk, and nobody has a hint for it.
-4. COMMITTING: each holder records that this round drops. A store that misses the round can tell by
-   that later. Then the owners remove exactly the versions that were stated.
+1. QUERYING: each node reports its generation.
+2. RESERVING: the owner that coordinates the round picks a higher generation, and syncs it to disk
+   before announcing it.
+3. PREPARING: each node enters that generation, and reports what it held for the keys at that
+   moment. A key can be reaped if all owners report the same version on disk, and no node has a hint
+   for it.
+4. COMMITTING: each node records that this round removes data, so that a store that misses the round
+   can detect that later. The owners then remove exactly the versions that were reported.
 
-A round may fail at any point without harm. At worst some owners have removed a tombstone and others
-have not; the next round repeats it.
+A round may fail at any point without harm. At worst, some owners have removed a tombstone and
+others have not, and the next round repeats the work.
 
-Once per ``reap_interval_ms`` an owner examines its partitions with noted deletes, and runs rounds
-for some of them as background work. A holder that takes part enters the round's generation and
-states what it holds in one step, so records that are on their way under an older generation can
-arrive nowhere afterwards. It answers when the log entry is on disk, so nothing that its statement
-rests on can be lost.
+Once per ``reap_interval_ms``, an owner examines its partitions that have reap candidates, and runs
+rounds for some of them as background work. A participant enters the round's generation and reads
+its records in one step, so a record that is still in transit under an older generation can no
+longer be accepted anywhere. The participant responds only when its write-ahead log is on disk, so
+nothing that its report depends on can be lost.
 
-A holder that does not answer blocks the rounds of its own partitions, and no others, until it is
-back or removed from the cluster. ``blockers`` names such members. The holders of all regions take
-part, so deletes wait for a region that is cut off, as long as it belongs to the cluster.
+A node that does not respond blocks the rounds of its own partitions, and no others, until it
+returns or is removed from the cluster. ``blockers`` names such nodes. The nodes of all regions take
+part, so tombstones are kept while a region is unreachable but still belongs to the cluster.
 """
 
 from functools import partial
@@ -54,16 +55,22 @@ from kvorum.wire.messages.reaping import (
     ReapStatement,
 )
 
-KEYS_MAX: Final = 64  # in one round; a statement is made in one step
-BYTES_MAX: Final = 1 << 20  # read for one round; the last record may exceed this
-ROUNDS_MAX: Final = 16  # of this node at a time
-ROUND_PATIENCE: Final = 5_000_000  # for a whole round
-RANK_PAUSE: Final = 4_000_000  # that an owner waits for each reachable owner before it in the list
-LOOK_COST: Final = 2  # units for a partition of which no record is read
-PAUSE_MAX: Final = 64  # intervals between two rounds of a partition that remove nothing
+# Maximum number of keys in one round. It is small because they are all read in one step.
+KEYS_MAX: Final = 64
+# Maximum number of bytes read for one round. The last record may exceed it.
+BYTES_MAX: Final = 1 << 20
+ROUNDS_MAX: Final = 16  # Maximum number of rounds that this node coordinates at the same time.
+ROUND_PATIENCE: Final = 5_000_000  # Timeout for a whole round.
+# Before it starts a round, an owner waits this long for each reachable owner that precedes it in
+# the preference list.
+RANK_PAUSE: Final = 4_000_000
+# The cost, in background work units, of examining a partition without reading any record.
+LOOK_COST: Final = 2
+# Maximum backoff, in reap intervals, for a partition whose rounds remove nothing.
+PAUSE_MAX: Final = 64
 
 
-# Phases of a round.
+# The phases of a round.
 ASKING: Final = 0
 RESERVING: Final = 1
 STATING: Final = 2
@@ -71,14 +78,14 @@ COMMITTING: Final = 3
 
 
 class Pause(NamedTuple):
-    """The pause of a partition whose last round has removed nothing."""
+    """The backoff of a partition whose last round removed nothing."""
 
     intervals: int
     until: int
 
 
 class Round:
-    """One round that this node runs."""
+    """One reap round that this node coordinates."""
 
     __slots__ = (
         "awaited", "epoch", "generation", "highest", "keys", "others", "owners", "partition",
@@ -98,29 +105,33 @@ class Round:
         self.epoch = epoch
         self.keys = keys
         self.owners = owners
-        self.others = others  # all other holders
+        self.others = others  # All other nodes that are assigned to the partition.
         self.started_at = started_at
         self.phase = ASKING
-        self.generation = 0  # of this round; 0 before RESERVING
-        self.highest = 0  # generation reported in ASKING
-        self.awaited = dict.fromkeys(others)  # holders without an answer in this phase
-        self.statements: dict[int, list[KeyStatement]] = {}  # by member, in the order of ``keys``
-        self.reaped: list[Reaped] = []  # what the round removes
+        self.generation = 0  # The round's generation, or 0 before it has been reserved.
+        self.highest = 0  # The highest generation that any participant has reported.
+        # The participants that have not responded in the current phase.
+        self.awaited = dict.fromkeys(others)
+        # Each participant's report on the keys, in the order of ``keys``.
+        self.statements: dict[int, list[KeyStatement]] = {}
+        self.reaped: list[Reaped] = []  # The versions and actors that the round removes.
 
     def heard(self, member: int) -> bool:
-        """Note a member's answer; return whether it was the last one of this phase."""
+        """Record a member's response, and return whether all responses of this
+        phase have arrived.
+        """
         self.awaited.pop(member, None)
         return not self.awaited
 
     def next_phase(self, phase: int, awaited: list[int]) -> None:
-        """Begin a phase in which the members ``awaited`` have to answer."""
+        """Start a phase that waits for responses from the members in ``awaited``."""
         self.phase = phase
         self.awaited = dict.fromkeys(awaited)
 
     def judge(self, records: list[bytes | None]) -> None:
-        """Find out from the statements what can be removed, and fill ``reaped``.
+        """Decide from the participants' reports what can be removed, and fill ``reaped``.
 
-        ``records`` are this node's present records, which may have changed since its own statement.
+        ``records`` are this node's current records, which may have changed since its own report.
         """
         for place, key in enumerate(self.keys):
             version = self._agreed_version(place)
@@ -132,14 +143,18 @@ class Round:
                 self.reaped.append(Reaped(key, version))
                 continue
             if record_digest(record) != version:
-                continue  # Which actors are retired can only be read from the stated version.
+                # The record has changed, and the retired actors can only be determined from the
+                # reported version.
+                continue
             minting = {each.own_actor: None for each in stated if each.own_actor}
             retired = dead_actors(record, minting)
             if retired:
                 self.reaped.append(Reaped(key, version, retired))
 
     def _agreed_version(self, place: int) -> bytes:
-        """Return the version that all owners stated; empty if they differ or there is a hint."""
+        """Return the version that all owners reported, or empty bytes if they differ or a hint
+        exists.
+        """
         if any(each[place].stray for each in self.statements.values()):
             return b""
         stated = [self.statements[owner][place].version for owner in self.owners]
@@ -147,7 +162,7 @@ class Round:
 
 
 class Reaping(Task):
-    """Runs reap rounds, and answers those of other owners."""
+    """Coordinates this node's reap rounds, and takes part in those of other owners."""
 
     __slots__ = (
         "_blocked", "_core", "_interval", "_noticed_at", "_pauses", "_random", "_rounds", "_scan",
@@ -160,17 +175,21 @@ class Reaping(Task):
         self.me = core.me
         self._random = core.env.random_of("deletes")
         self._interval = core.config.reap_interval_ms * 1000
-        self._rounds: dict[int, Round] = {}  # this node's, by partition
-        self._to_look: dict[int, None] = {}  # partitions with notes, still to be examined
-        self._noticed_at: dict[int, int] = {}  # partition -> since when it has had notes
-        self._pauses: dict[int, Pause] = {}  # by partition; also the last ones that are over
-        self._blocked: dict[int, list[int]] = {}  # partition -> members that blocked its last round
+        self._rounds: dict[int, Round] = {}  # The rounds that this node coordinates, by partition.
+        # The partitions with reap candidates that have not been examined yet.
+        self._to_look: dict[int, None] = {}
+        # For each partition, the time since which it has had reap candidates.
+        self._noticed_at: dict[int, int] = {}
+        # The latest backoff of each partition. An expired one is kept to compute the next.
+        self._pauses: dict[int, Pause] = {}
+        # For each partition, the members that blocked its last round.
+        self._blocked: dict[int, list[int]] = {}
         core.timers.at(core.env.now + self._interval, self.on_timer)
 
-    # This node's rounds: asking and reserving.
+    # The coordinator: querying and reserving.
 
     def on_timer(self) -> None:
-        """End rounds that take too long, and examine the partitions with notes."""
+        """Abort rounds that have timed out, and queue the partitions that have reap candidates."""
         core = self._core
         core.timers.at(core.env.now + self._interval, self.on_timer)
         for round_ in list(self._rounds.values()):
@@ -186,7 +205,7 @@ class Reaping(Task):
             core.background.wake(self)
 
     def work_for(self, allowance: int) -> int:
-        """Examine one partition, and begin a round for its notes if it is time."""
+        """Examine one partition, and start a round for its candidates if one is due."""
         if not self._to_look or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
             return 0
         partition = next(iter(self._to_look))
@@ -196,14 +215,17 @@ class Reaping(Task):
         return LOOK_COST + RECORD_READ * self._begin(partition)
 
     def _is_due(self, partition: int) -> bool:
-        """Return whether this node should begin a round for the partition now.
+        """Return whether this node should start a round for the partition now.
 
-        The first owner of the list does so at once, the others only if no owner before them does.
+        The first owner in the preference list starts at once. The others start only if no earlier
+        owner does.
         """
         core = self._core
         now = core.env.now
         if core.partitions.owned[partition] < 0 or not core.ring.is_settled_everywhere(partition):
-            return False  # In the second case holders come and go.
+            # Either this node is not a serving owner, or the partition is moving and its
+            # participants may change.
+            return False
         since = self._noticed_at.setdefault(partition, now)
         if partition in self._pauses and now < self._pauses[partition].until:
             return False
@@ -212,7 +234,7 @@ class Reaping(Task):
         return now - since >= there * RANK_PAUSE
 
     def _begin(self, partition: int) -> int:
-        """Begin a round if all holders are reachable; return how many records were read."""
+        """Start a round if all participants are reachable. Return the number of records read."""
         core = self._core
         others = [each for each in core.ring.all_holders(partition) if each != self.me]
         missing = [each for each in others if not core.env.links[each].connected]
@@ -247,10 +269,10 @@ class Reaping(Task):
     def _candidates(
         self, notes: dict[int, dict[bytes, None]], partition: int, most: int
     ) -> tuple[list[bytes], int]:
-        """Return some noted keys whose records can be reaped, and how many records were read.
+        """Return some candidates that can be reaped now, and the number of records read.
 
-        The keys move to the end of the notes, so that the next round begins with others: there may
-        be keys on which the owners never agree.
+        The keys move to the end of the candidate list, so that the next round starts with other
+        keys. Otherwise keys on which the owners never agree would block all the rest.
         """
         core = self._core
         noted = notes.get(partition, {})
@@ -265,14 +287,15 @@ class Reaping(Task):
             del noted[key]
             record = self._record(key)
             if record is None:
-                if core.store.buffer.away:  # Nothing is known of it until the engine is back.
+                # The engine is unavailable, so keep the key until its record can be read.
+                if core.store.buffer.away:
                     waiting.append(key)
                 continue
             size += len(record)
             if notes is core.records.unreaped and not core.records.is_reapable(
                 key, record, expired_by
             ):
-                # It can be reaped later; then it is noted again.
+                # The record is not reapable yet. The scan will make it a candidate again.
                 core.records.schedule_expiry_scan(key, record)
                 continue
             (keys if self._may_go(key, record) else waiting).append(key)
@@ -283,7 +306,7 @@ class Reaping(Task):
 
     @property
     def blockers(self) -> dict[int, int]:
-        """Member -> number of partitions whose last round it has blocked."""
+        """For each member, the number of partitions whose last round it has blocked."""
         found: dict[int, int] = {}
         for members in self._blocked.values():
             for member in members:
@@ -291,17 +314,17 @@ class Reaping(Task):
         return found
 
     def _may_go(self, key: bytes, record: bytes) -> bool:
-        """Return whether the kind of its table lets a record that has ended go."""
+        """Return whether the record's kind of table allows it to be reaped."""
         kind = self._core.kind_of(key)
         return kind is None or kind.may_reap(key, record)
 
     def _record(self, key: bytes) -> bytes | None:
-        """Return this node's record; None if there is none or it is damaged."""
+        """Return this node's record, or None if it is missing or damaged."""
         held = self._core.records.get(key)
         return held[record_offset(held) :] if held else None
 
     def on_state(self, member: int, state: GenerationState) -> None:
-        """Take a holder's generation; after the last one reserve the next."""
+        """Handle a participant's generation. After the last one, reserve the round's generation."""
         round_ = self._rounds.get(state.partition)
         if round_ is None:
             return
@@ -313,10 +336,11 @@ class Reaping(Task):
             if round_.heard(member):
                 self._reserve(round_)
         elif state.generation > round_.generation:
-            self._end(round_, proven=False)  # Another owner's round has come between.
+            # Another owner has started a round with a higher generation.
+            self._end(round_, proven=False)
 
     def _reserve(self, round_: Round) -> None:
-        """Draw the round's generation, and store it, since it must never be used again."""
+        """Pick the round's generation and store it, because it must never be used again."""
         core = self._core
         partition = round_.partition
         if core.partitions.current[partition] < 0 or not core.store.writable:
@@ -331,7 +355,7 @@ class Reaping(Task):
         core.when_durable.then(partial(self._on_reserved, round_))
 
     def _on_reserved(self, round_: Round) -> None:
-        """Enter the round's generation, which is on disk now, and ask the others to do so."""
+        """Enter the round's generation, which is now on disk, and ask the others to prepare."""
         core = self._core
         partition, generation = round_.partition, round_.generation
         if self._rounds.get(partition) is not round_:
@@ -351,9 +375,10 @@ class Reaping(Task):
         self._state(self.me, asked)
 
     def on_met(self, member: int, _: GenerationStates) -> None:
-        """End the rounds of a member whose connection is new: it may have lost its disk.
+        """Abort the rounds that involve a member that has reconnected, as it may have lost its
+        disk.
 
-        Partitions whose rounds have waited for this member get a round soon.
+        The backoff of that member's partitions is reset, so that blocked rounds are retried soon.
         """
         for round_ in list(self._rounds.values()):
             if member in round_.others:
@@ -362,12 +387,12 @@ class Reaping(Task):
         for partition in waiting:
             del self._pauses[partition]
 
-    # Stating, also for the rounds of others.
+    # The prepare phase, both for this node's rounds and for those of other owners.
     def on_raise(self, member: int, asked: ReapRaise) -> Message | None:
-        """Enter a round's generation, and state what this node holds.
+        """Enter a round's generation, and report what this node holds for its keys.
 
-        Returns this node's state if the generation is not higher than its own. If it cannot take
-        part it does not answer, which blocks the round.
+        If the round's generation is not higher than this node's, this returns the local generation
+        instead. A node that cannot take part does not respond, which blocks the round.
         """
         core = self._core
         partition = asked.partition
@@ -385,7 +410,8 @@ class Reaping(Task):
         if asked.generation <= generations.known(partition):
             return generations.state_of(partition)
         if generations.known(partition) < asked.dropped:
-            generations.learn(partition, asked.generation, asked.dropped)  # This copy is stale.
+            # This replica has missed a round, so ``learn`` sets it aside as stale.
+            generations.learn(partition, asked.generation, asked.dropped)
             return None
         own = self._rounds.get(partition)
         if own is not None:
@@ -395,16 +421,17 @@ class Reaping(Task):
         return None
 
     def _make_way(self, partition: int, member: int) -> None:
-        """Let an owner that stands before this one in the list go on with its rounds.
+        """Postpone this node's own rounds while an earlier owner in the list is running rounds.
 
-        A round that begins before the drop of another has reached everybody makes it void for some.
+        A round that starts before another round's removal has reached all owners would cancel that
+        removal on some of them.
         """
         before_us = takewhile(lambda owner: owner != self.me, self._core.ring.all_owners(partition))
         if partition in self._noticed_at and member in before_us:
             self._noticed_at[partition] = self._core.env.now
 
     def _state(self, raiser: int, asked: ReapRaise) -> None:
-        """Enter the generation, and in the same step read the records to be stated."""
+        """Enter the generation, and in the same step read the records to report."""
         core = self._core
         core.generations.enter(asked.partition, asked.generation, asked.dropped)
         core.env.faults.crash("reap.before_state")
@@ -415,7 +442,7 @@ class Reaping(Task):
         self._answer(raiser, statement)
 
     def _statement_of(self, key: bytes, is_owner: bool, expired_by: int) -> KeyStatement:
-        """Return what this node states of one key."""
+        """Return this node's report on one key."""
         core = self._core
         stray = core.hints.holds(key)
         held = core.records.get(key) if is_owner else None
@@ -429,7 +456,7 @@ class Reaping(Task):
         return KeyStatement(record_digest(record), goes, minting, stray)
 
     def on_statement(self, member: int, statement: ReapStatement) -> None:
-        """Take a holder's statement; after the last one commit what can be removed."""
+        """Handle a participant's report. After the last one, commit whatever can be removed."""
         round_ = self._rounds.get(statement.partition)
         if (
             round_ is None
@@ -453,11 +480,11 @@ class Reaping(Task):
             self._core.env.send(other, commit)
         self.on_commit(self.me, commit)
 
-    # Committing and removing.
+    # The commit phase and the removal.
     def on_commit(self, member: int, commit: ReapCommit) -> None:
-        """Record that the round of this generation drops.
+        """Record that this generation's round removes data.
 
-        Only the member that raised it may ask.
+        Only the member that raised the generation may request this.
         """
         core = self._core
         if (
@@ -471,7 +498,10 @@ class Reaping(Task):
             self._answer(member, answer)
 
     def on_committed(self, member: int, committed: ReapCommitted) -> None:
-        """Take a holder's commitment; after the last one have all owners remove the versions."""
+        """Handle a participant's commit ack.
+
+        After the last one, tell all owners to remove the data.
+        """
         round_ = self._rounds.get(committed.partition)
         if (
             round_ is None
@@ -507,7 +537,7 @@ class Reaping(Task):
                 self._apply(reaped)
 
     def _apply(self, reaped: Reaped) -> None:
-        """Remove one record, or retired actors from it, if it is still the stated version."""
+        """Remove a record, or its retired actors, if it is still the version that was reported."""
         core = self._core
         key = reaped.key
         held = core.records.get(key)
@@ -532,7 +562,7 @@ class Reaping(Task):
         core.generations.remember_reaped(key, reaped.version)
 
     def _answer(self, raiser: int, message: ReapStatement | ReapCommitted) -> None:
-        """Answer the member that raised the round, perhaps this node, when the log is on disk."""
+        """Respond to the round's coordinator, which may be this node, once the log is on disk."""
         core = self._core
         if raiser != self.me:
             core.when_durable.then(partial(core.env.send, raiser, message))
@@ -541,23 +571,24 @@ class Reaping(Task):
         else:
             core.when_durable.then(partial(self.on_committed, raiser, message))
 
-    # Ends.
+    # Finishing a round.
 
     def _end(self, round_: Round, proven: bool) -> None:
-        """End a round. ``proven`` says that it has removed something; if not, pause."""
+        """Finish a round. ``proven`` says that it removed something; otherwise back off."""
         core = self._core
         partition = round_.partition
         self._rounds.pop(partition, None)
         if self._to_look:
-            core.background.wake(self)  # There is room for another round.
+            core.background.wake(self)  # Another round can start now.
         if proven or (len(round_.statements) > len(round_.others) and not round_.reaped):
             self._blocked.pop(partition, None)
             many_actors = core.records.many_actors.get(partition, {})
             for key in round_.keys:
-                many_actors.pop(key, None)  # No more can be removed now; the next write notes it.
+                # Nothing more can be removed now. The next write makes the key a candidate again.
+                many_actors.pop(key, None)
         if proven:
             self._pauses.pop(partition, None)
-            self._to_look[partition] = None  # It may have more notes.
+            self._to_look[partition] = None  # The partition may have more candidates.
             core.background.wake(self)
             self._scan.go_on(partition)
             return

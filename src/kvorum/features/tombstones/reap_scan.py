@@ -1,17 +1,18 @@
-"""Scans partitions for records that can be reaped but have no note.
+"""Scans partitions for reapable records that are not yet reap candidates.
 
-Writes note the keys of deleted records (``protocol/replicas/record_store.py``), up to a limit for each partition,
-and values that expire later are not noted at all. Such partitions are noted as **due** instead.
-Their records are read once, in slices, as long as there is room for notes; the scan goes on when
-reap rounds have made room. While a holder is away rounds make no progress, so notes fill up and
-scanning stops.
+Writes make the keys of deleted records reap candidates (``protocol/replicas/record_store.py``), but
+only up to a limit for each partition, and values that will expire later do not become candidates at
+all. In both cases the partition is marked as **due** for a scan instead. The scan reads its records
+once, in chunks, for as long as there is room for more candidates, and continues when reap rounds
+have made room. While an assigned node is down, rounds make no progress, so the candidate list fills
+up and the scan pauses.
 
-Another region may be away for long. Then scans need no room: they drop the data of what has expired
-(``protocol/replicas/record_store.py``).
+Another region may be unavailable for a long time. Scans then continue without waiting for room, in
+order to drop the data of expired values.
 
-In a partition where values expire all the time, a scan would always be due. So scans for expired
-values rest in proportion to their cost, and take no more than about 2 % of the node's time. Readers
-never see expired values, scanned or not.
+In a partition where values expire continuously, a scan would always be due. Scans for expired
+values therefore pause in proportion to their cost, and take no more than about 2% of the node's
+time. Readers never see expired values, whether or not they have been scanned.
 """
 
 from typing import Final
@@ -26,24 +27,27 @@ from kvorum.protocol.replicas.record_store import NOW
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed
 
-ROOM_MIN: Final = 64  # free notes that a scan needs to go on
-REST_MIN: Final = 5_000_000  # between two scans of a partition for expired values
-REST_FACTOR: Final = 50  # the rest is the cost of the last scan times this, for each partition held
+# A scan continues only if the partition has room for this many more candidates.
+ROOM_MIN: Final = 64
+REST_MIN: Final = 5_000_000  # Minimum pause between two scans of a partition for expired values.
+# The pause after a scan is its cost times this factor times the number of owned partitions.
+REST_FACTOR: Final = 50
 
 
 class ReapScan(Task):
-    """The scans of one node, done in slices."""
+    """The background task that runs a node's reap scans."""
 
     __slots__ = ("_core", "_costs", "_rests_until", "walks")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.walks: dict[int, Scanner] = {}  # by partition
-        self._costs: dict[int, int] = {}  # partition under scan -> its cost so far
-        self._rests_until: dict[int, int] = {}  # partition -> end of its rest
+        self.walks: dict[int, Scanner] = {}  # The scans in progress, by partition.
+        self._costs: dict[int, int] = {}  # The cost so far of each scan in progress.
+        # For each partition, the earliest time for its next scan for expired values.
+        self._rests_until: dict[int, int] = {}
 
     def look(self) -> None:
-        """Begin the scans that are due, and continue those with room for notes."""
+        """Start the scans that are due, and resume those that have room for more candidates."""
         core = self._core
         due = core.records.due
         expired_by = core.clocks.expired_by
@@ -66,7 +70,9 @@ class ReapScan(Task):
         self._costs[partition] = 0
 
     def awaits_region(self, partition: int) -> bool:
-        """Return whether a holder in another region is away, so that nothing can be reaped."""
+        """Return whether an assigned node in another region is unreachable, which
+        blocks reaping.
+        """
         ring, links = self._core.ring, self._core.env.links
         return bool(ring.far) and any(
             ring.is_far(each) and each in links and not links[each].connected
@@ -82,11 +88,13 @@ class ReapScan(Task):
 
     @property
     def unlisted(self) -> int:
-        """The number of partitions that may have more records to reap than are noted."""
+        """The number of partitions that may have reapable records beyond their
+        current candidates.
+        """
         return len(self.walks) + sum(at == NOW for at in self._core.records.due.values())
 
     def _next(self) -> int:
-        """Return a partition whose scan can go on, or -1."""
+        """Return a partition whose scan can continue, or -1 if there is none."""
         for partition in self.walks:
             if self._core.records.candidate_capacity(partition) >= ROOM_MIN or self.awaits_region(
                 partition
@@ -95,7 +103,7 @@ class ReapScan(Task):
         return -1
 
     def go_on(self, partition: int) -> None:
-        """Continue the scan of a partition whose notes have room again."""
+        """Resume a partition's scan if it has room for more candidates again."""
         if partition in self.walks and self._core.records.candidate_capacity(partition) >= ROOM_MIN:
             self._core.background.wake(self)
 
@@ -107,7 +115,7 @@ class ReapScan(Task):
         records, walk = core.records, self.walks[partition]
         if core.partitions.owned[partition] < 0:
             self._end(partition)
-            # Scan it again when it is served again.
+            # This node no longer serves the partition. Scan it if it is served again.
             records.due[partition] = records.data_due[partition] = NOW
             return 1
         drops = self.awaits_region(partition)
@@ -116,7 +124,7 @@ class ReapScan(Task):
             rows = walk.read(most if drops else min(most, records.candidate_capacity(partition)))
         except EngineFailed:
             self._end(partition)
-            # Start over at the next look.
+            # Restart the scan in the next reap interval.
             records.due[partition] = records.data_due[partition] = NOW
             return 0
         cost = walk.cost
@@ -132,7 +140,9 @@ class ReapScan(Task):
                     kind.on_expired(key, copy)
                     ends = gone_at(record_of(copy), 0)
                     if ends > expired_by:
-                        records.schedule_scan(key, ends)  # Its delete waits for no region.
+                        # This kind of table deletes expired values itself, even while another
+                        # region is down.
+                        records.schedule_scan(key, ends)
         core.env.counters.records_scanned += len(rows)
         self._costs[partition] += cost
         if walk.done:
