@@ -58,7 +58,9 @@ class Watcher(ReplyHandler):
         self.trace.look("asked")
 
     def on_behind(self, peer: int, generation: int, record: bytes) -> None:
-        self.trace.on_news(peer, "behind", f"{len(record)} bytes, and it may lack some")
+        self.trace.on_news(
+            peer, "behind", f"{len(record)} bytes, from a replica that is still catching up"
+        )
         self.handler.on_behind(peer, generation, record)
         self.trace.look("asked")
 
@@ -68,7 +70,7 @@ class Watcher(ReplyHandler):
         self.trace.look("asked again")
 
     def on_later(self, peer: int) -> None:
-        self.trace.on_news(peer, "later", "not in that turn")
+        self.trace.on_news(peer, "later", "the replica was busy and deferred the request")
         self.handler.on_later(peer)
         self.trace.look("asked again")
 
@@ -78,17 +80,17 @@ class Watcher(ReplyHandler):
         self.trace.look("asked")
 
     def on_slow(self, peer: int) -> None:
-        self.trace.on_news(peer, "slow", "slower than in 19 of 20 cases", settled=False)
+        self.trace.on_news(peer, "slow", "slower than 95% of its responses", settled=False)
         self.handler.on_slow(peer)
         self.trace.look("hedged")
 
     def on_silence(self, peer: int) -> None:
-        self.trace.on_news(peer, "silent", "past its adaptive timeout", settled=False)
+        self.trace.on_news(peer, "silent", "no response within its adaptive timeout", settled=False)
         self.handler.on_silence(peer)
         self.trace.look("hedged")
 
     def on_lost(self, peer: int) -> None:
-        self.trace.on_news(peer, "lost", "the connection ended")
+        self.trace.on_news(peer, "lost", "the connection was closed")
         self.handler.on_lost(peer)
         self.trace.look("asked")
 
@@ -138,7 +140,9 @@ class Trace(ClientPort):
             self._watcher = Watcher(self, begun)
             self._note_own_part(begun, before)
         elif not self._answer:
-            self._note(core.me, "passed on", "another node coordinates it")
+            self._note(
+                core.me, "passed on", "forwarded to another node, which coordinates the request"
+            )
         if len(self._events) > noted:
             # The local operation happened before the other events recorded so far.
             self._events.insert(1, self._events.pop())
@@ -149,16 +153,20 @@ class Trace(ClientPort):
         """Record this node's local read or write. ``before`` is its earlier log position."""
         core = self._core
         if isinstance(begun, QuorumRead):
-            self._note(core.me, "read", "its own copy")
+            self._note(core.me, "read", "from its local replica")
         elif core.store.position == before:
-            self._note(core.me, "taken up again", "the same put has arrived before")
+            self._note(
+                core.me, "taken up again", "this is a retry of a put that had already arrived"
+            )
         else:
             self._note_write()
 
     def _note_write(self) -> None:
         """Record this node's own write, and wait until it is synced to disk."""
         core = self._core
-        self._note(core.me, "written", "to memory" if core.store.volatile else "to its log")
+        self._note(
+            core.me, "written", "to memory" if core.store.volatile else "to its write-ahead log"
+        )
         if not core.when_durable.all_on_disk:
             self._awaits_disk = True
             core.when_durable.then(self._on_durable)
@@ -172,7 +180,9 @@ class Trace(ClientPort):
         """Record the members that the coordinator has sent requests to since the last call."""
         repairs = self._repairs()
         if repairs != self._repairs_seen:
-            self._note(self._core.me, "mended", "copies that were behind are sent what they lack")
+            self._note(
+                self._core.me, "mended", "read repair sends the newest version to outdated replicas"
+            )
             self._repairs_seen = repairs
         if self._watcher is not None:
             watcher = self._follow_on(self._watcher)
@@ -223,7 +233,7 @@ class Trace(ClientPort):
             return  # The trace has already been sent.
         del self._open[self]
         for member in self._pending:
-            self._note(member, "late", "nothing more was heard of it")
+            self._note(member, "late", "no further response arrived")
         answer = TraceAnswer(self._request, self._core.me, self._answer, self._events)
         self._client.answer(encode(answer))
 
@@ -291,7 +301,10 @@ class Tracer(Feature):
     def start_trace(self, client: ClientPort, request: int, payload: bytes) -> None:
         """Start a client's get or put, and send the client its trace. Raises ``FrameInvalid``."""
         if len(self.open) >= TRACES_MAX:
-            client.refuse(request, Overloaded(f"{TRACES_MAX} requests are traced here already"))
+            client.refuse(
+                request,
+                Overloaded(f"this node is already tracing {TRACES_MAX} requests; retry later"),
+            )
             return
         trace = Trace(self._core, self.open, client, request)
         self.open[trace] = None
@@ -309,16 +322,16 @@ def _needs(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
 def _check(query: TraceQuery) -> None:
     """Raise ``BadRequest`` if the query does not describe a valid request."""
     if len(query.table_id) != TABLE_ID_BYTES:
-        raise BadRequest(f"a table id has {TABLE_ID_BYTES} bytes")
+        raise BadRequest(f"a table id must have {TABLE_ID_BYTES} bytes")
     if query.put and len(query.client) != CLIENT_ID_BYTES:
         raise BadRequest(f"a traced put needs a client id of {CLIENT_ID_BYTES} bytes")
     if not 0 <= query.quorum <= 255:
-        raise BadRequest("a quorum lies between 0 and 255")
+        raise BadRequest("the quorum must be between 0 and 255")
     if len(query.partition_key) > 0xFFFF or len(query.sort_key) > 0xFFFF:
-        raise BadRequest("a key is longer than its field")
+        raise BadRequest("a key must not be longer than 65,535 bytes")
 
 
 def _queue_text(link: Link) -> str:
     """Describe the queue that a request joins, and the peer's mean latency."""
-    usual = f"it usually answers in {link.latency.mean / 1000:.1f} ms"
-    return f"behind {len(link.in_flight)} batches; {usual}" if link.in_flight else usual
+    usual = f"it usually responds in {link.latency.mean / 1000:.1f} ms"
+    return f"queued behind {len(link.in_flight)} batches; {usual}" if link.in_flight else usual

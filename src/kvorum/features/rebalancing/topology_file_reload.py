@@ -126,7 +126,9 @@ class EditedFile:
         except TopologyInvalid as error:
             if self._reason != str(error):
                 self._reason = str(error)
-                core.env.report("topology_refused", reason=f"the edited file: {error}")
+                core.env.report(
+                    "topology_refused", reason=f"the edited topology file is invalid: {error}"
+                )
             return None
         return found
 

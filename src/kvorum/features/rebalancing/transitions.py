@@ -345,21 +345,21 @@ def objection(before: Topology, after: Topology) -> str:
     except TopologyInvalid as error:
         return str(error)
     if after.epoch != before.epoch + 1 or after.previous != topology_hash(before):
-        return "it does not follow the present epoch"
+        return "the proposed topology does not follow the current epoch"
     if (after.cluster_id, after.hash_key, after.n) != (
         before.cluster_id,
         before.hash_key,
         before.n,
     ) or after.ring_size != before.ring_size:
-        return "it is the topology of another cluster"
+        return "the proposed topology belongs to another cluster"
     if after.removals != removals_after(before, after.members):
-        return "it names other regions as given up than are lost in it"
+        return "the proposed list of lost regions does not match its lost members"
     if after.next_member < next_member_id(before):
-        return "it would give the id of a former member to another one"
+        return "the proposed topology would reuse the id of a former member"
     lost = {each.id: None for each in (*before.members, *after.members) if each.state == "lost"}
     home = _home_after(before, after.members)
     if not _may_be_home(before, after):
-        return "the next home has not got the logs of atomic tables yet"
+        return "the new primary region has not received the Raft logs of the atomic tables yet"
     entries = succeeded(written_down(before), before.members, after.members, home, after.epoch)
     for number in changed_entries(entries, after.partitions):
         reason = _break(entries[number], after.partitions[number], after.epoch, lost)
@@ -379,19 +379,27 @@ def _may_be_home(before: Topology, after: Topology) -> bool:
 def _break(old: PartitionEntry, new: PartitionEntry, epoch: int, lost: Mapping[int, None]) -> str:
     """Return the rule that a change of one assignment violates, or an empty string."""
     if new.epoch != epoch:
-        return "its entry has changed under an old epoch"
+        return "its assignment changed without a new epoch"
     still = holders(new)
     for member in holders(old):
         if member not in still and member not in old.keepers and member not in lost:
-            return f"member {member} may have records of it, and is in no list any more"
+            return f"member {member} may still have its records, but is no longer assigned to it"
     if any(each in lost for each in holders(old)):
         return ""  # After a loss, any assignment of the remaining nodes is acceptable.
     if old.last_owners and not (new.last_owners or _same(new.owners, old.owners)):
-        return "its turn cannot be taken back"
+        return "its cutover to new owners cannot be undone"
     if new.last_owners:
         if old.last_owners:
-            return "" if new.last_owners == old.last_owners else "its turn cannot change"
+            return (
+                ""
+                if new.last_owners == old.last_owners
+                else ("its owners cannot change during a cutover")
+            )
         if not (_same(new.owners, old.next_owners) and _same(new.last_owners, old.owners)):
-            return "its owners were not filled before"
+            return "its new owners have not received its data"
         return ""
-    return "" if _same(new.owners, old.owners) else "its owners change without a move"
+    return (
+        ""
+        if _same(new.owners, old.owners)
+        else ("its owners would change without a transfer of data")
+    )
