@@ -22,7 +22,7 @@ from benchmarks.gossip import percentile
 from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
 from benchmarks.harness.results import append, show
 from benchmarks.placement import some_members
-from kvorum.features.rebalancing.transitions import Steps, objection, succeed
+from kvorum.features.rebalancing.transitions import MoveTransitions, successor_of, transition_error
 from kvorum.model.cluster.topology import (
     ENTROPY_BYTES,
     Member,
@@ -74,23 +74,23 @@ def established_topology(members: int, partitions: int) -> Topology:
     entries = tuple(
         PartitionEntry(placement.owners, fallbacks=placement.fallbacks) for placement in placed
     )
-    return succeed(founding, 1, partitions=entries)
+    return successor_of(founding, 1, partitions=entries)
 
 
 def plan_join(topology: Topology) -> tuple[Topology, Topology]:
     """Return the topology that adds a member, and the next one, which starts moving data to it."""
     number = topology.members[-1].id + 1
     newcomer = Member(number, f"m{number}", "10.1.0.1", number, "x")
-    joined = succeed(topology, 1, [*topology.members, newcomer])
+    joined = successor_of(topology, 1, [*topology.members, newcomer])
     present = [Placed(entry.owners, entry.fallbacks or ()) for entry in joined.partitions]
     targets = rebalance(joined.members, N, present)
     assert not check_plan(joined.members, N, present, targets)
-    steps = Steps({}, (), ())
+    steps = MoveTransitions({}, (), ())
     entries = tuple(
         steps.next_entry(number, entry, targets[number], joined.epoch + 1)
         for number, entry in enumerate(joined.partitions)
     )
-    return joined, succeed(joined, 1, partitions=entries)
+    return joined, successor_of(joined, 1, partitions=entries)
 
 
 def measure_plan(plan: Plan) -> dict[str, Any]:
@@ -99,7 +99,7 @@ def measure_plan(plan: Plan) -> dict[str, Any]:
     began = time.process_time()
     joined, filling = plan_join(topology)
     planned = time.process_time()
-    assert not objection(joined, filling)
+    assert not transition_error(joined, filling)
     validated = time.process_time()
     return {
         "figure": PLANNED,
@@ -216,7 +216,7 @@ def with_moved_partitions(topology: Topology, random: Random) -> Topology:
             fallbacks=(*fallbacks[1:], entry.owners[-1]),
             epoch=topology.epoch + 1,
         )
-    return succeed(topology, 1, partitions=tuple(entries))
+    return successor_of(topology, 1, partitions=tuple(entries))
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

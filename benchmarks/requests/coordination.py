@@ -17,7 +17,7 @@ from benchmarks.harness.micro_case import Repeat, case
 from benchmarks.harness.micro_cases import BATCH, VALUE
 from kvorum.config import NodeConfig
 from kvorum.counters import Counters
-from kvorum.features.registry import PARTS
+from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, make_topology
 from kvorum.model.key_hashing import locate, partition_of
@@ -238,7 +238,7 @@ def _node(ring: Ring, me: int) -> Node:
         draw=os.urandom,
     )
     others = [member for member in ring.member_ids if member != me]
-    return Node(_StubEnvironment(others), store, ring, NodeConfig(), me, PARTS)
+    return Node(_StubEnvironment(others), store, ring, NodeConfig(), me, FEATURES)
 
 
 @case("protocol", "put through three nodes", BATCH)

@@ -23,7 +23,7 @@ def test_the_story_is_told_as_before(path: Path, update_scripts: bool) -> None:
 )
 def test_the_spine_alone_tells_the_same_story(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Dynamo as in the paper needs none of the parts."""
-    monkeypatch.setattr("kvorum.simulator.runtime.process.PARTS", ())
+    monkeypatch.setattr("kvorum.simulator.runtime.process.FEATURES", ())
     assert played(path) == path.read_text()
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.features.tombstones.reap_rounds import KEYS_MAX, Reaping, Round
+from kvorum.features.tombstones.reap_rounds import KEYS_MAX, ReapRound, ReapRounds
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import merge_remote
@@ -90,14 +90,14 @@ def counted(stage: Stage, counter: str) -> int:
 def reaps_without_whoever_is_away(patch: Patch) -> None:
     """A round asks, and awaits, only those that are connected."""
 
-    def begin(self: Reaping, partition: int) -> int:
+    def begin(self: ReapRounds, partition: int) -> int:
         core = self._core
         keys, read = self._candidates(core.records.unreaped, partition, KEYS_MAX)
         links, ring, me = core.env.links, core.ring, self.me
         owners = [each for each in ring.owners(partition) if each == me or links[each].connected]
         others = [each for each in owners if each != me]
         if keys and others:
-            round_ = Round(
+            round_ = ReapRound(
                 partition,
                 ring.partition_epoch(partition),
                 keys,
@@ -110,7 +110,7 @@ def reaps_without_whoever_is_away(patch: Patch) -> None:
                 core.env.send(member, GenerationQuery(partition))
         return read
 
-    patch.setattr(Reaping, "_begin", begin)
+    patch.setattr(ReapRounds, "_begin", begin)
 
 
 def takes_what_was_read_before_a_reap(patch: Patch) -> None:
@@ -128,18 +128,18 @@ def takes_what_was_read_before_a_reap(patch: Patch) -> None:
 def states_what_it_holds_later(patch: Patch) -> None:
     """A generation is entered at once, and what is held under it is read a second later."""
 
-    def state(self: Reaping, raiser: int, asked: ReapRaise) -> None:
+    def state(self: ReapRounds, raiser: int, asked: ReapRaise) -> None:
         def answer() -> None:
             expired_by = self._core.clocks.expired_by
             keys = [self._statement_of(key, True, expired_by) for key in asked.keys]
             statement = ReapStatement(asked.partition, asked.generation, asked.epoch, keys)
-            self._answer(raiser, statement)
+            self._respond(raiser, statement)
 
         core = self._core
         core.generations.enter(asked.partition, asked.generation, asked.dropped)
         core.timers.at(core.env.now + 1_000_000, answer)
 
-    patch.setattr(Reaping, "_state", state)
+    patch.setattr(ReapRounds, "_prepare", state)
 
 
 def continues_an_actor_after_a_drop(patch: Patch) -> None:

@@ -15,8 +15,8 @@ import pytest
 from kvorum.client.ops.requests import Get
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.next_topology import Planner
-from kvorum.features.rebalancing.progress_reporter import Reporter
-from kvorum.features.rebalancing.transitions import Steps
+from kvorum.features.rebalancing.progress_reporter import ProgressReporter
+from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.placement.rebalance import Placed
 from kvorum.protocol.reconfiguration import Reconfiguration
@@ -79,8 +79,8 @@ class Mover:
             self.process(each).node.feature(Rebalancing).controller._reporter for each in members
         ]
         for reporter in reporters:
-            reporter.note_puts()
-        lacking = [reporter.lacking(self.partition) for reporter in reporters]
+            reporter.record_puts_in_flight()
+        lacking = [reporter.unsynced_members(self.partition) for reporter in reporters]
         return all(each == ([but_for] if but_for else []) for each in lacking)
 
     def await_ready(self, *members: int, but_for: int = 0) -> None:
@@ -193,7 +193,9 @@ def a_former_fallback_has_a_hint(stage: Stage) -> None:
     mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
     stage.play("cut b", "put a k=1", "pass 3s")
     entry = stage.world.ring.topology.partitions[mover.partition]
-    made = Steps({}, (), ()).next_entry(mover.partition, entry, Placed((1, 2)), entry.epoch + 1)
+    made = MoveTransitions({}, (), ()).next_entry(
+        mover.partition, entry, Placed((1, 2)), entry.epoch + 1
+    )
     mover.decide(fallbacks=made.fallbacks, keepers=made.keepers)
     stage.play("pass 1s", "heal", "pass 3s")
     if made.keepers:
@@ -259,16 +261,16 @@ def keeps_answers_over_an_epoch(patch: Patch) -> None:
 
 
 def says_clean_before_it_has_handed_over(patch: Patch) -> None:
-    honest = Reporter.lacking
+    honest = ProgressReporter.unsynced_members
 
-    def lacking(self: Reporter, number: int) -> list[int] | None:
+    def lacking(self: ProgressReporter, number: int) -> list[int] | None:
         return (
             []
             if number in self._core.feature(Rebalancing).controller.draining_partitions()
             else honest(self, number)
         )
 
-    patch.setattr(Reporter, "lacking", lacking)
+    patch.setattr(ProgressReporter, "unsynced_members", lacking)
 
 
 def forgets_whom_it_has_passed_over(patch: Patch) -> None:
@@ -282,7 +284,7 @@ def forgets_whom_it_has_passed_over(patch: Patch) -> None:
 
 
 def forgets_former_fallbacks(patch: Patch) -> None:
-    patch.setattr(Steps, "_stays", lambda self, number, entry, member: False)
+    patch.setattr(MoveTransitions, "_must_drain", lambda self, number, entry, member: False)
 
 
 def keeps_what_it_has_handed_over(patch: Patch) -> None:

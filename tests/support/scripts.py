@@ -44,7 +44,7 @@ from msgspec import structs
 from kvorum.client.ops.requests import Put
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing.feature import Rebalancing
-from kvorum.features.rebalancing.transitions import succeed
+from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import record_of
@@ -436,7 +436,9 @@ class Stage:
             for each in topology.members
         ]
         process.run_turn(
-            partial(node.feature(Rebalancing).paxos.propose, succeed(topology, node.me, members))
+            partial(
+                node.feature(Rebalancing).paxos.propose, successor_of(topology, node.me, members)
+            )
         )
 
     def _do_full(self, words: list[str], options: dict[str, str]) -> None:

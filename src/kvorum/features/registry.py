@@ -14,9 +14,9 @@ from kvorum.features.ranges.watch import KeyWatches
 from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.request_tracing import Tracer
-from kvorum.features.tombstones.feature import Deletes
+from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.protocol.node import FeatureType
 
-PARTS: Final[tuple[FeatureType, ...]] = (
-    Deletes, RangeReads, KeyWatches, ReadYourWrites, Tracer, KeyListing, BackupReader, AtomicTables, Rebalancing,
+FEATURES: Final[tuple[FeatureType, ...]] = (
+    TombstoneReaper, RangeReads, KeyWatches, ReadYourWrites, Tracer, KeyListing, BackupReader, AtomicTables, Rebalancing,
 )  # fmt: skip

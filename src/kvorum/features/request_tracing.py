@@ -33,78 +33,92 @@ from kvorum.wire.messages import Message
 from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent, TraceQuery
 
 TRACES_MAX: Final = 32  # Maximum number of requests that are traced at the same time.
-PATIENCE: Final = 1_000_000  # How long a trace waits for late replicas after the client's response.
+LATE_REPLICA_TIMEOUT_US: Final = (
+    1_000_000  # How long a trace waits for late replicas after the client's response.
+)
 CLIENT_ID_BYTES: Final = 8
 
 
-class Watcher(ReplyHandler):
+class TracingHandler(ReplyHandler):
     """Records the events of a link, and passes them on to the coordinator."""
 
     __slots__ = ("handler", "trace")
 
-    def __init__(self, trace: "Trace", handler: ReplyHandler) -> None:
+    def __init__(self, trace: "RequestTrace", handler: ReplyHandler) -> None:
         self.trace = trace
         self.handler = handler
         self.wants_disk = handler.wants_disk
 
     def on_ok(self, peer: int) -> None:
-        self.trace.on_news(peer, "ok", settled=not self.wants_disk)
+        self.trace.on_link_event(peer, "ok", settled=not self.wants_disk)
         self.handler.on_ok(peer)
-        self.trace.look("asked")
+        self.trace.record_new_requests("asked")
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        self.trace.on_news(peer, "record", f"{len(record)} bytes")
+        self.trace.on_link_event(peer, "record", f"{len(record)} bytes")
         self.handler.on_record(peer, generation, record)
-        self.trace.look("asked")
+        self.trace.record_new_requests("asked")
 
     def on_behind(self, peer: int, generation: int, record: bytes) -> None:
-        self.trace.on_news(
+        self.trace.on_link_event(
             peer, "behind", f"{len(record)} bytes, from a replica that is still catching up"
         )
         self.handler.on_behind(peer, generation, record)
-        self.trace.look("asked")
+        self.trace.record_new_requests("asked")
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        self.trace.on_news(peer, "refused", f"status {status}")
+        self.trace.on_link_event(peer, "refused", f"status {status}")
         self.handler.on_refusal(peer, status, payload)
-        self.trace.look("asked again")
+        self.trace.record_new_requests("asked again")
 
     def on_later(self, peer: int) -> None:
-        self.trace.on_news(peer, "later", "the replica was busy and deferred the request")
+        self.trace.on_link_event(peer, "later", "the replica was busy and deferred the request")
         self.handler.on_later(peer)
-        self.trace.look("asked again")
+        self.trace.record_new_requests("asked again")
 
     def on_disk(self, peer: int) -> None:
-        self.trace.on_news(peer, "on disk")
+        self.trace.on_link_event(peer, "on disk")
         self.handler.on_disk(peer)
-        self.trace.look("asked")
+        self.trace.record_new_requests("asked")
 
     def on_slow(self, peer: int) -> None:
-        self.trace.on_news(peer, "slow", "slower than 95% of its responses", settled=False)
+        self.trace.on_link_event(peer, "slow", "slower than 95% of its responses", settled=False)
         self.handler.on_slow(peer)
-        self.trace.look("hedged")
+        self.trace.record_new_requests("hedged")
 
     def on_silence(self, peer: int) -> None:
-        self.trace.on_news(peer, "silent", "no response within its adaptive timeout", settled=False)
+        self.trace.on_link_event(
+            peer, "silent", "no response within its adaptive timeout", settled=False
+        )
         self.handler.on_silence(peer)
-        self.trace.look("hedged")
+        self.trace.record_new_requests("hedged")
 
     def on_lost(self, peer: int) -> None:
-        self.trace.on_news(peer, "lost", "the connection was closed")
+        self.trace.on_link_event(peer, "lost", "the connection was closed")
         self.handler.on_lost(peer)
-        self.trace.look("asked")
+        self.trace.record_new_requests("asked")
 
 
-class Trace(ClientPort):
+class RequestTrace(ClientPort):
     """The trace of one request. It stands in for the client until the trace is complete."""
 
     __slots__ = (
-        "_answer", "_awaits_disk", "_begun", "_client", "_core", "_events", "_open", "_pending",
-        "_repairs_seen", "_request", "_started_at", "_watcher",
+        "_awaits_disk",
+        "_begun",
+        "_client",
+        "_core",
+        "_events",
+        "_open",
+        "_pending",
+        "_repairs_seen",
+        "_request",
+        "_response",
+        "_started_at",
+        "_watcher",
     )  # fmt: skip
 
     def __init__(
-        self, core: Core, open_traces: "dict[Trace, None]", client: ClientPort, request: int
+        self, core: Core, open_traces: "dict[RequestTrace, None]", client: ClientPort, request: int
     ) -> None:
         super().__init__()
         self._core = core
@@ -112,7 +126,7 @@ class Trace(ClientPort):
         self._client = client
         self._request = request
         self._started_at = core.env.now
-        self._answer = b""
+        self._response = b""
         self._begun = False
         # The members from which a final event is still expected.
         self._pending: dict[int, None] = {}
@@ -120,112 +134,116 @@ class Trace(ClientPort):
         self._awaits_disk = False
         self._repairs_seen = self._repairs()
         # None if the request was answered or forwarded immediately.
-        self._watcher: Watcher | None = None
+        self._watcher: TracingHandler | None = None
         self._events: list[TraceEvent] = []
 
     def start(self, payload: bytes) -> None:
         """Start the get or put, and observe its coordinator. Raises ``FrameInvalid``."""
         core = self._core
         before = core.store.position
-        self._note(core.me, "taken")
+        self._record(core.me, "taken")
         if payload[0] == PUT:
             PutCoordinator(core.requests, self).begin(payload)
         else:
             core.requests.on_get(self, payload)
         # Search from the end, where a new request is. Only a retried put keeps an earlier position.
         opened = reversed(core.requests.open)
-        begun = next((each for each in opened if each.client is self), None)
-        noted = len(self._events)
-        if begun is not None:
-            self._watcher = Watcher(self, begun)
-            self._note_own_part(begun, before)
-        elif not self._answer:
-            self._note(
+        coordinator = next((request for request in opened if request.client is self), None)
+        event_count = len(self._events)
+        if coordinator is not None:
+            self._watcher = TracingHandler(self, coordinator)
+            self._record_local_operation(coordinator, before)
+        elif not self._response:
+            self._record(
                 core.me, "passed on", "forwarded to another node, which coordinates the request"
             )
-        if len(self._events) > noted:
+        if len(self._events) > event_count:
             # The local operation happened before the other events recorded so far.
             self._events.insert(1, self._events.pop())
         self._begun = True
-        self.look("asked")
+        self.record_new_requests("asked")
 
-    def _note_own_part(self, begun: PutCoordinator | QuorumRead, before: int) -> None:
+    def _record_local_operation(
+        self, coordinator: PutCoordinator | QuorumRead, before: int
+    ) -> None:
         """Record this node's local read or write. ``before`` is its earlier log position."""
         core = self._core
-        if isinstance(begun, QuorumRead):
-            self._note(core.me, "read", "from its local replica")
+        if isinstance(coordinator, QuorumRead):
+            self._record(core.me, "read", "from its local replica")
         elif core.store.position == before:
-            self._note(
+            self._record(
                 core.me, "taken up again", "this is a retry of a put that had already arrived"
             )
         else:
-            self._note_write()
+            self._record_write()
 
-    def _note_write(self) -> None:
+    def _record_write(self) -> None:
         """Record this node's own write, and wait until it is synced to disk."""
         core = self._core
-        self._note(
+        self._record(
             core.me, "written", "to memory" if core.store.volatile else "to its write-ahead log"
         )
         if not core.when_durable.all_on_disk:
             self._awaits_disk = True
             core.when_durable.then(self._on_durable)
 
-    def _note(self, member: int, what: str, detail: str = "") -> None:
+    def _record(self, member: int, what: str, detail: str = "") -> None:
         """Add an event to the trace."""
         at = self._core.env.now - self._started_at
         self._events.append(TraceEvent(at, what, member, detail))
 
-    def look(self, what: str) -> None:
+    def record_new_requests(self, what: str) -> None:
         """Record the members that the coordinator has sent requests to since the last call."""
         repairs = self._repairs()
         if repairs != self._repairs_seen:
-            self._note(
+            self._record(
                 self._core.me, "mended", "read repair sends the newest version to outdated replicas"
             )
             self._repairs_seen = repairs
         if self._watcher is not None:
-            watcher = self._follow_on(self._watcher)
+            watcher = self._current_handler(self._watcher)
             for links in (self._core.env.links, self._core.env.large_links):
                 for member, link in links.items():
                     if link.divert(watcher.handler, watcher):
                         self._pending[member] = None
-                        self._note(member, what, _queue_text(link))
+                        self._record(member, what, _queue_text(link))
         self._try_to_finish()
 
-    def _follow_on(self, watcher: Watcher) -> Watcher:
+    def _current_handler(self, watcher: TracingHandler) -> TracingHandler:
         """Return the handler for the current coordinator. An overwrite is a get
         followed by a put.
         """
         opened = self._core.requests.open
         put = opened[-1] if opened else None
         if isinstance(put, PutCoordinator) and put.client is self and put is not watcher.handler:
-            watcher = self._watcher = Watcher(self, put)
-            self._note_write()
+            watcher = self._watcher = TracingHandler(self, put)
+            self._record_write()
         return watcher
 
-    def on_news(self, member: int, what: str, detail: str = "", *, settled: bool = True) -> None:
+    def on_link_event(
+        self, member: int, what: str, detail: str = "", *, settled: bool = True
+    ) -> None:
         """Record an event of a link. ``settled`` says that it is the member's final event."""
-        self._note(member, what, detail)
+        self._record(member, what, detail)
         if settled:
             self._pending.pop(member, None)
 
     def _on_durable(self) -> None:
         self._awaits_disk = False
-        self._note(self._core.me, "on disk")
+        self._record(self._core.me, "on disk")
         self._try_to_finish()
 
     def send(self, frame: bytes) -> None:
         """Keep the response, which is sent to the client together with the trace."""
-        self._answer = frame[LENGTH_BYTES:]
-        self._note(self._core.me, "answered")
-        self._core.timers.at(self._core.env.now + PATIENCE, self._finish)
+        self._response = frame[LENGTH_BYTES:]
+        self._record(self._core.me, "answered")
+        self._core.timers.at(self._core.env.now + LATE_REPLICA_TIMEOUT_US, self._finish)
         if self._watcher is None:
             # If there is a coordinator, the trace stays open, because read repair may follow.
             self._try_to_finish()
 
     def _try_to_finish(self) -> None:
-        if self._begun and self._answer and not self._pending and not self._awaits_disk:
+        if self._begun and self._response and not self._pending and not self._awaits_disk:
             self._finish()
 
     def _finish(self) -> None:
@@ -233,8 +251,8 @@ class Trace(ClientPort):
             return  # The trace has already been sent.
         del self._open[self]
         for member in self._pending:
-            self._note(member, "late", "no further response arrived")
-        answer = TraceAnswer(self._request, self._core.me, self._answer, self._events)
+            self._record(member, "late", "no further response arrived")
+        answer = TraceAnswer(self._request, self._core.me, self._response, self._events)
         self._client.answer(encode(answer))
 
     def _repairs(self) -> int:
@@ -249,10 +267,10 @@ class Tracer(Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.open: dict[Trace, None] = {}
+        self.open: dict[RequestTrace, None] = {}
 
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {TraceQuery: RequestHandler(self.on_query, _needs, is_counted=True)}
+        return {TraceQuery: RequestHandler(self.on_query, _required_rights, is_counted=True)}
 
     @property
     def has_pending_requests(self) -> bool:
@@ -306,14 +324,14 @@ class Tracer(Feature):
                 Overloaded(f"this node is already tracing {TRACES_MAX} requests; retry later"),
             )
             return
-        trace = Trace(self._core, self.open, client, request)
+        trace = RequestTrace(self._core, self.open, client, request)
         self.open[trace] = None
         client.begin_request()
         trace.start(payload)
         self._core.schedule_sweep()
 
 
-def _needs(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
+def _required_rights(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
     """Return the right that the traced request needs."""
     level = Level.WRITE if query.put else Level.READ
     return [right_for_table(shared, level, query.table_id)]

@@ -16,8 +16,8 @@ from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.ranges.range_read import RangeChunkCoordinator
 from kvorum.features.read_your_writes import ReadYourWritesGet
 from kvorum.features.rebalancing.paxos import TopologyPaxos
-from kvorum.features.rebalancing.transitions import Steps
-from kvorum.features.tombstones.reap_rounds import Reaping, Round
+from kvorum.features.rebalancing.transitions import MoveTransitions
+from kvorum.features.tombstones.reap_rounds import ReapRound, ReapRounds
 from kvorum.model.cluster import member_status
 from kvorum.model.cluster.member_status import Belief, State
 from kvorum.model.key_hashing import POSITION_OFFSET
@@ -271,10 +271,10 @@ def reaps_winners_like_any_delete(patch: Patch) -> None:
 
 @convicted_of("undead", seed=29)
 def reaps_on_its_own_word(patch: Patch) -> None:
-    def agreed(self: Round, place: int) -> bytes:
+    def agreed(self: ReapRound, place: int) -> bytes:
         return next(each[place].version for each in self.statements.values())
 
-    patch.setattr(Round, "_agreed_version", agreed)
+    patch.setattr(ReapRound, "_agreed_version", agreed)
 
 
 @convicted_of("set aside", seed=5)
@@ -550,7 +550,7 @@ def queues_without_end(patch: Patch) -> None:
 
 @convicted_of("tombstones left", seed=4)
 def never_reaps(patch: Patch) -> None:
-    patch.setattr(Reaping, "work_for", lambda self, allowance: 0)
+    patch.setattr(ReapRounds, "work_for", lambda self, allowance: 0)
 
 
 @convicted_of("hint shed", seed=171)
@@ -583,5 +583,5 @@ def applies_changes_to_any_topology(patch: Patch) -> None:
 
 def moves_without_waiting_for_words(patch: Patch) -> None:
     """Partitions change hands as if everybody had said that all is copied."""
-    patch.setattr(Steps, "_has_entered", lambda self, entry, member: True)
-    patch.setattr(Steps, "_is_ready", lambda self, number, entry, member: True)
+    patch.setattr(MoveTransitions, "_has_entered", lambda self, entry, member: True)
+    patch.setattr(MoveTransitions, "_is_ready", lambda self, number, entry, member: True)

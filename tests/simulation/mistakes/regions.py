@@ -9,7 +9,7 @@ from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.ranges.range_read import RangeChunkCoordinator
 from kvorum.features.rebalancing import next_topology, paxos, primary_region_change, transitions
 from kvorum.features.rebalancing.controller import RebalanceController
-from kvorum.features.tombstones.reap_rounds import Reaping
+from kvorum.features.tombstones.reap_rounds import ReapRounds
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, Topology
@@ -104,9 +104,9 @@ def reaps_in_one_region(patch: Patch) -> None:
 
 
 def reaps_without_a_region_that_is_away(patch: Patch) -> None:
-    honest = Reaping._begin
+    honest = ReapRounds._begin
 
-    def begin(self: Reaping, partition: int) -> int:
+    def begin(self: ReapRounds, partition: int) -> int:
         links = self._core.env.links
 
         def near(ring: Ring, partition: int) -> tuple[int, ...]:
@@ -121,7 +121,7 @@ def reaps_without_a_region_that_is_away(patch: Patch) -> None:
             meanwhile.setattr(Ring, "all_owners", Ring.owners)
             return honest(self, partition)
 
-    patch.setattr(Reaping, "_begin", begin)
+    patch.setattr(ReapRounds, "_begin", begin)
 
 
 def never_compares_regions(patch: Patch) -> None:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.client.results import Found, Stored
 from kvorum.config import NodeConfig
-from kvorum.features.registry import PARTS
+from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.model.key_hashing import engine_key
@@ -346,7 +346,7 @@ class OneNode:
         """Open what is on the disk, and begin; nobody is connected yet."""
         self.env = RecordingEnvironment(self.me, self.ring.member_ids, self.config, self._draws)
         self.store = self._open()
-        self.node = Node(self.env, self.store, self.ring, self.config, self.me, PARTS)
+        self.node = Node(self.env, self.store, self.ring, self.config, self.me, FEATURES)
         if self._adopts:
             # As in a cluster that has just been made: nobody knows of any later generation.
             for member in self.others:

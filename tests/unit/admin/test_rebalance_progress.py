@@ -11,7 +11,7 @@ from kvorum.admin.rebalance_progress import (
     rough_duration_text,
 )
 from kvorum.errors import NoNodeReachable
-from kvorum.features.rebalancing.transitions import succeed
+from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.topology import Member
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
@@ -45,7 +45,7 @@ def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies()
             partitions_filled=1,
         ),
     }
-    joined = succeed(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
+    joined = successor_of(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)
     assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0)
@@ -64,7 +64,7 @@ def test_people_are_told_for_whom_a_node_that_leaves_has_to_wait() -> None:
     there = OneNode().connect().node.status(0)
     statuses = {name: change(there, member=at) for at, name in enumerate("abcd", 1)}
     members = (*first.members[:3], change(first.members[3], state="leaving"))
-    leaving = succeed(first, 1, members)
+    leaving = successor_of(first, 1, members)
     assert moves_of(leaving, statuses).awaited == ()
     moves = moves_of(leaving, {**statuses, "b": NoNodeReachable("no answer")})
     assert moves.awaited == ("b",)

@@ -5,7 +5,7 @@ import msgspec
 from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.status import STARTUP_GRACE_US, faults_of, problems_of, states_of
 from kvorum.errors import NoNodeReachable
-from kvorum.features.rebalancing.transitions import succeed
+from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.topology import Member
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
@@ -53,7 +53,7 @@ def test_nodes_that_have_just_started_are_in_no_trouble_until_they_are_connected
 
 def test_a_node_that_joins_or_catches_up_is_in_no_trouble() -> None:
     first = some_topology(3, partitions=8)
-    joined = succeed(first, 1, (*first.members, Member(4, "d", "127.0.0.1", 7404)))
+    joined = successor_of(first, 1, (*first.members, Member(4, "d", "127.0.0.1", 7404)))
     change = msgspec.structs.replace
     well = change(OneNode().connect().node.status(0), partitions_behind=0, partitions_not_ready=0)
     coming = change(well, partitions_owned=0, partitions_coming=6, partitions_behind=6)

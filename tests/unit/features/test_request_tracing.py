@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, OVERLOADED
-from kvorum.features.request_tracing import PATIENCE, TRACES_MAX, Tracer
+from kvorum.features.request_tracing import LATE_REPLICA_TIMEOUT_US, TRACES_MAX, Tracer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL_US
@@ -165,7 +165,7 @@ def test_a_get_tells_who_was_hedged_and_who_was_late() -> None:
     one.advance(200_000)
     one.answers(other, OK)
     assert one.client.take() == [], "the slow one has a moment still"
-    one.advance(PATIENCE + 1_000)
+    one.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
     answer = told(one)
     assert answer.answer[0] == GET_OK
     what = [(NAMES[event.member], event.what) for event in answer.events]
@@ -200,7 +200,7 @@ def test_a_put_that_nobody_answers_is_unknown_and_told_after_its_deadline() -> N
     put(one)
     one.end_turn()
     one.advance(DEADLINE + 10_000)
-    one.advance(PATIENCE + 1_000)
+    one.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
     answer = told(one)
     assert answer.answer[0] == UNKNOWN
     assert [step.split(" ", 1)[1] for step in steps(answer)][-2:] == ["b late", "c late"]
@@ -234,7 +234,7 @@ def test_only_so_many_are_traced_at_a_time() -> None:
     refused = one.client.message(ControlRefused)
     assert refused.code == OVERLOADED
     one.advance(DEADLINE + 10_000)
-    one.advance(PATIENCE + 1_000)
+    one.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
     assert one.node.feature(Tracer).open == {}
     assert len(one.client.take()) == TRACES_MAX
 

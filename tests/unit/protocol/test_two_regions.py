@@ -4,8 +4,8 @@ from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing.feature import Rebalancing
-from kvorum.features.rebalancing.transitions import RECOVERED, succeed
-from kvorum.features.tombstones.feature import Deletes
+from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, successor_of
+from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Word
@@ -79,14 +79,14 @@ def test_new_disks_that_hear_later_of_the_other_region_wait_for_a_complete_copy_
     """They begin with the founders' topology, when there was one region."""
     one = OneNode(adopts=False)
     joined = some_members(4, regions=("", "", "", "us"))[3]
-    one.learn(succeed(one.topology, 1, [*one.topology.members, joined]))
+    one.learn(successor_of(one.topology, 1, [*one.topology.members, joined]))
     assert all(ANY_COMPLETE_REPLICA in each.awaited for each in one.node.partitions.held())
 
 
 def test_nobody_else_is_waited_for_where_no_other_region_is_left() -> None:
     one = a_node(is_whole=False)
     lost = [replace(each, state="lost" * (each.region == "us")) for each in TWO.members]
-    one.learn(succeed(TWO, 1, lost))
+    one.learn(successor_of(TWO, 1, lost))
     one.sync()
     assert not one.node.catch_up.count
 
@@ -159,7 +159,7 @@ def test_a_node_that_is_left_alone_begins_with_new_copies() -> None:
     one = OneNode(topology=some_topology(2, 1, regions=("eu", "us")), adopts=False)
     assert one.node.partitions.not_ready
     lost = [replace(each, state="lost" * (each.id == 2)) for each in one.topology.members]
-    one.learn(succeed(one.topology, 1, lost))
+    one.learn(successor_of(one.topology, 1, lost))
     one.sync()
     assert not one.node.partitions.not_ready
     assert not one.node.catch_up.count
@@ -169,7 +169,9 @@ def test_a_node_that_starts_alone_after_a_crash_begins_with_new_copies() -> None
     one = OneNode(topology=some_topology(2, 1, regions=("eu", "us")), adopts=False)
     lost = [replace(each, state="lost" * (each.id == 2)) for each in one.topology.members]
     one.sync()
-    one.ring = Ring(succeed(one.topology, 1, lost))  # It was on the disk, and not in force yet.
+    one.ring = Ring(
+        successor_of(one.topology, 1, lost)
+    )  # It was on the disk, and not in force yet.
     one.restart(clean=False).advance(1)
     assert not one.node.partitions.not_ready
 
@@ -196,7 +198,7 @@ def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_
 def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
     """None of them may vote, so nothing is waited for."""
     named = [replace(each, disk="01") for each in TWO.members]
-    one = OneNode(topology=succeed(TWO, 1, named)).connect()
+    one = OneNode(topology=successor_of(TWO, 1, named)).connect()
     for member in THERE:
         one.disconnect(member)
     one.client.take()
@@ -207,7 +209,7 @@ def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
     one.advance(1)
     one.sync()  # and in force.
     assert one.node.ring.topology.regions == ("eu",)
-    assert one.node.ring.epoch == 2 + RECOVERED + one.me
+    assert one.node.ring.epoch == 2 + RECOVERY_EPOCH_JUMP + one.me
 
 
 def test_clocks_are_compared_with_those_of_the_same_region() -> None:
@@ -226,7 +228,7 @@ def test_a_delete_is_kept_while_the_other_region_does_not_answer() -> None:
     for member in THERE:
         one.disconnect(member)
     one.advance(200_000_000)
-    blocked = one.node.feature(Deletes).reaping.blockers
+    blocked = one.node.feature(TombstoneReaper).reaping.blockers
     assert {*blocked} == {*THERE}
 
 

@@ -19,7 +19,7 @@ SEATS = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
 
 @pytest.fixture
 def spine(monkeypatch: pytest.MonkeyPatch) -> OneNode:
-    monkeypatch.setattr(recording, "PARTS", ())
+    monkeypatch.setattr(recording, "FEATURES", ())
     return OneNode(count=1, n=1, durable=False)
 
 

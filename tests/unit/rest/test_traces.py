@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.features.request_tracing import PATIENCE, TRACES_MAX, Tracer
+from kvorum.features.request_tracing import LATE_REPLICA_TIMEOUT_US, TRACES_MAX, Tracer
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.fakes.recording import OneNode
 
@@ -55,7 +55,7 @@ def test_more_traces_than_there_may_be_are_refused_and_none_outlives_its_connect
         client.connection.connection_lost(None)
     one.accepts(2)
     one.accepts(3)
-    one.advance(PATIENCE)
+    one.advance(LATE_REPLICA_TIMEOUT_US)
     assert one.node.feature(Tracer).open == {}
 
 
@@ -82,5 +82,5 @@ def test_a_caller_who_waits_no_longer_is_told_so_though_its_request_is_traced() 
     assert problem(reply)["code"] == "timed_out"
     one.accepts(2)
     one.accepts(3)
-    one.advance(PATIENCE)
+    one.advance(LATE_REPLICA_TIMEOUT_US)
     assert client.take_now() == []

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.features.rebalancing.transitions import RECOVERED
+from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
 from kvorum.model.cluster.regions import home_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.tables import TableSettings
@@ -46,7 +46,9 @@ def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
     region = home_of(topology.members, topology.voters)
     moved_in = 0 if topology.home_change is None else topology.home_change.epoch
     primary = f"{region}/{moved_in}/{topology.removals.count(region)}"
-    return Lineage(catalog.id.hex(), len(topology.removals), primary, topology.epoch // RECOVERED)
+    return Lineage(
+        catalog.id.hex(), len(topology.removals), primary, topology.epoch // RECOVERY_EPOCH_JUMP
+    )
 
 
 def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:

@@ -27,7 +27,7 @@ from kvorum.features.rebalancing.member_changes import (
 from kvorum.features.rebalancing.next_topology import Planner
 from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.primary_region_change import is_promoting
-from kvorum.features.rebalancing.progress_reporter import Reporter
+from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member, Topology, Word, encode_topology
@@ -100,7 +100,7 @@ class RebalanceController:
         self.paxos = decree
         self.edited_file = edited_file
         self._random = core.env.random_of("moves")
-        self._reporter = Reporter(core, self)
+        self._reporter = ProgressReporter(core, self)
         # The latest progress report of each member. It is used when this node is the planner.
         self.reports: dict[int, Word] = {}
         self._planner = Planner(core, self)
@@ -179,7 +179,7 @@ class RebalanceController:
         if self._has_left:
             core.env.leave(REMOVED)
             return
-        self._reporter.speak(self.planner)
+        self._reporter.start_report(self.planner)
         if self.may_plan():
             self._planner.plan()
         self._try_edits()

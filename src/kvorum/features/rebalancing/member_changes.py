@@ -12,7 +12,7 @@ import msgspec
 
 from kvorum.errors import BadRequest, Refused
 from kvorum.features.rebalancing.primary_region_change import start_promotion, target_primary_region
-from kvorum.features.rebalancing.transitions import next_member_id, recovered, succeed
+from kvorum.features.rebalancing.transitions import next_member_id, recovered, successor_of
 from kvorum.model.cluster.host_checks import refusal
 from kvorum.model.cluster.lost_regions import regions_text
 from kvorum.model.cluster.regions import home_of, region_from_text, region_name
@@ -163,7 +163,7 @@ class JoinChange(RequestedChange[JoinQuery]):
             region=request.region,
         )
         return _checked(
-            succeed(
+            successor_of(
                 topology, planner, members=(*topology.members, member), next_member=member.id + 1
             )
         )
@@ -240,7 +240,7 @@ class MemberUpdate(RequestedChange[MemberChange]):
                 f"{region_name(home)}, which serves the atomic tables. Promote another region "
                 f"first: kvorum region promote {region_name(staying[0])}"
             )
-        return _checked(succeed(topology, planner, members=members))
+        return _checked(successor_of(topology, planner, members=members))
 
 
 def check_removal(
@@ -340,7 +340,7 @@ class Recovery(RequestedChange[RecoverQuery]):
             msgspec.structs.replace(member, state="lost") if self.is_lost(member) else member
             for member in topology.members
         ]
-        return _checked(succeed(topology, planner, members=members))
+        return _checked(successor_of(topology, planner, members=members))
 
     def apply(self, topology: Topology, planner: int) -> Topology:
         for name in self.request.without:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from kvorum.features.rebalancing.primary_region_change import is_promoting, next_step
-from kvorum.features.rebalancing.transitions import Steps, gone_members, succeed
+from kvorum.features.rebalancing.transitions import MoveTransitions, gone_members, successor_of
 from kvorum.model.cluster.member_status import State
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
@@ -192,7 +192,7 @@ class Planner:
         core, queue = self._core, self._queue
         topology = core.ring.topology
         lost = [member.id for member in topology.members if member.state == "lost"]
-        steps = Steps(self._controller.reports, lost, core.members.gone, dead)
+        steps = MoveTransitions(self._controller.reports, lost, core.members.gone, dead)
         entries = list(written_down(topology))
         changes = 0
         for visited in range(len(queue)):
@@ -213,7 +213,7 @@ class Planner:
             changes += entries[number] is not entry
         self._round = None
         self._was_full = changes >= self._changes_max
-        successor = succeed(
+        successor = successor_of(
             topology, core.me, self._with_disks(topology), tuple(entries), absent=dead
         )
         if changes or (successor.members, successor.voters) != (topology.members, topology.voters):

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.features.rebalancing.transitions import choose_voters, objection
+from kvorum.features.rebalancing.transitions import choose_voters, transition_error
 from kvorum.model.cluster.topology import (
     VOLATILE,
     Topology,
@@ -272,7 +272,7 @@ class TopologyPaxos:
             return
         try:
             proposed = self._read(member, accept)
-            reason = objection(self._core.ring.topology, proposed)
+            reason = transition_error(self._core.ring.topology, proposed)
         except TopologyInvalid as error:
             reason = str(error)
         if reason:

@@ -19,7 +19,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
-from kvorum.features.rebalancing.transitions import choose_voters, succeed
+from kvorum.features.rebalancing.transitions import choose_voters, successor_of
 from kvorum.model.cluster.regions import entries_of, home_of
 from kvorum.model.cluster.topology import HomeChange, Topology, Word
 
@@ -95,4 +95,4 @@ def _are_majority_everywhere(
 
 
 def _step(topology: Topology, planner: int, change: HomeChange) -> Topology:
-    return msgspec.structs.replace(succeed(topology, planner), home_change=change)
+    return msgspec.structs.replace(successor_of(topology, planner), home_change=change)

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import RebalanceController
 
 VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
-SLICE_PAUSE: Final = 4_000  # Pause between two steps of a report.
+STEP_PAUSE_US: Final = 4_000  # Pause between two steps of a report.
 
 
-class _Farewell:
+class _DrainConfirmations:
     """The durable acks that a draining node still needs from one partition's owners."""
 
     __slots__ = ("awaited", "epoch", "failed")
@@ -47,32 +47,36 @@ class _Farewell:
 class _Confirmation(RecordSender):
     """Asks one owner to confirm that everything it has received is on its disk."""
 
-    __slots__ = ("_farewell",)
+    __slots__ = ("_confirmations",)
 
-    def __init__(self, core: Core, farewell: _Farewell, owner: int, key: bytes) -> None:
+    def __init__(
+        self, core: Core, confirmations: _DrainConfirmations, owner: int, key: bytes
+    ) -> None:
         has_disk = not core.peer_features.volatile.get(owner, False)
-        super().__init__(core, core.generations, owner, key, farewell.epoch, wants_disk=has_disk)
-        self._farewell = farewell
+        super().__init__(
+            core, core.generations, owner, key, confirmations.epoch, wants_disk=has_disk
+        )
+        self._confirmations = confirmations
 
     def on_end(self, status: int) -> None:
         if status == OK:
-            self._farewell.awaited.pop(self.peer, None)
+            self._confirmations.awaited.pop(self.peer, None)
         else:
-            self._farewell.failed = True
+            self._confirmations.failed = True
 
 
-class Reporter:
+class ProgressReporter:
     """Determines which moving partitions this node has finished, and reports them."""
 
-    __slots__ = ("_core", "_farewells", "_planning", "_putting", "_report")
+    __slots__ = ("_confirmations", "_controller", "_core", "_putting", "_report")
 
     def __init__(self, core: Core, planning: "RebalanceController") -> None:
         self._core = core
-        self._planning = planning
+        self._controller = planning
         # The report in progress, which spans many event loop iterations.
         self._report: Iterator[None] | None = None
         # The pending confirmations for each partition that this node is draining.
-        self._farewells: dict[int, _Farewell] = {}
+        self._confirmations: dict[int, _DrainConfirmations] = {}
         # The partitions for which this node is coordinating a put.
         self._putting: dict[int, None] = {}
 
@@ -80,17 +84,17 @@ class Reporter:
         """Abandon the report in progress, because it refers to the previous topology."""
         self._report = None
 
-    def speak(self, planner: int) -> None:
+    def start_report(self, planner: int) -> None:
         """Start a progress report for the planner, unless one is already in progress."""
         if self._report is None:
-            self._report = self._make_word(planner)
-            self._go_on()
+            self._report = self._build_report(planner)
+            self._step()
 
-    def _go_on(self) -> None:
+    def _step(self) -> None:
         if self._report is not None:
             next(self._report, None)
 
-    def _make_word(self, planner: int) -> Iterator[None]:
+    def _build_report(self, planner: int) -> Iterator[None]:
         """Examine all moving partitions, a few per iteration, and send the result
         to the planner.
         """
@@ -101,21 +105,21 @@ class Reporter:
         for visited, number in enumerate(core.ring.unsettled()):
             if visited % VISITS_MAX == 0:
                 if visited:
-                    core.timers.at(core.env.now + SLICE_PAUSE, self._go_on)
+                    core.timers.at(core.env.now + STEP_PAUSE_US, self._step)
                     yield
-                self.note_puts()
-            lacking = self.lacking(number)
+                self.record_puts_in_flight()
+            lacking = self.unsynced_members(number)
             if lacking is None:
                 continue
             if not lacking:
                 ready.append(number)
             elif len(lacking) == 1:
                 nearly.append((number, lacking[0]))
-        logs = self._planning.incoming_logs()
+        logs = self._controller.incoming_logs()
         has_logs = bool(logs)
         for visited, number in enumerate(logs):
             if visited % VISITS_MAX == VISITS_MAX - 1:
-                core.timers.at(core.env.now + SLICE_PAUSE, self._go_on)
+                core.timers.at(core.env.now + STEP_PAUSE_US, self._step)
                 yield
             has_logs = has_logs and core.features_are_ready(number)
         if has_logs:
@@ -123,10 +127,10 @@ class Reporter:
             # been received" (see ``primary_region_change.py``).
             ready.append(core.ring.partitions)
         self._report = None
-        word = Word(self._planning.stored, ready, nearly, self._planning.paxos.disk)
-        core.when_durable.then(partial(self._planning.send_report, planner, word))
+        report = Word(self._controller.stored, ready, nearly, self._controller.paxos.disk)
+        core.when_durable.then(partial(self._controller.send_report, planner, report))
 
-    def lacking(self, number: int) -> list[int] | None:
+    def unsynced_members(self, number: int) -> list[int] | None:
         """Return the members with which this node must still sync a partition.
 
         Returns None if the planner does not need to know, or if other work remains besides those
@@ -139,22 +143,22 @@ class Reporter:
         lacking = list(dict.fromkeys(partition.unsynced_owners + partition.awaited))
         if core.me in core.ring.next_owners(number):
             return lacking if core.features_are_ready(number) else None
-        if not lacking and partition.role == ReplicaRole.DRAINING and self.is_clean(partition):
+        if not lacking and partition.role == ReplicaRole.DRAINING and self.is_drained(partition):
             return lacking
         return None
 
     # Draining.
 
-    def note_puts(self) -> None:
+    def record_puts_in_flight(self) -> None:
         """Record the partitions with puts in flight. Call this before ``is_drained``."""
         requests = self._core.requests
         self._putting = {
-            self._core.ring.partition_of_engine_key(each.key): None
-            for each in requests.open
-            if isinstance(each, PutCoordinator) and not each.answered
+            self._core.ring.partition_of_engine_key(request.key): None
+            for request in requests.open
+            if isinstance(request, PutCoordinator) and not request.answered
         }
 
-    def is_clean(self, partition: Partition) -> bool:
+    def is_drained(self, partition: Partition) -> bool:
         """Return whether all owners have this node's data on disk, and ask them if
         that is unknown.
         """
@@ -162,30 +166,32 @@ class Reporter:
         # Until the hints have been loaded, assume that there are some.
         has_hints = not core.hints.loaded or core.hints.keys_of(number)
         if partition.unsynced_owners or number in self._putting or has_hints:
-            self._farewells.pop(number, None)
+            self._confirmations.pop(number, None)
             return False
         epoch = core.ring.partition_epoch(number)
-        farewell = self._farewells.get(number)
-        if farewell is None or farewell.epoch != epoch or farewell.failed:
-            farewell = self._farewells[number] = _Farewell(epoch, partition.owners)
-            self._confirm_handover(number, farewell)
-        return not farewell.awaited
+        confirmations = self._confirmations.get(number)
+        if confirmations is None or confirmations.epoch != epoch or confirmations.failed:
+            confirmations = self._confirmations[number] = _DrainConfirmations(
+                epoch, partition.owners
+            )
+            self._confirm_handover(number, confirmations)
+        return not confirmations.awaited
 
-    def _confirm_handover(self, number: int, farewell: _Farewell) -> None:
+    def _confirm_handover(self, number: int, confirmations: _DrainConfirmations) -> None:
         core = self._core
         low, high = core.ring.partition_range(number)
         try:
             rows = core.store.scan(low, high, 1)
         except EngineFailed:
-            farewell.failed = True  # The next report tries again.
+            confirmations.failed = True  # The next report tries again.
             return
         if not rows:
-            farewell.awaited.clear()  # The replica is empty, so no data can be lost.
+            confirmations.awaited.clear()  # The replica is empty, so no data can be lost.
             return
         key, copy = rows[0]
         generation = core.partitions.current[number]
-        for owner in list(farewell.awaited):
-            if not _Confirmation(core, farewell, owner, key).send(
+        for owner in list(confirmations.awaited):
+            if not _Confirmation(core, confirmations, owner, key).send(
                 with_own(copy, NO_OWN), generation
             ):
-                farewell.failed = True
+                confirmations.failed = True

@@ -13,29 +13,29 @@ from typing import Final
 
 import msgspec
 
-from kvorum.features.rebalancing.transitions import succeed
+from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.topology import Member, Topology, TopologyInvalid, check_topology
 from kvorum.model.keyspace import KEY_FILE
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.storage.store import Store
 
-Place = tuple[str, int, str]  # A member's host, port and zone.
+Location = tuple[str, int, str]  # A member's host, port and zone.
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(dict[int, Place]).decode
+_decode: Final = msgspec.msgpack.Decoder(dict[int, Location]).decode
 
 
-def _place(member: Member) -> Place:
+def _location(member: Member) -> Location:
     return member.host, member.port, member.zone
 
 
-def _places(topology: Topology) -> dict[int, Place]:
-    return {each.id: _place(each) for each in topology.members}
+def _locations(topology: Topology) -> dict[int, Location]:
+    return {node.id: _location(node) for node in topology.members}
 
 
-def _moved_to(member: Member, place: Place) -> Member:
-    host, port, zone = place
+def _moved_to(member: Member, location: Location) -> Member:
+    host, port, zone = location
     return msgspec.structs.replace(member, host=host, port=port, zone=zone)
 
 
@@ -46,26 +46,26 @@ def moved_members(store: Store, given: Topology, newest: Topology, me: int) -> d
     """
     if not is_agreed(newest):
         return {}  # The cluster has not agreed on a topology yet, so the file applies as it is.
-    kept = store.get(KEY_FILE)
-    before = _decode(kept) if kept else {}
-    places = _places(given)
-    found: dict[int, Member] = {}
+    stored = store.get(KEY_FILE)
+    before = _decode(stored) if stored else {}
+    locations = _locations(given)
+    moved_by_id: dict[int, Member] = {}
     for member in newest.members:
-        place = places.get(member.id)
+        location = locations.get(member.id)
         # The previous file is unknown if the node was killed right after its first start.
-        known = before.get(member.id, None if member.id == me else place)
-        if place is None or place == known:
+        known = before.get(member.id, None if member.id == me else location)
+        if location is None or location == known:
             continue
-        moved = _moved_to(member, place if member.id == me else (*place[:2], member.zone))
+        moved = _moved_to(member, location if member.id == me else (*location[:2], member.zone))
         if moved != member:
-            found[member.id] = moved
-    return found
+            moved_by_id[member.id] = moved
+    return moved_by_id
 
 
 class EditedFile:
     """The edits to a node's topology file that have not reached the agreed topology yet."""
 
-    __slots__ = ("_begun", "_core", "_given", "_reason", "_stale", "moved")
+    __slots__ = ("_core", "_given", "_previous", "_reason", "_stale", "moved")
 
     def __init__(self, core: Core, given: Topology) -> None:
         self._core = core
@@ -75,9 +75,11 @@ class EditedFile:
         self.moved = moved_members(core.store, given, topology, core.me)
         # The locations of those members in the topology. If one of them changes, another change has
         # been chosen, and the edit is dropped.
-        self._stale = {each.id: _place(each) for each in topology.members if each.id in self.moved}
+        self._stale = {
+            node.id: _location(node) for node in topology.members if node.id in self.moved
+        }
         self._reason = ""
-        self._begun = topology  # The topology that this node used before the current one.
+        self._previous = topology  # The topology that this node used before the current one.
         if is_agreed(topology) and not self.moved:
             self._remember()
 
@@ -86,14 +88,14 @@ class EditedFile:
 
         After a disk replacement, the cluster may still know the node under its old address.
         """
-        before, self._begun = self._begun, self._core.ring.topology
-        if is_agreed(before) or not is_agreed(self._begun):
+        before, self._previous = self._previous, self._core.ring.topology
+        if is_agreed(before) or not is_agreed(self._previous):
             return
         me = self._core.me
         own = self._core.ring.member(me)
-        begun = next((each for each in before.members if each.id == me), None)
+        begun = next((node for node in before.members if node.id == me), None)
         if own is not None and begun is not None and own.address != begun.address:
-            self._stale[me] = _place(own)
+            self._stale[me] = _location(own)
             self.moved[me] = msgspec.structs.replace(own, host=begun.host, port=begun.port)
         else:
             self._remember()
@@ -105,24 +107,24 @@ class EditedFile:
         core = self._core
         topology = core.ring.topology
         for member in topology.members:
-            if member.id in self.moved and _place(member) != self._stale[member.id]:
+            if member.id in self.moved and _location(member) != self._stale[member.id]:
                 del self.moved[member.id]
         if not self.moved:
             self._remember()
             return None
         links = core.env.links
         members = tuple(
-            _moved_to(each, _place(self.moved[each.id]))
-            if each.id in self.moved
-            and (each.id == core.me or (each.id in links and links[each.id].connected))
-            else each
-            for each in topology.members
+            _moved_to(node, _location(self.moved[node.id]))
+            if node.id in self.moved
+            and (node.id == core.me or (node.id in links and links[node.id].connected))
+            else node
+            for node in topology.members
         )
         if members == topology.members:
             return None
-        found = succeed(topology, core.me, members)
+        next_topology = successor_of(topology, core.me, members)
         try:
-            check_topology(found)
+            check_topology(next_topology)
         except TopologyInvalid as error:
             if self._reason != str(error):
                 self._reason = str(error)
@@ -130,11 +132,11 @@ class EditedFile:
                     "topology_refused", reason=f"the edited topology file is invalid: {error}"
                 )
             return None
-        return found
+        return next_topology
 
     def _remember(self) -> None:
         """Store the locations in the file, so that the next edit can be detected."""
         store = self._core.store
-        places = _encode(_places(self._given))
+        places = _encode(_locations(self._given))
         if store.writable and store.get(KEY_FILE) != places:
             store.put(KEY_FILE, places)

@@ -51,10 +51,10 @@ from kvorum.model.placement.rebalance import Placed
 VOTERS: Final = 3
 # A recovery topology jumps ahead by this many epochs, so that it supersedes anything that lost
 # voters may have chosen.
-RECOVERED: Final = 1 << 20
+RECOVERY_EPOCH_JUMP: Final = 1 << 20
 
 
-class Steps:
+class MoveTransitions:
     """Computes the next step of each partition from the members' progress reports."""
 
     __slots__ = ("_absent", "_dead", "_epochs", "_lost", "_nearly", "_ready")
@@ -72,9 +72,9 @@ class Steps:
         ``dead`` members have been down for so long that they are being replaced.
         """
         self._dead = dead
-        self._nearly = {member: dict(word.nearly) for member, word in words.items()}
-        self._epochs = {member: word.epoch for member, word in words.items()}
-        self._ready = {member: dict.fromkeys(word.ready) for member, word in words.items()}
+        self._nearly = {member: dict(report.nearly) for member, report in words.items()}
+        self._epochs = {member: report.epoch for member, report in words.items()}
+        self._ready = {member: dict.fromkeys(report.ready) for member, report in words.items()}
         self._lost = lost
         self._absent = absent
 
@@ -82,22 +82,22 @@ class Steps:
         self, number: int, entry: PartitionEntry, target: Placed, epoch: int
     ) -> PartitionEntry:
         """Return the partition's next assignment, or the same object if it must wait."""
-        found = self._step(number, self._without_lost(entry, target), target)
-        if found is entry and not entry.passed:
+        result = self._step(number, self._without_lost(entry, target), target)
+        if result is entry and not entry.passed:
             return entry
-        kept = [
-            each
-            for each in holders(entry)
-            if each not in holders(found) and self._stays(number, entry, each)
+        draining = [
+            node
+            for node in holders(entry)
+            if node not in holders(result) and self._must_drain(number, entry, node)
         ]
-        if kept:
-            found = msgspec.structs.replace(found, keepers=(*found.keepers, *kept))
-        if found.passed and found.passed not in found.last_owners + found.keepers:
+        if draining:
+            result = msgspec.structs.replace(result, keepers=(*result.keepers, *draining))
+        if result.passed and result.passed not in result.last_owners + result.keepers:
             # The skipped owner has handed over its data.
-            found = msgspec.structs.replace(found, passed=0)
-        return entry if found == entry else msgspec.structs.replace(found, epoch=epoch)
+            result = msgspec.structs.replace(result, passed=0)
+        return entry if result == entry else msgspec.structs.replace(result, epoch=epoch)
 
-    def _stays(self, number: int, entry: PartitionEntry, member: int) -> bool:
+    def _must_drain(self, number: int, entry: PartitionEntry, member: int) -> bool:
         """Return whether a member that is no longer in any list must stay as a draining node."""
         if member in self._lost:
             return False
@@ -106,7 +106,7 @@ class Steps:
     def _is_ready(self, number: int, entry: PartitionEntry, member: int) -> bool:
         return self._has_entered(entry, member) and number in self._ready[member]
 
-    def _passable(self, number: int, entry: PartitionEntry) -> int:
+    def _skippable_owner(self, number: int, entry: PartitionEntry) -> int:
         """Return the dead owner that can be skipped, or 0 if there is none.
 
         An owner can be skipped if it is the only one that the future owners have not synced with.
@@ -115,9 +115,9 @@ class Steps:
             return 0
         for dead in entry.owners:
             if dead in self._dead and all(
-                self._is_ready(number, entry, each)
-                or (self._has_entered(entry, each) and self._nearly[each].get(number) == dead)
-                for each in entry.next_owners
+                self._is_ready(number, entry, node)
+                or (self._has_entered(entry, node) and self._nearly[node].get(number) == dead)
+                for node in entry.next_owners
             ):
                 return dead
         return 0
@@ -128,24 +128,24 @@ class Steps:
     def _without_lost(self, entry: PartitionEntry, target: Placed) -> PartitionEntry:
         """Return the assignment without the members that were declared lost."""
         lost = self._lost
-        if not lost or not any(each in lost for each in holders(entry)):
+        if not lost or not any(node in lost for node in holders(entry)):
             return entry
         # If no node with a replica is left, the partition starts empty, apart from what hints
         # contain.
         return msgspec.structs.replace(
             entry,
-            owners=_but(entry.owners, lost) or _but(entry.others, lost) or target.owners,
-            next_owners=_but(entry.next_owners, lost),
-            last_owners=_but(entry.last_owners, lost),
-            fallbacks=_but(entry.fallbacks or (), lost),
-            keepers=_but(entry.keepers, lost),
+            owners=_without(entry.owners, lost) or _without(entry.others, lost) or target.owners,
+            next_owners=_without(entry.next_owners, lost),
+            last_owners=_without(entry.last_owners, lost),
+            fallbacks=_without(entry.fallbacks or (), lost),
+            keepers=_without(entry.keepers, lost),
         )
 
     def _step(self, number: int, entry: PartitionEntry, target: Placed) -> PartitionEntry:
         owners = entry.owners
         if entry.last_owners:
             both = owners + entry.last_owners
-            if all(self._has_entered(entry, each) or each == entry.passed for each in both):
+            if all(self._has_entered(entry, node) or node == entry.passed for node in both):
                 return _settled(entry, owners)
             return entry
         wanted = target.owners
@@ -157,8 +157,8 @@ class Steps:
             return entry
         if entry.next_owners:
             if _same(wanted, entry.next_owners):
-                dead = self._passable(number, entry)
-                if dead or all(self._is_ready(number, entry, each) for each in entry.next_owners):
+                dead = self._skippable_owner(number, entry)
+                if dead or all(self._is_ready(number, entry, node) for node in entry.next_owners):
                     return msgspec.structs.replace(
                         entry,
                         owners=entry.next_owners,
@@ -167,14 +167,16 @@ class Steps:
                         passed=dead or entry.passed,
                     )
                 return entry
-            return _settled(entry, owners) if _same(wanted, owners) else _fill(entry, wanted)
+            return (
+                _settled(entry, owners) if _same(wanted, owners) else _start_transfer(entry, wanted)
+            )
         if not _same(wanted, owners):
-            return _fill(entry, wanted)
-        keepers = [each for each in entry.keepers if not self._is_ready(number, entry, each)]
-        if all(each in self._absent for each in keepers) and len(keepers) < len(entry.keepers):
+            return _start_transfer(entry, wanted)
+        keepers = [node for node in entry.keepers if not self._is_ready(number, entry, node)]
+        if all(node in self._absent for node in keepers) and len(keepers) < len(entry.keepers):
             return msgspec.structs.replace(entry, keepers=tuple(keepers))
         # The order of the owners matters too, because the first owner handles most requests.
-        fallbacks = _but(target.fallbacks, entry.keepers)
+        fallbacks = _without(target.fallbacks, entry.keepers)
         if (wanted, fallbacks) == (owners, entry.fallbacks):
             return entry
         return msgspec.structs.replace(entry, owners=wanted, fallbacks=fallbacks)
@@ -184,23 +186,23 @@ def _settled(entry: PartitionEntry, owners: tuple[int, ...]) -> PartitionEntry:
     return msgspec.structs.replace(entry, owners=owners, next_owners=(), last_owners=())
 
 
-def _fill(entry: PartitionEntry, wanted: tuple[int, ...]) -> PartitionEntry:
+def _start_transfer(entry: PartitionEntry, wanted: tuple[int, ...]) -> PartitionEntry:
     """Return the assignment with new future owners, who stop being fallback or draining nodes."""
     takers = entry.owners + wanted
     return msgspec.structs.replace(
         entry,
         next_owners=wanted,
-        fallbacks=_but(entry.fallbacks or (), takers),
-        keepers=_but(entry.keepers, takers),
+        fallbacks=_without(entry.fallbacks or (), takers),
+        keepers=_without(entry.keepers, takers),
     )
 
 
-def _but(members: tuple[int, ...], without: Collection[int]) -> tuple[int, ...]:
-    return tuple(each for each in members if each not in without)
+def _without(members: tuple[int, ...], without: Collection[int]) -> tuple[int, ...]:
+    return tuple(node for node in members if node not in without)
 
 
 def _same(some: tuple[int, ...], others: tuple[int, ...]) -> bool:
-    return len(some) == len(others) and all(each in others for each in some)
+    return len(some) == len(others) and all(node in others for node in some)
 
 
 def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
@@ -255,7 +257,7 @@ def choose_voters(
     return tuple(sorted(member.id for member in staying[:count]))
 
 
-def succeed(
+def successor_of(
     topology: Topology,
     planner: int,
     members: Sequence[Member] | None = None,
@@ -269,42 +271,46 @@ def succeed(
     are not chosen as voters for the following epoch if there are enough others.
     """
     entries = written_down(topology) if partitions is None else partitions
-    kept = tuple(topology.members if members is None else members)
-    home = _home_after(topology, kept)
-    entries = succeeded(entries, topology.members, kept, home, topology.epoch + 1)
+    next_members = tuple(topology.members if members is None else members)
+    home = _primary_region_after(topology, next_members)
+    entries = succeeded(entries, topology.members, next_members, home, topology.epoch + 1)
     present = topology.voters
-    if home_of(kept, present) != home:
-        present = tuple([each.id for each in kept if each.region == home and not each.state][:1])
-    voters = choose_voters(kept, present, absent)
-    removals = removals_after(topology, kept)
+    if home_of(next_members, present) != home:
+        present = tuple(
+            [node.id for node in next_members if node.region == home and not node.state][:1]
+        )
+    voters = choose_voters(next_members, present, absent)
+    removals = removals_after(topology, next_members)
     # When a region is removed, its members stay for one epoch, so that the voters can see who was
     # lost with it.
-    if regions_of(kept) == topology.regions:
-        kept = tuple(each for each in kept if not each.state or _is_named(entries, each.id))
+    if regions_of(next_members) == topology.regions:
+        next_members = tuple(
+            node for node in next_members if not node.state or _is_assigned(entries, node.id)
+        )
     return msgspec.structs.replace(
         topology,
         epoch=topology.epoch + 1,
         planner=planner,
-        members=kept,
+        members=next_members,
         partitions=entries,
-        format=needed_format(kept, removals),
+        format=needed_format(next_members, removals),
         previous=topology_hash(topology),
         voters=voters,
         next_member=next_member or next_member_id(topology),
         removals=removals,
-        home_change=_home_change(topology, kept, removals, home),
+        home_change=_promotion_after(topology, next_members, removals, home),
     )
 
 
-def _home_after(topology: Topology, members: Sequence[Member]) -> str:
+def _primary_region_after(topology: Topology, members: Sequence[Member]) -> str:
     """Return the primary region after a membership change. It stays if any member stays in it."""
     last = home_of(topology.members, topology.voters)
-    if any(each.region == last and not each.state for each in members):
+    if any(node.region == last and not node.state for node in members):
         return last
     return home_of(members, topology.voters)
 
 
-def _home_change(
+def _promotion_after(
     topology: Topology, members: Sequence[Member], removals: tuple[str, ...], home: str
 ) -> HomeChange | None:
     """Return the state of a region promotion. It is canceled if either region has been removed."""
@@ -315,7 +321,7 @@ def _home_change(
     return change if is_open else HomeChange(topology.epoch + 1)
 
 
-def _is_named(entries: Sequence[PartitionEntry], member: int) -> bool:
+def _is_assigned(entries: Sequence[PartitionEntry], member: int) -> bool:
     """Return whether a member is assigned to any partition."""
     return any(member in holders(entry) for entry in entries)
 
@@ -328,9 +334,9 @@ def recovered(topology: Topology, planner: int, members: Sequence[Member]) -> To
     """
     # The first voter determines the primary region, so it is kept.
     first = topology.voters[:1] if len(topology.regions) > 1 else ()
-    epoch = topology.epoch + RECOVERED + planner
+    epoch = topology.epoch + RECOVERY_EPOCH_JUMP + planner
     ahead = msgspec.structs.replace(topology, epoch=epoch - 1, voters=first)
-    return succeed(ahead, planner, members)
+    return successor_of(ahead, planner, members)
 
 
 def next_member_id(topology: Topology) -> int:
@@ -338,7 +344,7 @@ def next_member_id(topology: Topology) -> int:
     return max(topology.next_member, 1 + max(member.id for member in topology.members))
 
 
-def objection(before: Topology, after: Topology) -> str:
+def transition_error(before: Topology, after: Topology) -> str:
     """Return why ``after`` is not a valid successor of ``before``, or an empty string if it is."""
     try:
         check_topology(after, checked=before)
@@ -356,35 +362,37 @@ def objection(before: Topology, after: Topology) -> str:
         return "the proposed list of lost regions does not match its lost members"
     if after.next_member < next_member_id(before):
         return "the proposed topology would reuse the id of a former member"
-    lost = {each.id: None for each in (*before.members, *after.members) if each.state == "lost"}
-    home = _home_after(before, after.members)
-    if not _may_be_home(before, after):
+    lost = {node.id: None for node in (*before.members, *after.members) if node.state == "lost"}
+    home = _primary_region_after(before, after.members)
+    if not _is_valid_primary_region(before, after):
         return "the new primary region has not received the Raft logs of the atomic tables yet"
     entries = succeeded(written_down(before), before.members, after.members, home, after.epoch)
     for number in changed_entries(entries, after.partitions):
-        reason = _break(entries[number], after.partitions[number], after.epoch, lost)
+        reason = _assignment_error(entries[number], after.partitions[number], after.epoch, lost)
         if reason:
             return f"partition {number % after.ring_size}: {reason}"
     return ""
 
 
-def _may_be_home(before: Topology, after: Topology) -> bool:
+def _is_valid_primary_region(before: Topology, after: Topology) -> bool:
     """Return whether the new primary region has the Raft logs, or the old one was declared lost."""
-    last, home = (home_of(each.members, each.voters) for each in (before, after))
+    last, home = (home_of(node.members, node.voters) for node in (before, after))
     change = before.home_change
     is_next = change is not None and change.joint and change.next == home
     return home == last or is_next or last in after.removals[len(before.removals) :]
 
 
-def _break(old: PartitionEntry, new: PartitionEntry, epoch: int, lost: Mapping[int, None]) -> str:
+def _assignment_error(
+    old: PartitionEntry, new: PartitionEntry, epoch: int, lost: Mapping[int, None]
+) -> str:
     """Return the rule that a change of one assignment violates, or an empty string."""
     if new.epoch != epoch:
         return "its assignment changed without a new epoch"
-    still = holders(new)
+    assigned = holders(new)
     for member in holders(old):
-        if member not in still and member not in old.keepers and member not in lost:
+        if member not in assigned and member not in old.keepers and member not in lost:
             return f"member {member} may still have its records, but is no longer assigned to it"
-    if any(each in lost for each in holders(old)):
+    if any(node in lost for node in holders(old)):
         return ""  # After a loss, any assignment of the remaining nodes is acceptable.
     if old.last_owners and not (new.last_owners or _same(new.owners, old.owners)):
         return "its cutover to new owners cannot be undone"

@@ -12,7 +12,7 @@ to the core protocol, because every record sent between nodes carries one.
 
 from collections.abc import Mapping
 
-from kvorum.features.tombstones.reap_rounds import Reaping
+from kvorum.features.tombstones.reap_rounds import ReapRounds
 from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -29,7 +29,7 @@ from kvorum.wire.messages.reaping import (
 )
 
 
-class Deletes(Feature):
+class TombstoneReaper(Feature):
     """Removes (reaps) the tombstones and expired records that no replica needs any more."""
 
     __slots__ = ("_core", "reaping", "scan")
@@ -37,14 +37,14 @@ class Deletes(Feature):
     def __init__(self, core: Core) -> None:
         self._core = core
         self.scan = ReapScan(core)
-        self.reaping = Reaping(core, self.scan)
+        self.reaping = ReapRounds(core, self.scan)
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         reaping = self.reaping
         return {
-            GenerationStates: reaping.on_met,
+            GenerationStates: reaping.on_reconnected,
             GenerationState: reaping.on_state,
-            ReapRaise: reaping.on_raise,
+            ReapRaise: reaping.on_prepare,
             ReapStatement: reaping.on_statement,
             ReapCommit: reaping.on_commit,
             ReapCommitted: reaping.on_committed,
@@ -53,12 +53,12 @@ class Deletes(Feature):
 
     def on_checkpoint(self) -> None:
         # Mark unfinished scans as due, so that they restart after the next start.
-        self._core.records.due.update(dict.fromkeys(self.scan.walks, NOW))
+        self._core.records.due.update(dict.fromkeys(self.scan.scanners, NOW))
 
     def describe(self, status: StatusAnswer) -> None:
         members = self._core.ring.topology.members
         blockers = self.reaping.blockers
         status.partitions_unlisted = self.scan.unlisted
         status.reaping_blocked = {
-            each.name: blockers[each.id] for each in members if each.id in blockers
+            member.name: blockers[member.id] for member in members if member.id in blockers
         }

@@ -60,31 +60,31 @@ KEYS_MAX: Final = 64
 # Maximum number of bytes read for one round. The last record may exceed it.
 BYTES_MAX: Final = 1 << 20
 ROUNDS_MAX: Final = 16  # Maximum number of rounds that this node coordinates at the same time.
-ROUND_PATIENCE: Final = 5_000_000  # Timeout for a whole round.
+ROUND_TIMEOUT_US: Final = 5_000_000  # Timeout for a whole round.
 # Before it starts a round, an owner waits this long for each reachable owner that precedes it in
 # the preference list.
-RANK_PAUSE: Final = 4_000_000
+OWNER_RANK_DELAY_US: Final = 4_000_000
 # The cost, in background work units, of examining a partition without reading any record.
-LOOK_COST: Final = 2
+EXAMINE_COST: Final = 2
 # Maximum backoff, in reap intervals, for a partition whose rounds remove nothing.
-PAUSE_MAX: Final = 64
+BACKOFF_INTERVALS_MAX: Final = 64
 
 
 # The phases of a round.
-ASKING: Final = 0
+QUERYING: Final = 0
 RESERVING: Final = 1
-STATING: Final = 2
+PREPARING: Final = 2
 COMMITTING: Final = 3
 
 
-class Pause(NamedTuple):
+class ReapBackoff(NamedTuple):
     """The backoff of a partition whose last round removed nothing."""
 
     intervals: int
     until: int
 
 
-class Round:
+class ReapRound:
     """One reap round that this node coordinates."""
 
     __slots__ = (
@@ -107,7 +107,7 @@ class Round:
         self.owners = owners
         self.others = others  # All other nodes that are assigned to the partition.
         self.started_at = started_at
-        self.phase = ASKING
+        self.phase = QUERYING
         self.generation = 0  # The round's generation, or 0 before it has been reserved.
         self.highest = 0  # The highest generation that any participant has reported.
         # The participants that have not responded in the current phase.
@@ -116,7 +116,7 @@ class Round:
         self.statements: dict[int, list[KeyStatement]] = {}
         self.reaped: list[Reaped] = []  # The versions and actors that the round removes.
 
-    def heard(self, member: int) -> bool:
+    def record_response(self, member: int) -> bool:
         """Record a member's response, and return whether all responses of this
         phase have arrived.
         """
@@ -128,45 +128,55 @@ class Round:
         self.phase = phase
         self.awaited = dict.fromkeys(awaited)
 
-    def judge(self, records: list[bytes | None]) -> None:
+    def decide(self, records: list[bytes | None]) -> None:
         """Decide from the participants' reports what can be removed, and fill ``reaped``.
 
         ``records`` are this node's current records, which may have changed since its own report.
         """
-        for place, key in enumerate(self.keys):
-            version = self._agreed_version(place)
-            record = records[place]
+        for index, key in enumerate(self.keys):
+            version = self._agreed_version(index)
+            record = records[index]
             if not version or not record:
                 continue
-            stated = [self.statements[owner][place] for owner in self.owners]
-            if all(each.goes for each in stated):
+            statements = [self.statements[owner][index] for owner in self.owners]
+            if all(statement.goes for statement in statements):
                 self.reaped.append(Reaped(key, version))
                 continue
             if record_digest(record) != version:
                 # The record has changed, and the retired actors can only be determined from the
                 # reported version.
                 continue
-            minting = {each.own_actor: None for each in stated if each.own_actor}
-            retired = dead_actors(record, minting)
+            active_actors = {
+                statement.own_actor: None for statement in statements if statement.own_actor
+            }
+            retired = dead_actors(record, active_actors)
             if retired:
                 self.reaped.append(Reaped(key, version, retired))
 
-    def _agreed_version(self, place: int) -> bytes:
+    def _agreed_version(self, index: int) -> bytes:
         """Return the version that all owners reported, or empty bytes if they differ or a hint
         exists.
         """
-        if any(each[place].stray for each in self.statements.values()):
+        if any(statements[index].stray for statements in self.statements.values()):
             return b""
-        stated = [self.statements[owner][place].version for owner in self.owners]
-        return stated[0] if all(version == stated[0] for version in stated) else b""
+        versions = [self.statements[owner][index].version for owner in self.owners]
+        return versions[0] if all(version == versions[0] for version in versions) else b""
 
 
-class Reaping(Task):
+class ReapRounds(Task):
     """Coordinates this node's reap rounds, and takes part in those of other owners."""
 
     __slots__ = (
-        "_blocked", "_core", "_interval", "_noticed_at", "_pauses", "_random", "_rounds", "_scan",
-        "_to_look", "me",
+        "_backoffs",
+        "_blocked",
+        "_core",
+        "_interval_us",
+        "_noticed_at",
+        "_random",
+        "_rounds",
+        "_scan",
+        "_to_examine",
+        "me",
     )  # fmt: skip
 
     def __init__(self, core: Core, scan: ReapScan) -> None:
@@ -174,45 +184,47 @@ class Reaping(Task):
         self._scan = scan
         self.me = core.me
         self._random = core.env.random_of("deletes")
-        self._interval = core.config.reap_interval_ms * 1000
-        self._rounds: dict[int, Round] = {}  # The rounds that this node coordinates, by partition.
+        self._interval_us = core.config.reap_interval_ms * 1000
+        self._rounds: dict[
+            int, ReapRound
+        ] = {}  # The rounds that this node coordinates, by partition.
         # The partitions with reap candidates that have not been examined yet.
-        self._to_look: dict[int, None] = {}
+        self._to_examine: dict[int, None] = {}
         # For each partition, the time since which it has had reap candidates.
         self._noticed_at: dict[int, int] = {}
         # The latest backoff of each partition. An expired one is kept to compute the next.
-        self._pauses: dict[int, Pause] = {}
+        self._backoffs: dict[int, ReapBackoff] = {}
         # For each partition, the members that blocked its last round.
         self._blocked: dict[int, list[int]] = {}
-        core.timers.at(core.env.now + self._interval, self.on_timer)
+        core.timers.at(core.env.now + self._interval_us, self.on_timer)
 
     # The coordinator: querying and reserving.
 
     def on_timer(self) -> None:
         """Abort rounds that have timed out, and queue the partitions that have reap candidates."""
         core = self._core
-        core.timers.at(core.env.now + self._interval, self.on_timer)
+        core.timers.at(core.env.now + self._interval_us, self.on_timer)
         for round_ in list(self._rounds.values()):
-            if core.env.now - round_.started_at > ROUND_PATIENCE:
+            if core.env.now - round_.started_at > ROUND_TIMEOUT_US:
                 self._blocked[round_.partition] = list(round_.awaited)
                 self._end(round_, proven=False)
         if not core.store.writable:
             return
-        self._scan.look()
+        self._scan.start_due_scans()
         for notes in (core.records.unreaped, core.records.many_actors):
-            self._to_look |= dict.fromkeys(notes)
-        if self._to_look:
+            self._to_examine |= dict.fromkeys(notes)
+        if self._to_examine:
             core.background.wake(self)
 
     def work_for(self, allowance: int) -> int:
         """Examine one partition, and start a round for its candidates if one is due."""
-        if not self._to_look or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
+        if not self._to_examine or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
             return 0
-        partition = next(iter(self._to_look))
-        del self._to_look[partition]
+        partition = next(iter(self._to_examine))
+        del self._to_examine[partition]
         if partition in self._rounds or not self._is_due(partition):
-            return LOOK_COST
-        return LOOK_COST + RECORD_READ * self._begin(partition)
+            return EXAMINE_COST
+        return EXAMINE_COST + RECORD_READ * self._begin(partition)
 
     def _is_due(self, partition: int) -> bool:
         """Return whether this node should start a round for the partition now.
@@ -227,11 +239,11 @@ class Reaping(Task):
             # participants may change.
             return False
         since = self._noticed_at.setdefault(partition, now)
-        if partition in self._pauses and now < self._pauses[partition].until:
+        if partition in self._backoffs and now < self._backoffs[partition].until:
             return False
         before_us = takewhile(lambda owner: owner != self.me, core.ring.all_owners(partition))
-        there = sum(core.env.links[owner].connected for owner in before_us)
-        return now - since >= there * RANK_PAUSE
+        earlier_owners = sum(core.env.links[owner].connected for owner in before_us)
+        return now - since >= earlier_owners * OWNER_RANK_DELAY_US
 
     def _begin(self, partition: int) -> int:
         """Start a round if all participants are reachable. Return the number of records read."""
@@ -250,7 +262,7 @@ class Reaping(Task):
         if missing:
             self._blocked[partition] = missing
             return read
-        round_ = Round(
+        round_ = ReapRound(
             partition,
             core.ring.last_epoch(partition),
             keys,
@@ -275,16 +287,16 @@ class Reaping(Task):
         keys. Otherwise keys on which the owners never agree would block all the rest.
         """
         core = self._core
-        noted = notes.get(partition, {})
+        candidates = notes.get(partition, {})
         keys: list[bytes] = []
         waiting: list[bytes] = []
         read = size = 0
         expired_by = core.clocks.expired_by
-        for key in list(noted):
+        for key in list(candidates):
             if len(keys) >= most or size >= BYTES_MAX:
                 break
             read += 1
-            del noted[key]
+            del candidates[key]
             record = self._record(key)
             if record is None:
                 # The engine is unavailable, so keep the key until its record can be read.
@@ -298,22 +310,22 @@ class Reaping(Task):
                 # The record is not reapable yet. The scan will make it a candidate again.
                 core.records.schedule_expiry_scan(key, record)
                 continue
-            (keys if self._may_go(key, record) else waiting).append(key)
-        noted.update(dict.fromkeys(keys + waiting))
-        if not noted:
+            (keys if self._kind_allows_reaping(key, record) else waiting).append(key)
+        candidates.update(dict.fromkeys(keys + waiting))
+        if not candidates:
             notes.pop(partition, None)
         return keys, read
 
     @property
     def blockers(self) -> dict[int, int]:
         """For each member, the number of partitions whose last round it has blocked."""
-        found: dict[int, int] = {}
+        counts: dict[int, int] = {}
         for members in self._blocked.values():
             for member in members:
-                found[member] = found.get(member, 0) + 1
-        return found
+                counts[member] = counts.get(member, 0) + 1
+        return counts
 
-    def _may_go(self, key: bytes, record: bytes) -> bool:
+    def _kind_allows_reaping(self, key: bytes, record: bytes) -> bool:
         """Return whether the record's kind of table allows it to be reaped."""
         kind = self._core.kind_of(key)
         return kind is None or kind.may_reap(key, record)
@@ -331,15 +343,15 @@ class Reaping(Task):
         if not state.adopted:
             self._blocked[state.partition] = [member]
             self._end(round_, proven=False)
-        elif round_.phase == ASKING:
+        elif round_.phase == QUERYING:
             round_.highest = max(round_.highest, state.generation)
-            if round_.heard(member):
+            if round_.record_response(member):
                 self._reserve(round_)
         elif state.generation > round_.generation:
             # Another owner has started a round with a higher generation.
             self._end(round_, proven=False)
 
-    def _reserve(self, round_: Round) -> None:
+    def _reserve(self, round_: ReapRound) -> None:
         """Pick the round's generation and store it, because it must never be used again."""
         core = self._core
         partition = round_.partition
@@ -354,7 +366,7 @@ class Reaping(Task):
         round_.next_phase(RESERVING, [])
         core.when_durable.then(partial(self._on_reserved, round_))
 
-    def _on_reserved(self, round_: Round) -> None:
+    def _on_reserved(self, round_: ReapRound) -> None:
         """Enter the round's generation, which is now on disk, and ask the others to prepare."""
         core = self._core
         partition, generation = round_.partition, round_.generation
@@ -367,14 +379,14 @@ class Reaping(Task):
         ):
             self._end(round_, proven=False)
             return
-        round_.next_phase(STATING, [*round_.others, self.me])
+        round_.next_phase(PREPARING, [*round_.others, self.me])
         dropped = core.generations.dropped(partition)
-        asked = ReapRaise(partition, generation, dropped, round_.epoch, round_.keys)
+        prepare = ReapRaise(partition, generation, dropped, round_.epoch, round_.keys)
         for member in round_.others:
-            core.env.send(member, asked)
-        self._state(self.me, asked)
+            core.env.send(member, prepare)
+        self._prepare(self.me, prepare)
 
-    def on_met(self, member: int, _: GenerationStates) -> None:
+    def on_reconnected(self, member: int, _: GenerationStates) -> None:
         """Abort the rounds that involve a member that has reconnected, as it may have lost its
         disk.
 
@@ -383,44 +395,46 @@ class Reaping(Task):
         for round_ in list(self._rounds.values()):
             if member in round_.others:
                 self._end(round_, proven=False)
-        waiting = [each for each in self._pauses if member in self._core.ring.all_holders(each)]
+        waiting = [
+            number for number in self._backoffs if member in self._core.ring.all_holders(number)
+        ]
         for partition in waiting:
-            del self._pauses[partition]
+            del self._backoffs[partition]
 
     # The prepare phase, both for this node's rounds and for those of other owners.
-    def on_raise(self, member: int, asked: ReapRaise) -> Message | None:
+    def on_prepare(self, member: int, prepare: ReapRaise) -> Message | None:
         """Enter a round's generation, and report what this node holds for its keys.
 
         If the round's generation is not higher than this node's, this returns the local generation
         instead. A node that cannot take part does not respond, which blocks the round.
         """
         core = self._core
-        partition = asked.partition
+        partition = prepare.partition
         generations = core.generations
         if (
             not 0 <= partition < core.ring.partitions
             or core.partitions.current[partition] < 0
             or not core.store.writable
-            or asked.epoch != core.ring.last_epoch(partition)
+            or prepare.epoch != core.ring.last_epoch(partition)
             or not core.ring.is_settled_everywhere(partition)
-            or len(asked.keys) > KEYS_MAX
-            or asked.dropped >= asked.generation
+            or len(prepare.keys) > KEYS_MAX
+            or prepare.dropped >= prepare.generation
         ):
             return None
-        if asked.generation <= generations.known(partition):
+        if prepare.generation <= generations.known(partition):
             return generations.state_of(partition)
-        if generations.known(partition) < asked.dropped:
+        if generations.known(partition) < prepare.dropped:
             # This replica has missed a round, so ``learn`` sets it aside as stale.
-            generations.learn(partition, asked.generation, asked.dropped)
+            generations.learn(partition, prepare.generation, prepare.dropped)
             return None
         own = self._rounds.get(partition)
         if own is not None:
             self._end(own, proven=False)
-        self._make_way(partition, member)
-        self._state(member, asked)
+        self._yield_to(partition, member)
+        self._prepare(member, prepare)
         return None
 
-    def _make_way(self, partition: int, member: int) -> None:
+    def _yield_to(self, partition: int, member: int) -> None:
         """Postpone this node's own rounds while an earlier owner in the list is running rounds.
 
         A round that starts before another round's removal has reached all owners would cancel that
@@ -430,46 +444,48 @@ class Reaping(Task):
         if partition in self._noticed_at and member in before_us:
             self._noticed_at[partition] = self._core.env.now
 
-    def _state(self, raiser: int, asked: ReapRaise) -> None:
+    def _prepare(self, raiser: int, prepare: ReapRaise) -> None:
         """Enter the generation, and in the same step read the records to report."""
         core = self._core
-        core.generations.enter(asked.partition, asked.generation, asked.dropped)
+        core.generations.enter(prepare.partition, prepare.generation, prepare.dropped)
         core.env.faults.crash("reap.before_state")
         expired_by = core.clocks.expired_by
-        is_owner = core.partitions.owned[asked.partition] >= 0
-        keys = [self._statement_of(key, is_owner, expired_by) for key in asked.keys]
-        statement = ReapStatement(asked.partition, asked.generation, asked.epoch, keys)
-        self._answer(raiser, statement)
+        is_owner = core.partitions.owned[prepare.partition] >= 0
+        keys = [self._statement_of(key, is_owner, expired_by) for key in prepare.keys]
+        statement = ReapStatement(prepare.partition, prepare.generation, prepare.epoch, keys)
+        self._respond(raiser, statement)
 
     def _statement_of(self, key: bytes, is_owner: bool, expired_by: int) -> KeyStatement:
         """Return this node's report on one key."""
         core = self._core
         stray = core.hints.holds(key)
-        held = core.records.get(key) if is_owner else None
-        core.background.charge(RECORD_READ + (len(held or b"") >> BYTES_SHIFT))
-        if not held:
+        stored = core.records.get(key) if is_owner else None
+        core.background.charge(RECORD_READ + (len(stored or b"") >> BYTES_SHIFT))
+        if not stored:
             return KeyStatement(b"", stray=stray)
-        record = held[record_offset(held) :]
-        own = own_dot(held)
-        minting = own[:ACTOR_BYTES] if own[:8] == core.store.store_id else b""
-        goes = core.records.is_reapable(key, record, expired_by) and self._may_go(key, record)
-        return KeyStatement(record_digest(record), goes, minting, stray)
+        record = stored[record_offset(stored) :]
+        own = own_dot(stored)
+        own_actor = own[:ACTOR_BYTES] if own[:8] == core.store.store_id else b""
+        is_reapable = core.records.is_reapable(
+            key, record, expired_by
+        ) and self._kind_allows_reaping(key, record)
+        return KeyStatement(record_digest(record), is_reapable, own_actor, stray)
 
     def on_statement(self, member: int, statement: ReapStatement) -> None:
         """Handle a participant's report. After the last one, commit whatever can be removed."""
         round_ = self._rounds.get(statement.partition)
         if (
             round_ is None
-            or round_.phase != STATING
+            or round_.phase != PREPARING
             or statement.generation != round_.generation
             or statement.epoch != round_.epoch
             or len(statement.keys) != len(round_.keys)
         ):
             return
         round_.statements[member] = statement.keys
-        if not round_.heard(member):
+        if not round_.record_response(member):
             return
-        round_.judge([self._record(key) for key in round_.keys])
+        round_.decide([self._record(key) for key in round_.keys])
         if not round_.reaped:
             self._end(round_, proven=False)
             return
@@ -495,7 +511,7 @@ class Reaping(Task):
         ):
             core.generations.record_drop(commit.partition, commit.generation)
             answer = ReapCommitted(commit.partition, commit.generation)
-            self._answer(member, answer)
+            self._respond(member, answer)
 
     def on_committed(self, member: int, committed: ReapCommitted) -> None:
         """Handle a participant's commit ack.
@@ -507,7 +523,7 @@ class Reaping(Task):
             round_ is None
             or round_.phase != COMMITTING
             or round_.generation != committed.generation
-            or not round_.heard(member)
+            or not round_.record_response(member)
         ):
             return
         drop = ReapDrop(round_.partition, round_.generation, round_.epoch, round_.reaped)
@@ -540,28 +556,28 @@ class Reaping(Task):
         """Remove a record, or its retired actors, if it is still the version that was reported."""
         core = self._core
         key = reaped.key
-        held = core.records.get(key)
-        if not held:
+        stored = core.records.get(key)
+        if not stored:
             return
-        offset = record_offset(held)
-        if record_digest(held[offset:]) != reaped.version:
+        offset = record_offset(stored)
+        if record_digest(stored[offset:]) != reaped.version:
             return
         counters = core.env.counters
         if reaped.retired:
-            kept = without_actors(held[offset:], reaped.retired)
-            if own_dot(held)[:ACTOR_BYTES] in reaped.retired:
-                held_head = with_own(held[:offset], NO_OWN)
+            remaining = without_actors(stored[offset:], reaped.retired)
+            if own_dot(stored)[:ACTOR_BYTES] in reaped.retired:
+                head = with_own(stored[:offset], NO_OWN)
             else:
-                held_head = held[:offset]
-            core.records.write(key, held, held_head + kept)
+                head = stored[:offset]
+            core.records.write(key, stored, head + remaining)
             core.records.remove_candidate(core.records.many_actors, key)
             counters.retired_actors += len(reaped.retired)
         else:
-            core.records.forget(key, held)
+            core.records.forget(key, stored)
             counters.reaped_records += 1
         core.generations.remember_reaped(key, reaped.version)
 
-    def _answer(self, raiser: int, message: ReapStatement | ReapCommitted) -> None:
+    def _respond(self, raiser: int, message: ReapStatement | ReapCommitted) -> None:
         """Respond to the round's coordinator, which may be this node, once the log is on disk."""
         core = self._core
         if raiser != self.me:
@@ -573,12 +589,12 @@ class Reaping(Task):
 
     # Finishing a round.
 
-    def _end(self, round_: Round, proven: bool) -> None:
+    def _end(self, round_: ReapRound, proven: bool) -> None:
         """Finish a round. ``proven`` says that it removed something; otherwise back off."""
         core = self._core
         partition = round_.partition
         self._rounds.pop(partition, None)
-        if self._to_look:
+        if self._to_examine:
             core.background.wake(self)  # Another round can start now.
         if proven or (len(round_.statements) > len(round_.others) and not round_.reaped):
             self._blocked.pop(partition, None)
@@ -587,14 +603,14 @@ class Reaping(Task):
                 # Nothing more can be removed now. The next write makes the key a candidate again.
                 many_actors.pop(key, None)
         if proven:
-            self._pauses.pop(partition, None)
-            self._to_look[partition] = None  # The partition may have more candidates.
+            self._backoffs.pop(partition, None)
+            self._to_examine[partition] = None  # The partition may have more candidates.
             core.background.wake(self)
-            self._scan.go_on(partition)
+            self._scan.resume(partition)
             return
         core.env.counters.reap_rounds_void += 1
-        last = self._pauses.get(partition)
-        intervals = 1 if last is None else min(2 * last.intervals, PAUSE_MAX)
-        until = core.env.now + intervals * self._interval
-        jitter = self._random.randrange(self._interval)
-        self._pauses[partition] = Pause(intervals, until + jitter)
+        last = self._backoffs.get(partition)
+        intervals = 1 if last is None else min(2 * last.intervals, BACKOFF_INTERVALS_MAX)
+        until = core.env.now + intervals * self._interval_us
+        jitter = self._random.randrange(self._interval_us)
+        self._backoffs[partition] = ReapBackoff(intervals, until + jitter)

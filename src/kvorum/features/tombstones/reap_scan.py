@@ -28,35 +28,37 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed
 
 # A scan continues only if the partition has room for this many more candidates.
-ROOM_MIN: Final = 64
-REST_MIN: Final = 5_000_000  # Minimum pause between two scans of a partition for expired values.
+FREE_CANDIDATES_MIN: Final = 64
+SCAN_PAUSE_MIN_US: Final = (
+    5_000_000  # Minimum pause between two scans of a partition for expired values.
+)
 # The pause after a scan is its cost times this factor times the number of owned partitions.
-REST_FACTOR: Final = 50
+SCAN_PAUSE_FACTOR: Final = 50
 
 
 class ReapScan(Task):
     """The background task that runs a node's reap scans."""
 
-    __slots__ = ("_core", "_costs", "_rests_until", "walks")
+    __slots__ = ("_core", "_costs", "_paused_until", "scanners")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.walks: dict[int, Scanner] = {}  # The scans in progress, by partition.
+        self.scanners: dict[int, Scanner] = {}  # The scans in progress, by partition.
         self._costs: dict[int, int] = {}  # The cost so far of each scan in progress.
         # For each partition, the earliest time for its next scan for expired values.
-        self._rests_until: dict[int, int] = {}
+        self._paused_until: dict[int, int] = {}
 
-    def look(self) -> None:
+    def start_due_scans(self) -> None:
         """Start the scans that are due, and resume those that have room for more candidates."""
         core = self._core
         due = core.records.due
         expired_by = core.clocks.expired_by
-        for partition in [each for each, at in due.items() if at <= expired_by]:
+        for partition in [number for number, at in due.items() if at <= expired_by]:
             if not self.awaits_region(partition) and self._may_begin(partition, due[partition]):
                 self._begin(partition)
         if core.ring.far and not all(link.connected for link in core.env.links.values()):
             data_due = core.records.data_due
-            for partition in [each for each, at in data_due.items() if at <= expired_by]:
+            for partition in [number for number, at in data_due.items() if at <= expired_by]:
                 if self.awaits_region(partition) and self._may_begin(partition):
                     self._begin(partition)
         if self._next() >= 0:
@@ -66,7 +68,7 @@ class ReapScan(Task):
         core = self._core
         core.records.due.pop(partition, None)
         core.records.data_due.pop(partition, None)
-        self.walks[partition] = Scanner(core.store, *core.ring.partition_range(partition))
+        self.scanners[partition] = Scanner(core.store, *core.ring.partition_range(partition))
         self._costs[partition] = 0
 
     def awaits_region(self, partition: int) -> bool:
@@ -75,15 +77,15 @@ class ReapScan(Task):
         """
         ring, links = self._core.ring, self._core.env.links
         return bool(ring.far) and any(
-            ring.is_far(each) and each in links and not links[each].connected
-            for each in ring.all_holders(partition)
+            ring.is_far(member) and member in links and not links[member].connected
+            for member in ring.all_holders(partition)
         )
 
     def _may_begin(self, partition: int, due: int = NEVER) -> bool:
         return (
-            partition not in self.walks
+            partition not in self.scanners
             and self._core.partitions.owned[partition] >= 0
-            and (due == NOW or self._core.env.now >= self._rests_until.get(partition, 0))
+            and (due == NOW or self._core.env.now >= self._paused_until.get(partition, 0))
         )
 
     @property
@@ -91,20 +93,23 @@ class ReapScan(Task):
         """The number of partitions that may have reapable records beyond their
         current candidates.
         """
-        return len(self.walks) + sum(at == NOW for at in self._core.records.due.values())
+        return len(self.scanners) + sum(at == NOW for at in self._core.records.due.values())
 
     def _next(self) -> int:
         """Return a partition whose scan can continue, or -1 if there is none."""
-        for partition in self.walks:
-            if self._core.records.candidate_capacity(partition) >= ROOM_MIN or self.awaits_region(
+        for partition in self.scanners:
+            if self._core.records.candidate_capacity(
                 partition
-            ):
+            ) >= FREE_CANDIDATES_MIN or self.awaits_region(partition):
                 return partition
         return -1
 
-    def go_on(self, partition: int) -> None:
+    def resume(self, partition: int) -> None:
         """Resume a partition's scan if it has room for more candidates again."""
-        if partition in self.walks and self._core.records.candidate_capacity(partition) >= ROOM_MIN:
+        if (
+            partition in self.scanners
+            and self._core.records.candidate_capacity(partition) >= FREE_CANDIDATES_MIN
+        ):
             self._core.background.wake(self)
 
     def work_for(self, allowance: int) -> int:
@@ -112,7 +117,7 @@ class ReapScan(Task):
         partition = self._next()
         if partition < 0:
             return 0
-        records, walk = core.records, self.walks[partition]
+        records, scanner = core.records, self.scanners[partition]
         if core.partitions.owned[partition] < 0:
             self._end(partition)
             # This node no longer serves the partition. Scan it if it is served again.
@@ -121,17 +126,17 @@ class ReapScan(Task):
         drops = self.awaits_region(partition)
         most = min(ROWS_MAX, allowance + 1)
         try:
-            rows = walk.read(most if drops else min(most, records.candidate_capacity(partition)))
+            rows = scanner.read(most if drops else min(most, records.candidate_capacity(partition)))
         except EngineFailed:
             self._end(partition)
             # Restart the scan in the next reap interval.
             records.due[partition] = records.data_due[partition] = NOW
             return 0
-        cost = walk.cost
+        cost = scanner.cost
         expired_by = core.clocks.expired_by
-        for key, held in rows:
-            copy = records.drop_data(key, held) if drops else held
-            if copy is not held:
+        for key, stored in rows:
+            copy = records.drop_data(key, stored) if drops else stored
+            if copy is not stored:
                 cost += RECORD_RECEIVED
             records.track_scanned(key, copy, expired_by)
             if record_of(copy)[1] & EXPIRES:
@@ -145,13 +150,13 @@ class ReapScan(Task):
                         records.schedule_scan(key, ends)
         core.env.counters.records_scanned += len(rows)
         self._costs[partition] += cost
-        if walk.done:
+        if scanner.done:
             self._end(partition)
         return cost
 
     def _end(self, partition: int) -> None:
         core = self._core
-        del self.walks[partition]
-        held = sum([each.role == ReplicaRole.OWNER for each in core.partitions.held()])
-        rest = max(self._costs.pop(partition) * REST_FACTOR * held, REST_MIN)
-        self._rests_until[partition] = core.env.now + rest
+        del self.scanners[partition]
+        owned = sum([state.role == ReplicaRole.OWNER for state in core.partitions.held()])
+        pause_us = max(self._costs.pop(partition) * SCAN_PAUSE_FACTOR * owned, SCAN_PAUSE_MIN_US)
+        self._paused_until[partition] = core.env.now + pause_us

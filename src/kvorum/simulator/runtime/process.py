@@ -16,7 +16,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.config import NodeConfig
-from kvorum.features.registry import PARTS
+from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import members_on_call
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
@@ -140,7 +140,7 @@ class Process:
             Ring(self.topology),
             config,
             machine.member,
-            PARTS,
+            FEATURES,
             given=machine.topology,
         )
         self.accepted: AcceptedSessions = AcceptedSessions(self.node, config)

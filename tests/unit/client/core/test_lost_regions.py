@@ -4,7 +4,7 @@ import msgspec
 
 from kvorum.client.ops.control_requests import ask_topology
 from kvorum.errors import QUORUM_NOT_MET
-from kvorum.features.rebalancing.transitions import recovered, succeed
+from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.lost_regions import GIVEN_UP, line_of
 from kvorum.model.cluster.topology import REGIONS_FORMAT, Topology, encode_topology
 from kvorum.wire.codec import decode_hello
@@ -21,7 +21,7 @@ def without(region: str) -> Topology:
         msgspec.structs.replace(member, state="lost" if member.region == region else "")
         for member in TWO.members
     ]
-    return succeed(TWO, 1, members) if region == "us" else recovered(TWO, 2, members)
+    return successor_of(TWO, 1, members) if region == "us" else recovered(TWO, 2, members)
 
 
 def connected() -> ScriptedShell:

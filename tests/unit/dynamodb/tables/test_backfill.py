@@ -18,7 +18,7 @@ from kvorum.dynamodb.store.index_maintenance import (
 )
 from kvorum.dynamodb.store.lineage import Lineage, lineage_of, may_have_lost_writes
 from kvorum.dynamodb.tables import backfill
-from kvorum.features.rebalancing.transitions import RECOVERED
+from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
 from kvorum.model.cluster.topology import HomeChange
 from kvorum.model.users import Level
 from kvorum.wire.messages import TableSet
@@ -278,7 +278,7 @@ def test_only_changes_of_the_topology_that_can_lose_writes_need_a_repair() -> No
     assert not may_have_lost_writes(lineage(), lineage(removals=("us",)))
     assert not may_have_lost_writes(lineage(), lineage(home_change=moved))
     assert not may_have_lost_writes(lineage(), lineage(epoch=5000))
-    assert may_have_lost_writes(lineage(), lineage(epoch=RECOVERED + 2))
+    assert may_have_lost_writes(lineage(), lineage(epoch=RECOVERY_EPOCH_JUMP + 2))
     # The primary region may have moved to "us" and been lost there.
     assert may_have_lost_writes(lineage(), lineage(home_change=moved, removals=("us",)))
 

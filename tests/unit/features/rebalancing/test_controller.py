@@ -9,7 +9,7 @@ from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing import next_topology, progress_reporter
 from kvorum.features.rebalancing.feature import Rebalancing
-from kvorum.features.rebalancing.transitions import RECOVERED
+from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
 from kvorum.model.cluster.topology import Topology, Word, decode_topology
 from kvorum.model.quorum import FIRST_RESOLUTIONS, Resolution
 from kvorum.model.tables import TableSettings
@@ -201,7 +201,7 @@ def test_without_most_voters_nothing_is_decided_until_a_person_says_that_they_ar
     assert topology_at(cluster, 3).epoch == before
     asked.question(RecoverQuery(2, ["a", "b"]))
     live(cluster, lambda: bool(asked.client.payloads))
-    assert asked.client.message() == MemberChanged(2, before + RECOVERED + 3)
+    assert asked.client.message() == MemberChanged(2, before + RECOVERY_EPOCH_JUMP + 3)
     live(cluster, lambda: is_still(cluster, 3, 4))
     asked.question(MemberChange(3, "d", "set", zone="west"))
     live(cluster, lambda: bool(asked.client.payloads))

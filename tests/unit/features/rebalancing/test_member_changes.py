@@ -9,7 +9,7 @@ from kvorum.features.rebalancing.member_changes import (
     Recovery,
     RequestedChange,
 )
-from kvorum.features.rebalancing.transitions import RECOVERED, objection
+from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, transition_error
 from kvorum.model.cluster.topology import Topology, decode_topology
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
@@ -45,7 +45,7 @@ def made(edit: RequestedChange, topology: Topology) -> Topology:
     found = edit.apply(topology, 1)
     assert not edit.is_applied(topology)
     assert edit.is_applied(found)
-    assert objection(topology, found) == ""
+    assert transition_error(topology, found) == ""
     return found
 
 
@@ -127,7 +127,7 @@ def test_a_recovered_cluster_goes_on_without_its_lost_voters() -> None:
     assert not edit.is_applied(topology), "it is made at once, or not at all"
     assert states(topology) == {"a": "lost", "b": "lost", "c": "", "d": ""}
     assert topology.voters == (3,)
-    assert topology.epoch == FOUR.epoch + RECOVERED + 3
+    assert topology.epoch == FOUR.epoch + RECOVERY_EPOCH_JUMP + 3
     edit.finish(edit.response(topology))
     assert isinstance(edit.client, RecordingPort)
     assert edit.client.message() == MemberChanged(7, topology.epoch)

@@ -15,7 +15,7 @@ import pytest
 from kvorum.features.rebalancing import paxos
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.paxos import TopologyPaxos
-from kvorum.features.rebalancing.transitions import succeed
+from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
@@ -102,7 +102,7 @@ class Decider:
             msgspec.structs.replace(each, disk=self.world.members[each.id].decree.disk)
             for each in self.ring.topology.members
         ]
-        made = succeed(self.ring.topology, self.me, members)
+        made = successor_of(self.ring.topology, self.me, members)
         self.decree.propose(msgspec.structs.replace(made, **changes))
 
 

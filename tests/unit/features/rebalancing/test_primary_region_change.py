@@ -9,7 +9,7 @@ from kvorum.features.rebalancing.primary_region_change import (
     start_promotion,
     target_primary_region,
 )
-from kvorum.features.rebalancing.transitions import objection, recovered, succeed
+from kvorum.features.rebalancing.transitions import recovered, successor_of, transition_error
 from kvorum.model.cluster.regions import home_of
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from tests.support.members import some_topology
@@ -20,7 +20,7 @@ LOGS = 8  # in a word: all logs are there
 
 def decided(before: Topology, after: Topology) -> Topology:
     """The next epoch, which no voter refuses, as others read it."""
-    assert objection(before, after) == ""
+    assert transition_error(before, after) == ""
     return decode_topology(encode_topology(after))
 
 
@@ -30,7 +30,7 @@ def begun() -> Topology:
         msgspec.structs.replace(each, disk=f"{each.id:02}")
         for each in some_topology(6, 3, regions=("eu", "us")).members
     )
-    founded = succeed(some_topology(6, 3, regions=("eu", "us")), 1, members=named)
+    founded = successor_of(some_topology(6, 3, regions=("eu", "us")), 1, members=named)
     return decided(founded, start_promotion(founded, 1, "us"))
 
 
@@ -90,13 +90,13 @@ def test_a_change_can_be_taken_back() -> None:
 def test_voters_refuse_a_home_without_logs(region: str) -> None:
     copying = begun()
     voters = US if region == "us" else EU
-    after = msgspec.structs.replace(succeed(copying, 1), voters=voters)
-    assert ("has not got the logs" in objection(copying, after)) == (region == "us")
+    after = msgspec.structs.replace(successor_of(copying, 1), voters=voters)
+    assert ("has not got the logs" in transition_error(copying, after)) == (region == "us")
 
 
 def test_home_stays_where_it_is_when_its_first_member_goes() -> None:
     """Also before the cluster has decided anything, and if that member was lost with most votes."""
     founded = some_topology(6, 3, regions=("eu", "us"))
-    for state, after in (("leaving", succeed), ("lost", recovered)):
+    for state, after in (("leaving", successor_of), ("lost", recovered)):
         members = [msgspec.structs.replace(founded.members[0], state=state), *founded.members[1:]]
         assert home(after(founded, 3, members)) == "eu"

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.features.rebalancing.feature import Rebalancing
-from kvorum.features.rebalancing.progress_reporter import Reporter
+from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.records.hint import Hint
 from kvorum.protocol.replicas.partition_state import Partition
@@ -28,7 +28,9 @@ class Keeping:
             cluster.sync()
         moved = with_entry(topology, self.number, owners=(1, 4, 5), fallbacks=(), keepers=(2, 3))
         self.follow(encode_topology(moved))
-        self.reporter = Reporter(cluster[2].node, cluster[2].node.feature(Rebalancing).controller)
+        self.reporter = ProgressReporter(
+            cluster[2].node, cluster[2].node.feature(Rebalancing).controller
+        )
 
     def follow(self, document: bytes) -> None:
         for one in self.cluster.nodes.values():
@@ -42,8 +44,8 @@ class Keeping:
 
     def is_clean(self) -> bool:
         """Ask, and let the answers come; no disk is synced."""
-        self.reporter.note_puts()
-        clean = self.reporter.is_clean(self.partition)
+        self.reporter.record_puts_in_flight()
+        clean = self.reporter.is_drained(self.partition)
         self.cluster.settle()
         return clean
 
@@ -92,7 +94,7 @@ def test_a_keeper_is_not_clean_before_it_knows_its_hints() -> None:
         raise EngineFailed("the server is gone")
 
     node.store.scan = fail
-    assert not keeping.reporter.is_clean(keeping.partition)
+    assert not keeping.reporter.is_drained(keeping.partition)
 
 
 def test_an_owner_that_refuses_is_asked_again() -> None:

@@ -5,7 +5,11 @@ from msgspec.structs import replace
 
 from kvorum.errors import BadRequest
 from kvorum.features.rebalancing.member_changes import Recovery, check_removal
-from kvorum.features.rebalancing.transitions import RECOVERED, objection, succeed
+from kvorum.features.rebalancing.transitions import (
+    RECOVERY_EPOCH_JUMP,
+    successor_of,
+    transition_error,
+)
 from kvorum.model.cluster.lost_regions import begins_with, is_newer, line_of, removal_text
 from kvorum.model.cluster.topology import Member, Topology, decode_topology, encode_topology
 from kvorum.model.cluster.topology_history import with_note
@@ -51,26 +55,26 @@ def test_voters_decide_it_where_they_can() -> None:
     after = edit.proposal(TWO, 1)
     assert not edit.is_applied(TWO)
     assert edit.is_applied(after)
-    assert objection(TWO, after) == ""
+    assert transition_error(TWO, after) == ""
     assert (after.epoch, after.regions, after.removals) == (2, ("eu",), ("us",))
     assert decode_topology(encode_topology(after)) == after
-    assert objection(TWO, edit.apply(TWO, 1)) == "it does not follow the present epoch"
+    assert transition_error(TWO, edit.apply(TWO, 1)) == "it does not follow the present epoch"
 
 
 def test_asking_twice_does_not_give_up_who_has_joined_meanwhile() -> None:
     edit = recovery("us")
     named = [replace(each, disk=f"{each.id:02}") for each in TWO.members]
-    topology = edit.proposal(succeed(TWO, 1, named), 1)
+    topology = edit.proposal(successor_of(TWO, 1, named), 1)
     assert edit.is_applied(topology)
     for disk, is_made in (("", True), ("7d", False)):
         joined = Member(7, "g", "10.0.0.7", 7401, region="us", disk=disk)
-        after = succeed(topology, 1, members=(*topology.members, joined))
+        after = successor_of(topology, 1, members=(*topology.members, joined))
         assert edit.is_applied(after) == is_made
 
 
 def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> None:
     eu, us = recovery("us").proposal(TWO, 1), recovery("eu").apply(TWO, 2)
-    assert (us.epoch, us.regions, us.removals) == (1 + RECOVERED + 2, ("us",), ("eu",))
+    assert (us.epoch, us.regions, us.removals) == (1 + RECOVERY_EPOCH_JUMP + 2, ("us",), ("eu",))
     assert not is_newer(us, eu)
     assert not is_newer(eu, us)
     assert is_newer(us, TWO)
@@ -90,7 +94,7 @@ def test_the_list_stays_when_other_regions_come_and_go() -> None:
     first = recovery("us").proposal(THREE, 1)
     second = recovery("asia").proposal(first, 1)
     assert second.removals == ("us", "asia")
-    assert objection(first, second) == ""
+    assert transition_error(first, second) == ""
 
 
 def test_people_are_told_when_that_was_and_by_whom() -> None:

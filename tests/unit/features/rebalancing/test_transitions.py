@@ -9,14 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.features.rebalancing.transitions import (
-    RECOVERED,
-    Steps,
+    RECOVERY_EPOCH_JUMP,
+    MoveTransitions,
     choose_voters,
     gone_members,
     next_member_id,
-    objection,
     recovered,
-    succeed,
+    successor_of,
+    transition_error,
     written_down,
 )
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology, Word
@@ -29,7 +29,7 @@ change = msgspec.structs.replace
 def after(before: Topology, **changes: Any) -> Topology:
     """The next epoch, in which the entry of the only partition is another."""
     (entry,) = written_down(before)
-    return succeed(before, 1, partitions=(change(entry, epoch=before.epoch + 1, **changes),))
+    return successor_of(before, 1, partitions=(change(entry, epoch=before.epoch + 1, **changes),))
 
 
 SETTLED = after(some_topology(5, partitions=1), owners=(1, 2, 3), fallbacks=(4, 5))
@@ -64,23 +64,23 @@ TURN = after(FILL, owners=(1, 2, 4), next_owners=(), last_owners=(1, 2, 3))
 def test_a_topology_that_could_lose_writes_may_not_follow(
     before: Topology, made: Topology, reason: str
 ) -> None:
-    assert reason in objection(before, made)
+    assert reason in transition_error(before, made)
 
 
 def test_an_entry_may_not_change_under_its_old_epoch() -> None:
     (entry,) = SETTLED.partitions
-    made = succeed(SETTLED, 1, partitions=(change(entry, fallbacks=(5, 4)),))
-    assert "under an old epoch" in objection(SETTLED, made)
+    made = successor_of(SETTLED, 1, partitions=(change(entry, fallbacks=(5, 4)),))
+    assert "under an old epoch" in transition_error(SETTLED, made)
 
 
 def test_a_keeper_and_a_lost_member_may_go() -> None:
     kept = after(TURN, last_owners=(), keepers=(3,))
-    assert objection(TURN, kept) == ""
-    assert objection(kept, after(kept, keepers=())) == ""
+    assert transition_error(TURN, kept) == ""
+    assert transition_error(kept, after(kept, keepers=())) == ""
     members = [change(each, state="lost" if each.id == 1 else "") for each in SETTLED.members]
-    lost = succeed(SETTLED, 2, members)
-    assert objection(SETTLED, lost) == ""
-    assert objection(lost, after(lost, owners=(2, 3))) == ""
+    lost = successor_of(SETTLED, 2, members)
+    assert transition_error(SETTLED, lost) == ""
+    assert transition_error(lost, after(lost, owners=(2, 3))) == ""
 
 
 # The steps of one partition.
@@ -101,7 +101,7 @@ def says(topology: Topology, ready: str, epoch: int = 0, dead: int = 0) -> dict[
 
 
 def step(topology: Topology, words: dict[int, Word], *dead: int) -> PartitionEntry:
-    steps = Steps(words, (), dead, dead)
+    steps = MoveTransitions(words, (), dead, dead)
     return steps.next_entry(0, topology.partitions[0], TARGET, topology.epoch + 1)
 
 
@@ -169,13 +169,13 @@ def test_every_partition_arrives_by_steps_that_voters_allow(
             )
             for each in members
         }
-        steps = Steps(words, (), ())
+        steps = MoveTransitions(words, (), ())
         entries = tuple(
             steps.next_entry(number, entry, targets[number], topology.epoch + 1)
             for number, entry in enumerate(written_down(topology))
         )
-        made = succeed(topology, 1, members if attempt == 0 else None, entries)
-        assert objection(topology, made) == ""
+        made = successor_of(topology, 1, members if attempt == 0 else None, entries)
+        assert transition_error(topology, made) == ""
         topology = made
     assert [Placed(each.owners, each.fallbacks or ()) for each in topology.partitions] == targets
     assert not any(each.others or each.keepers for each in topology.partitions)
@@ -187,7 +187,7 @@ def test_every_partition_arrives_by_steps_that_voters_allow(
 
 def test_a_member_that_leaves_stays_until_nothing_names_it_and_its_id_is_never_used_again() -> None:
     members = [change(each, state="leaving" if each.id == 5 else "") for each in SETTLED.members]
-    leaving = succeed(SETTLED, 1, members)
+    leaving = successor_of(SETTLED, 1, members)
     assert len(leaving.members) == 5
     left = after(leaving, fallbacks=(4,))
     assert [each.id for each in left.members] == [1, 2, 3, 4]
@@ -259,7 +259,7 @@ def test_there_are_never_fewer_members_for_copies_than_somebody_has_allowed(
 def test_a_recovered_topology_wins_against_all_that_lost_voters_may_have_decided() -> None:
     members = [change(each, state="lost" if each.id < 3 else "") for each in SETTLED.members]
     made = recovered(SETTLED, 3, members)
-    assert made.epoch == SETTLED.epoch + RECOVERED + 3
+    assert made.epoch == SETTLED.epoch + RECOVERY_EPOCH_JUMP + 3
     assert made.epoch != recovered(SETTLED, 4, members).epoch, "two nodes may do it at once"
     assert made.voters == (3, 4, 5)
     assert made.partitions == SETTLED.partitions

@@ -2,13 +2,13 @@
 
 import pytest
 
-from kvorum.features.tombstones.feature import Deletes
+from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.features.tombstones.reap_rounds import (
     BYTES_MAX,
     COMMITTING,
-    RANK_PAUSE,
-    ROUND_PATIENCE,
-    Round,
+    OWNER_RANK_DELAY_US,
+    ROUND_TIMEOUT_US,
+    ReapRound,
 )
 from kvorum.model.records.causal_context import context_of_record
 from kvorum.model.records.record import Value, head_of, highest_clock, record_digest, split_values
@@ -81,8 +81,8 @@ def test_a_round_that_dies_before_it_drops_leaves_the_next_one_its_keys() -> Non
     one = cluster[1]
     crowded(cluster, one)
     partition = one.partition_of()
-    one.node.feature(Deletes).reaping._begin(partition)
-    while one.node.feature(Deletes).reaping._rounds[partition].phase != COMMITTING:
+    one.node.feature(TombstoneReaper).reaping._begin(partition)
+    while one.node.feature(TombstoneReaper).reaping._rounds[partition].phase != COMMITTING:
         cluster.sync()
         cluster.settle()
     one.node.on_control(2, GenerationStates([]))  # It has connected anew.
@@ -198,10 +198,10 @@ def test_a_delete_stays_noted_while_the_engine_is_away(monkeypatch: pytest.Monke
 
     with monkeypatch.context() as away:
         away.setattr(one.store.buffer, "_engine_get", fail)
-        one.node.feature(Deletes).reaping._begin(partition)
+        one.node.feature(TombstoneReaper).reaping._begin(partition)
     assert one.node.records.unreaped == {partition: {one.key(): None}}
     assert one.env.counters.reap_rounds == 0
-    one.node.feature(Deletes).reaping._begin(partition)
+    one.node.feature(TombstoneReaper).reaping._begin(partition)
     assert one.env.counters.reap_rounds == 1
 
 
@@ -232,7 +232,7 @@ def test_no_more_is_read_for_one_round_than_one_step_may_take() -> None:
         one.put(name, w=1, durability=0, value=bytes(BYTES_MAX // 2))
         one.put(name, w=1, durability=0, flags=TOMBSTONE, value=b"")
     assert one.node.records.candidate_count == 5
-    assert one.node.feature(Deletes).reaping._begin(partition) == 2
+    assert one.node.feature(TombstoneReaper).reaping._begin(partition) == 2
     assert one.node.records.candidate_count == 3
 
 
@@ -258,14 +258,14 @@ def test_a_drop_touches_nothing_of_another_partition_and_nothing_that_is_not_hel
 @pytest.mark.parametrize("refuses", [False, True])
 def test_a_holder_that_takes_no_part_ends_the_round_and_is_named(refuses: bool) -> None:
     one, partition = with_a_delete()
-    one.node.feature(Deletes).reaping._begin(partition)
+    one.node.feature(TombstoneReaper).reaping._begin(partition)
     one.node.on_control(2, GenerationState(partition, 0, 0))
     if refuses:
         one.node.on_control(3, GenerationState(partition, 0, 0, adopted=False))
     else:
-        one.advance(ROUND_PATIENCE + 2 * SECOND)
+        one.advance(ROUND_TIMEOUT_US + 2 * SECOND)
     assert one.env.counters.reap_rounds_void == 1
-    assert one.node.feature(Deletes).reaping.blockers == {3: 1}
+    assert one.node.feature(TombstoneReaper).reaping.blockers == {3: 1}
 
 
 def test_a_retired_actor_of_an_earlier_store_id_is_continued_no_more() -> None:
@@ -287,7 +287,7 @@ def test_rounds_of_an_owner_that_stands_before_this_one_put_off_its_own() -> Non
     one.put(w=1, durability=0, flags=TOMBSTONE, value=b"")
     one.sync()
     partition = one.partition_of()
-    waits = 2 * RANK_PAUSE  # for both owners before it
+    waits = 2 * OWNER_RANK_DELAY_US  # for both owners before it
     for number in range(1, 4):
         one.advance(waits * 3 // 4)
         one.node.on_control(
@@ -306,8 +306,8 @@ def test_nothing_is_retired_by_a_record_that_has_gone_on_since_it_was_stated() -
     stated = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     later = record_of_dots([dot(1, 2), dot(2, 1)], [dot(1, 2)])
     for record, retired in ((stated, [[dot(1, 1)[:12]]]), (later, [])):
-        round_ = Round(0, 1, [b"key"], (1, 2), [2], 0)
+        round_ = ReapRound(0, 1, [b"key"], (1, 2), [2], 0)
         for owner in (1, 2):
             round_.statements[owner] = [KeyStatement(record_digest(stated), False, b"", False)]
-        round_.judge([record])
+        round_.decide([record])
         assert [each.retired for each in round_.reaped] == retired

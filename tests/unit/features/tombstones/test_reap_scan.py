@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from kvorum.config import NodeConfig
-from kvorum.features.tombstones.feature import Deletes
-from kvorum.features.tombstones.reap_scan import REST_MIN, ROOM_MIN
+from kvorum.features.tombstones.feature import TombstoneReaper
+from kvorum.features.tombstones.reap_scan import FREE_CANDIDATES_MIN, SCAN_PAUSE_MIN_US
 from kvorum.model.records.record import holds_value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas import record_store
@@ -104,7 +104,7 @@ def test_walks_for_expiry_rest_between() -> None:
     for number in range(40):
         fill(cluster, 1, flags=0, ttl=SECOND, first=number)
         cluster.live(0.5)
-    walks = 20 * SECOND // REST_MIN + 1
+    walks = 20 * SECOND // SCAN_PAUSE_MIN_US + 1
     assert all(each <= walks * 40 // 2 for each in scanned(cluster))
     cluster.live(20)
     assert held(cluster) == [0] * 3
@@ -134,11 +134,11 @@ def walking() -> tuple[OneNode, int]:
         one.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE, w=1)
     (partition,) = one.node.records.due
     noted = one.node.records.unreaped[partition]
-    for key in list(noted)[: ROOM_MIN + 1]:
+    for key in list(noted)[: FREE_CANDIDATES_MIN + 1]:
         del noted[key]
     one.advance(5 * SECOND)
-    assert list(one.node.feature(Deletes).scan.walks) == [partition]
-    assert one.node.records.candidate_capacity(partition) < ROOM_MIN
+    assert list(one.node.feature(TombstoneReaper).scan.scanners) == [partition]
+    assert one.node.records.candidate_capacity(partition) < FREE_CANDIDATES_MIN
     return one, partition
 
 
@@ -149,9 +149,9 @@ def make_room(one: OneNode, partition: int) -> None:
 
 def test_a_walk_goes_on_where_it_stood() -> None:
     one, partition = walking()
-    at = one.node.feature(Deletes).scan.walks[partition].at
+    at = one.node.feature(TombstoneReaper).scan.scanners[partition].at
     make_room(one, partition)
-    assert one.node.feature(Deletes).scan.walks[partition].at > at
+    assert one.node.feature(TombstoneReaper).scan.scanners[partition].at > at
 
 
 def broken(*_: object) -> list[tuple[bytes, bytes]]:
@@ -174,7 +174,7 @@ def test_a_walk_that_meets_trouble_is_begun_anew_later(
     scan, owned = one.store.scan, one.node.partitions.owned[partition]
     trouble(one, partition)
     make_room(one, partition)
-    assert one.node.feature(Deletes).scan.walks == {}
+    assert one.node.feature(TombstoneReaper).scan.scanners == {}
     assert one.node.records.due == {partition: NOW}
     one.store.scan = scan
     one.node.partitions.owned[partition] = owned

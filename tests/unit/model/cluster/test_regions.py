@@ -5,7 +5,7 @@ from itertools import combinations, pairwise
 import msgspec
 import pytest
 
-from kvorum.features.rebalancing.transitions import choose_voters, objection, succeed
+from kvorum.features.rebalancing.transitions import choose_voters, successor_of, transition_error
 from kvorum.model.cluster.regions import entries_of, home_of, region_at, view_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import (
@@ -73,17 +73,17 @@ def test_owners_of_another_region_are_refused() -> None:
 def some_epochs() -> list[Topology]:
     """A region comes with its first member, and goes with all of them."""
     founding = some_topology(3)
-    joined = succeed(
+    joined = successor_of(
         founding, 1, (*founding.members, Member(4, "d", "127.0.0.1", 7404, region="us"))
     )
-    grown = succeed(
+    grown = successor_of(
         joined, 1, (*joined.members, Member(5, "e", "127.0.0.1", 7405, region="africa"))
     )
-    leaving = succeed(grown, 1, in_state(grown, "leaving", "us"))
-    lost = succeed(leaving, 1, in_state(leaving, "lost", "africa"))
-    forgotten = succeed(lost, 1)
+    leaving = successor_of(grown, 1, in_state(grown, "leaving", "us"))
+    lost = successor_of(leaving, 1, in_state(leaving, "lost", "africa"))
+    forgotten = successor_of(lost, 1)
     entries = [msgspec.structs.replace(each, keepers=(), epoch=7) for each in lost.partitions]
-    alone = succeed(forgotten, 1, partitions=tuple(entries))
+    alone = successor_of(forgotten, 1, partitions=tuple(entries))
     return [founding, joined, grown, leaving, lost, forgotten, alone]
 
 
@@ -91,7 +91,7 @@ def test_who_leaves_keeps_its_copies_for_another_region_though_its_own_is_founde
     leaving = some_epochs()[3]
     (last,) = [each for each in leaving.members if each.id == 4]
     newcomer = msgspec.structs.replace(last, id=6, name="newcomer", port=7999, state="")
-    anew = succeed(leaving, 1, [*leaving.members, newcomer])
+    anew = successor_of(leaving, 1, [*leaving.members, newcomer])
     assert anew.regions == ("", "africa", "us")
     assert {entry.keepers for entry in entries_of(anew, "")} == {(4,)}
     assert region_at(anew, 4) == ""
@@ -118,7 +118,7 @@ def test_a_region_comes_and_goes_with_its_members() -> None:
 def test_voters_agree_to_each_such_epoch_and_others_follow_it_by_what_it_changes() -> None:
     epochs = some_epochs()
     for before, after in pairwise(epochs):
-        assert objection(before, after) == ""
+        assert transition_error(before, after) == ""
     for before, after in combinations(epochs, 2):
         if after.removals != before.removals and after.epoch > before.epoch + 1:
             continue  # Who is so far behind is told the whole topology when it connects.

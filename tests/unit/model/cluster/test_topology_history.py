@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.features.rebalancing.transitions import recovered, succeed
+from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import (
     EpochNote,
     Member,
@@ -25,10 +25,10 @@ def test_each_change_of_the_members_is_told() -> None:
     first = some_topology(3)
     a, b, c = first.members
     new = Member(4, "d", "127.0.0.1", 7404)
-    assert reason(first, succeed(first, 1, (a, b, c, new))) == "d joins at 127.0.0.1:7404"
-    leaving = succeed(first, 1, (a, change(b, state="leaving", weight=2), c))
+    assert reason(first, successor_of(first, 1, (a, b, c, new))) == "d joins at 127.0.0.1:7404"
+    leaving = successor_of(first, 1, (a, change(b, state="leaving", weight=2), c))
     assert reason(first, leaving) == "b leaves; b gets weight 2"
-    assert reason(leaving, succeed(leaving, 1, first.members)) == "b stays; b gets weight 1"
+    assert reason(leaving, successor_of(leaving, 1, first.members)) == "b stays; b gets weight 1"
     lost = recovered(first, 1, (a, b, change(c, state="lost")))
     assert reason(first, lost) == "recovered without most voters; c is given up as lost"
 
@@ -45,9 +45,11 @@ def test_what_carries_out_a_change_shares_its_line_which_survives_the_document()
 
 def test_a_member_that_is_gone_ends_the_line_of_its_leave() -> None:
     first = some_topology(3)
-    leaving = succeed(first, 1, (*first.members[:2], change(first.members[2], state="leaving")))
+    leaving = successor_of(
+        first, 1, (*first.members[:2], change(first.members[2], state="leaving"))
+    )
     told = with_note(first, leaving, 5)
-    [left] = with_note(told, succeed(told, 2, told.members[:2]), 6).history
+    [left] = with_note(told, successor_of(told, 2, told.members[:2]), 6).history
     assert (left.why, left.until) == ("c leaves", 6)
 
 
@@ -63,7 +65,7 @@ def test_the_oldest_lines_go() -> None:
     told = first
     for weight in range(1, NOTES_MAX + 20):
         members = (change(first.members[0], weight=weight % 2 + 1), *first.members[1:])
-        told = with_note(told, succeed(told, 1, members), weight)
+        told = with_note(told, successor_of(told, 1, members), weight)
     assert len(told.history) == NOTES_MAX
     assert told.history[-1].epoch == told.epoch
 
@@ -71,6 +73,6 @@ def test_the_oldest_lines_go() -> None:
 def test_a_new_place_is_told() -> None:
     first = some_topology(3)
     moved = (change(first.members[0], port=7999, zone="east"), *first.members[1:])
-    assert reason(first, succeed(first, 1, moved)) == (
+    assert reason(first, successor_of(first, 1, moved)) == (
         "a moves to 127.0.0.1:7999; a moves to zone east"
     )

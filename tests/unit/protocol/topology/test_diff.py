@@ -5,7 +5,7 @@ from itertools import combinations
 import msgspec
 import pytest
 
-from kvorum.features.rebalancing.transitions import recovered, succeed
+from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import (
     FOUNDING_FORMAT,
     TOPOLOGY_FORMAT,
@@ -33,14 +33,14 @@ from tests.support.members import next_epoch, some_topology, with_entry
 def some_epochs() -> list[Topology]:
     """A cluster from its founding on: a member joins, partitions move, another one goes."""
     founding = some_topology(4, 3)
-    joined = succeed(founding, 1, [*founding.members, Member(9, "i", "10.0.0.9", 7401)])
+    joined = successor_of(founding, 1, [*founding.members, Member(9, "i", "10.0.0.9", 7401)])
     filled = with_entry(joined, 5, owners=(1, 2, 3), next_owners=(1, 2, 9), fallbacks=(4,))
     turned = with_entry(filled, 5, owners=(1, 2, 9), next_owners=(), last_owners=(1, 2, 3))
     settled = with_entry(turned, 5, last_owners=(), keepers=(3,))
     leaving = [msgspec.structs.replace(each, state="lost") for each in settled.members[-1:]]
-    lost = succeed(settled, 2, [*settled.members[:-1], *leaving])
+    lost = successor_of(settled, 2, [*settled.members[:-1], *leaving])
     without = with_entry(lost, 5, owners=(1, 2, 4), fallbacks=(), keepers=())
-    gone = succeed(without, 1)
+    gone = successor_of(without, 1)
     rescued = recovered(gone, 3, gone.members)
     epochs = [founding]
     for epoch in (joined, filled, turned, settled, lost, without, gone, rescued):

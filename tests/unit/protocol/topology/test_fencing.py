@@ -5,7 +5,7 @@ import pytest
 
 from kvorum.errors import QUORUM_NOT_MET, SettingsInvalid
 from kvorum.features.rebalancing.paxos import STARTUP_WAIT_US
-from kvorum.features.rebalancing.transitions import recovered, succeed
+from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import PartitionEntry, decode_topology
 from kvorum.model.keyspace import KEY_GIVEN_UP
 from kvorum.protocol.topology.sync import newest_topology
@@ -199,7 +199,7 @@ def test_who_has_left_just_stops(four: Four) -> None:
     members = [each for each in TOPOLOGY.members if each.id != a.me]
     entry = PartitionEntry((3,), fallbacks=())
     entries = tuple([entry if 1 in each.owners else each for each in TOPOLOGY.partitions])
-    a.learn(succeed(TOPOLOGY, 3, members, entries))
+    a.learn(successor_of(TOPOLOGY, 3, members, entries))
     lost = [
         msgspec.structs.replace(each, state="lost" * (each.region == "eu"))
         for each in TOPOLOGY.members
