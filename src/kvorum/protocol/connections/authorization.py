@@ -1,10 +1,12 @@
-"""Who may do what on a node of a secure cluster.
+"""Authenticates and authorizes the clients of a secure cluster.
 
-It stands before the node: what reaches the node is allowed. So a cluster without security runs
-none of this, and a request that a member forwards is not judged again. Rights count from the next
-request on, also on connections that stand.
+These checks run before a request reaches the node, and the node itself trusts every request that it
+receives. A cluster without security therefore runs none of this code, and a request that another
+member forwards is not checked again. A change of rights applies from the next request, even on
+existing connections.
 
-What each question needs stands in its row (``protocol/request_handlers.py``).
+The right that each control request requires is declared with its handler, in
+``protocol/request_handlers.py``.
 """
 
 import hmac
@@ -32,7 +34,8 @@ from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL, GET, PUT
 from kvorum.wire.messages.users import UserChange, UserList
 
-LEVEL_OF: Final = {GET: Level.READ, PUT: Level.WRITE}  # A put of a whole record needs more.
+# A put of a complete record, with its version metadata, requires the admin level instead.
+LEVEL_OF: Final = {GET: Level.READ, PUT: Level.WRITE}
 FREE_MAX: Final = 10_000
 NO_LOGIN: Final = (
     "this cluster wants a login: put one into KVORUM_NODES, as kvorum user add prints it, or name "
@@ -45,15 +48,15 @@ WRONG_LOGIN: Final = (
 
 
 class Caller(NamedTuple):
-    """Somebody with a login that held when it was looked at."""
+    """An authenticated user and key. The key is checked again later, because it can be revoked."""
 
     user: str
     serial: int
-    secret: int = 0  # the number of the one from which the key was computed
+    secret: int = 0  # The number of the cluster secret from which the key was derived.
 
 
 class Access:
-    """Judges the logins and requests of one node's clients."""
+    """Checks the credentials and the requests of one node's clients."""
 
     __slots__ = (
         "_accounts", "_changes", "_free", "_limits", "_minute", "_newest", "_next_secret", "_node",
@@ -63,29 +66,31 @@ class Access:
     def __init__(
         self, node: Node, secrets: tuple[bytes, ...], is_required: bool, ca: bytes = b""
     ) -> None:
-        """Keys are computed from the first of the ``secrets``, and hold by each of them.
+        """Accept keys derived from any of ``secrets``, and derive new keys from the first.
 
-        ``ca`` has the certificates by which clients know the cluster, in DER.
-
-        Without ``is_required``, who has no login may do everything, as while changing over.
+        ``ca`` contains the DER certificates with which clients verify the cluster. If
+        ``is_required`` is false, a client without credentials may do everything. That is used while
+        a cluster is being migrated to security.
         """
         self._node = node
-        self._secrets = dict(enumerate(secrets))  # Numbers are not used again.
+        self._secrets = dict(enumerate(secrets))  # The secrets by number. Numbers are never reused.
         self._next_secret = len(secrets)
         self._newest = 0
-        self._old: dict[Caller, None] = {}  # who was named for an old key, in this minute
+        # The callers that were reported for using an old key during the current minute.
+        self._old: dict[Caller, None] = {}
         self._minute = 0
         self._accounts = Accounts(node.tables, secrets[0], ca)
         self._limits = node.limits
         self._tables = node.registry
         self._users = node.tables.users
-        # Gets and puts that were allowed, by users without a limit, since anything has changed.
+        # Cache of the gets and puts that were allowed for users without a rate limit. It is cleared
+        # whenever users, rights or secrets change.
         self._free: dict[tuple[Caller, int, str], None] = {}
-        self._changes = 0  # of users and rights, by then
+        self._changes = 0  # The user registry's change count for which the cache is valid.
         self.is_required = is_required
 
     def renew(self, secrets: tuple[bytes, ...], ca: bytes) -> None:
-        """Go by other secrets from now on, also for who has logged in before."""
+        """Replace the secrets. This also affects clients that have already authenticated."""
         numbers = {secret: number for number, secret in self._secrets.items()}
         for secret in secrets:
             if secret not in numbers:
@@ -97,12 +102,18 @@ class Access:
         self._free.clear()
 
     def log_in(self, name: str, key: str, peer: str) -> Caller | None:
-        """Return who has this login; None if nobody does, which is reported with ``peer``."""
+        """Authenticate a user name and key. On failure, log the address ``peer``
+        and return None.
+        """
         given = key.encode()
         return self.recognized(name, lambda own: hmac.compare_digest(own.encode(), given), peer)
 
     def recognized(self, name: str, proves: Callable[[str], bool], peer: str) -> Caller | None:
-        """Return who logs in by ``name``, if ``proves`` says so of the key that it must have."""
+        """Authenticate ``name`` with a callback, and return the caller, or None on failure.
+
+        ``proves`` is called with each key that the user could have, and returns whether the client
+        has shown that it knows that key.
+        """
         user, serial = login_of(name)
         caller: Caller | None = None
         for number, secret in self._secrets.items():
@@ -112,7 +123,7 @@ class Access:
             return caller
         env = self._node.env
         env.counters.logins_refused += 1
-        # Without the name, as it may be a key in the wrong place.
+        # Do not log the user name, because a client may have sent its key in that field by mistake.
         env.report("login_refused", peer=peer)
         return None
 
@@ -125,7 +136,9 @@ class Access:
         return user is not None and user.first <= caller.serial <= user.last
 
     def refusal(self, caller: Caller, need: RequiredRight) -> str:
-        """Return why the caller may not do what has this need; empty if it may."""
+        """Return an error message if the caller lacks the required right, or else
+        an empty string.
+        """
         if not self._holds(caller):
             return WRONG_LOGIN
         if caller.user == OWNER:
@@ -136,7 +149,8 @@ class Access:
         if need.level == Level.NONE or registry.level(caller.user, need.tables) >= need.level:
             return ""
         rights = rights_text(registry.rights(caller.user))
-        reads = registry.level(caller.user, need.tables) >= Level.READ  # So it may know the table.
+        # A user with read access may be told whether the table exists.
+        reads = registry.level(caller.user, need.tables) >= Level.READ
         wanted = f"{need.level.name.lower()} {need.tables}"
         tables = f"'{need.tables}'" if "*" in need.tables else need.tables
         option = f"--{need.level.name.lower()} {tables}"
@@ -150,7 +164,9 @@ class Access:
         return f"{caller.user} may {rights}, not {wanted}: {advice}"
 
     def _name_old(self, caller: Caller) -> None:
-        """Report a key that ends when the secrets have changed, once a minute."""
+        """Log, at most once a minute, a key that will stop working when the old
+        secret is removed.
+        """
         env = self._node.env
         minute = env.now // 60_000_000
         if minute != self._minute:
@@ -161,24 +177,27 @@ class Access:
             env.report("old_key", user=f"{caller.user}.{caller.serial}")
 
     def count(self, caller: Caller) -> Throttled | None:
-        """Count one request; return why it comes too early, None if it does not."""
+        """Count a request against the user's rate limit. Returns None unless it is throttled."""
         return self._limits.count(caller.user, caller.user)
 
     def count_bytes(self, caller: Caller, size: int) -> None:
-        """Count what a user has sent, or was sent."""
+        """Count bytes sent or received against the user's rate limit."""
         self._limits.count_bytes(caller.user, size)
 
     def note(self, caller: Caller, what: str, subject: str) -> None:
-        """Write into the log who has asked for a change of anything but records."""
+        """Log which user requested an administrative change."""
         self._node.env.report("change_asked", user=caller.user, what=what, subject=subject)
 
     def table_name(self, table_id: bytes) -> str:
-        """Return a table's name; empty if there is none, which the node says itself."""
+        """Return a table's name, or an empty string if there is no such table.
+
+        The node itself reports a missing table to the client.
+        """
         settings = self._tables.live(table_id)
         return "" if settings is None else settings.name
 
     def allowed(self, client: ClientPort, caller: Caller, payloads: list[bytes]) -> list[bytes]:
-        """Return the requests that the caller may make; refuse the others."""
+        """Return the requests that the caller may make, and send refusals for the others."""
         allowed = []
         for payload in payloads:
             if self._judge(client, caller, payload):
@@ -193,7 +212,7 @@ class Access:
             return self._judge_question(client, caller, decode_control(payload), len(payload))
         table = table_in(payload)
         if not table:
-            return True  # It is not a request, and the node says so.
+            return True  # The frame is not a valid request. The node will reject it.
         if kind == PUT:
             kind += frame_flags(payload) & WHOLE_RECORD
         if self._changes != self._users.changes:
@@ -202,7 +221,7 @@ class Access:
         settings = self._tables.live(table)
         name = "" if settings is None else settings.name
         if settings is None and kind == GET and frame_flags(payload) & SLICE:
-            name = EVERYTHING  # Logs still have the changes of dropped tables.
+            name = EVERYTHING  # The Raft logs still contain the changes of dropped tables.
         request = (caller, kind, name)
         if request in self._free:
             return True
@@ -215,7 +234,8 @@ class Access:
         if not any(self._users.limit(caller.user, limit) for limit in LIMITS):
             if len(self._free) > FREE_MAX:
                 self._free.clear()
-            if caller.secret == self._newest:  # Others are named as long as they come.
+            # Requests with an old key are not cached, so that they continue to be logged.
+            if caller.secret == self._newest:
                 self._free[request] = None
             return True
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
@@ -225,7 +245,8 @@ class Access:
         needs = self.needs(question)
         for need in needs:
             if text := self.refusal(caller, need):
-                number = getattr(question, "request", 0)  # What only members send has none.
+                # Messages that only members send have no request number.
+                number = getattr(question, "request", 0)
                 client.refuse(number, NotAllowed(text))
                 return False
         asked = self._node.request_handlers.get(type(question))
@@ -243,10 +264,10 @@ class Access:
         return True
 
     def needs(self, question: Any) -> list[RequiredRight]:
-        """Return what a question of a client needs."""
+        """Return the rights that a client's control request requires."""
         asked = self._node.request_handlers.get(type(question))
         return (owners if asked is None else asked.needs)(self._node, question)
 
     def need_to_create(self, name: str) -> RequiredRight:
-        """Return what it needs to ask for a table of this name."""
+        """Return the right that is required to create a table with this name."""
         return right_to_create(self._node, name)

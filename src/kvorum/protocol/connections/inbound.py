@@ -1,18 +1,19 @@
 """Sessions of the connections that clients and other members open to this node.
 
-The first frame is a ``Hello``, whose role decides which frames may follow.
+The first frame is a ``Hello``. Its role determines which frames may follow.
 
-A short request can have a large answer. While more than ``output_bytes_max`` of answers wait to be
-read by the other side, or are known to be coming, the session holds further requests and stops
-reading. Answers of unknown size, to forwarded requests, may take as much again; beyond that they
-are replaced by refusals.
+**Backpressure.** A short request can have a large response. While the responses that are queued or
+expected exceed ``output_bytes_max``, the session holds back further requests and stops reading. The
+size of a response to a forwarded request is not known in advance, so such responses may use up to
+twice the limit. Beyond that they are replaced by refusals.
 
-Clients of a secure cluster log in by the ``Hello``, and their requests are judged before the node
-takes them (``authorization.py``).
+**Security.** Clients of a secure cluster send their credentials in the ``Hello``, and each request
+is authorized before the node sees it (``authorization.py``).
 
-A node that stops starts no request. It answers those under way, and then ends the connections of
-clients with a ``Reject`` of the code ``STOPPING``: no other request was started. Members that
-forward requests are told to ask other owners, and get their ``Reject`` last.
+**Shutdown.** A node that is stopping starts no new requests. It finishes the requests in flight,
+and then closes each client connection with a ``Reject`` of code ``STOPPING``, which tells the
+client that its unanswered requests were never started. Members that forward requests are told to
+try other owners, and receive their ``Reject`` last.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -51,8 +52,9 @@ if TYPE_CHECKING:
     from kvorum.config import NodeConfig
     from kvorum.protocol.node import Node
 
-IDLE_AFTER: Final = 1_000_000  # microseconds in which a new connection should send its Hello
-PAUSE: Final = 10_000  # microseconds between two checks for open requests, while the node stops
+# A new connection counts as idle if it has not sent its ``Hello`` after this time.
+IDLE_AFTER: Final = 1_000_000
+PAUSE: Final = 10_000  # Interval between checks for requests in flight while the node is stopping.
 STOPPED: Final = -1
 HTTP_ANSWER: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
@@ -67,22 +69,25 @@ _CONTROL: Final = 3
 
 
 class AcceptedSessions:
-    """All accepted connections of one node."""
+    """The sessions of all inbound connections of one node."""
 
     def __init__(self, node: "Node", config: "NodeConfig") -> None:
         self.node = node
         self.config = config
         self.open: dict[AcceptedSession, None] = {}
-        self.unmarked: dict[AcceptedSession, None] = {}  # those of members that wait for marks
-        self.client_count = 0  # with members that forward requests
-        self.member_count = 0  # connections of members, in any role
-        self.closing = False  # the node is stopping
-        self.access: Access | None = None  # of a secure cluster, whose clients log in
+        # The sessions whose member is waiting for a sync ack.
+        self.unmarked: dict[AcceptedSession, None] = {}
+        # Number of client connections, including those of members that forward requests.
+        self.client_count = 0
+        self.member_count = 0  # Number of connections from members, in any role.
+        self.closing = False  # Whether the node is stopping.
+        # The access control of a secure cluster, or None without security.
+        self.access: Access | None = None
         node.on_new_owners = self.tell_clients
         node.close_inbound = self.end_greeted
 
     def tell_clients(self) -> None:
-        """Send the epoch of a newer topology to the clients that follow it."""
+        """Send the current topology epoch to the clients that subscribed to topology changes."""
         news = encode(TopologyNews(0, self.node.ring.epoch))
         for session in self.open:
             if session.follows:
@@ -90,16 +95,18 @@ class AcceptedSessions:
 
     @property
     def busy(self) -> bool:
-        """Whether part of an answer to a client has not been sent yet."""
+        """Whether the node is stopping and still has unsent response data for a client."""
         return any(session.is_leaving and session.connection.unsent for session in self.open)
 
     @property
     def clients_open(self) -> int:
-        """The number of connections of clients, and of anybody without a finished handshake."""
+        """The number of client connections, including connections without a finished handshake."""
         return len(self.open) - self.member_count
 
     def on_durable(self) -> None:
-        """Send durability marks: more of the log is on disk."""
+        """Send the sync acks that are due, after more of the write-ahead log has
+        reached the disk.
+        """
         position = self.node.store.durable_position
         for session in list(self.unmarked):
             session.mark(position)
@@ -107,23 +114,23 @@ class AcceptedSessions:
     def make_room(self, reason: str) -> None:
         """Close the client connection that has been idle longest.
 
-        One that waits for an answer, or is new, is closed only if there is no other.
+        A connection that is new or is waiting for a response is closed only if none is idle.
         """
         clients = [session for session in self.open if not session.is_member]
         idle = [session for session in clients if session.is_idle]
         min(idle or clients, key=lambda session: session.active_at).give_way(reason)
 
     def let_go(self, forwarders: bool = False) -> None:
-        """Close the connections of clients that wait for no answer: the node is stopping.
+        """During shutdown, close the client connections that have no request in flight.
 
-        With ``forwarders`` also those of members that forward requests.
+        With ``forwarders``, also close those of members that forward requests.
         """
         for session in list(self.open):
             if forwarders or (session.is_leaving and not session.connection.unsent):
                 session.let_go()
 
     def end_greeted(self) -> None:
-        """Close all connections, so that each is greeted anew. Who is about to greet may do so."""
+        """Close all connections that have finished their handshake, so that they must repeat it."""
         for session in list(self.open):
             if session.is_greeted:
                 session.connection.end()
@@ -137,7 +144,7 @@ class AcceptedSessions:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class AcceptedSession(Session):
-    """The session of one accepted connection."""
+    """The session of one inbound connection."""
 
     __slots__ = ("_batches", "_hello", "_role", "_sessions", "active_at", "caller", "held")
 
@@ -147,9 +154,11 @@ class AcceptedSession(Session):
         self._role = _STRANGER
         self._hello: Hello | None = None
         self._batches: BatchServer | None = None
-        self.caller: Caller | None = None  # None: a member, or nobody has to log in
-        self.held: list[bytes] = []  # frames that wait until there is room for their answers
-        self.active_at = 0  # when frames last arrived
+        # The authenticated user. None for a member, or if no credentials are required.
+        self.caller: Caller | None = None
+        # Frames that are held back until there is room for their responses.
+        self.held: list[bytes] = []
+        self.active_at = 0  # When frames last arrived.
 
     def begin(self) -> None:
         self.active_at = self.node.env.now
@@ -204,7 +213,8 @@ class AcceptedSession(Session):
                     break
             if taken < len(payloads):
                 self._hold(payloads[taken:])
-            self.mark(node.store.durable_position)  # There may be nothing left to sync.
+            # The writes may already be on disk, in which case no later sync would trigger the ack.
+            self.mark(node.store.durable_position)
         elif payloads:
             if role == _CONTROL:
                 self._take_control(payloads)
@@ -215,23 +225,25 @@ class AcceptedSession(Session):
 
     @property
     def is_full(self) -> bool:
-        """Whether the answers that wait here, or are known to be coming, exceed the limit."""
+        """Whether the queued and expected responses exceed the output limit."""
         connection = self.connection
         return connection.large_output + connection.awaited_bytes > connection.output_bytes_max
 
     def _hold(self, payloads: list[bytes]) -> None:
-        """Hold frames, and stop reading, until there is room for their answers."""
+        """Hold back frames and stop reading until there is room for their responses."""
         self.held = payloads
         self.connection.pause_reading()
 
     def read_on(self) -> None:
-        """Read again, unless frames are still held."""
+        """Resume reading, unless frames are still held back or the other side is reading too
+        slowly.
+        """
         connection = self.connection
         if not self.held and not connection.paused and not connection.closed:
             connection.resume_reading()
 
     def weigh(self, frame: bytes) -> bytes:
-        """Return a large frame, or the refusal to send instead if too much waits to be read."""
+        """Return a large frame, or an error frame to send instead if too much output is unread."""
         connection = self.connection
         if self._role != _CLIENT:
             return SessionConnection.weigh(connection, frame)
@@ -245,7 +257,8 @@ class AcceptedSession(Session):
             self.node.env.counters.overloads += 1
             text = "too much waits here to be read already"
             if frame[LENGTH_BYTES + FLAGS_OFFSET] >> RESOLUTION_SHIFT == Resolution.ATOMIC:
-                # In an atomic table this can be the result of a write that has been applied.
+                # In an atomic table, this frame can be the result of a write that was applied, so
+                # the request must not be reported as refused.
                 return unknown_frame(number, text)
             return refused_frame(number, OVERLOADED, text)
         else:
@@ -253,7 +266,7 @@ class AcceptedSession(Session):
         return frame
 
     def _fetch_topology(self) -> None:
-        """Ask this member for its topology, which is newer."""
+        """Fetch the newer topology from the member at the other end."""
         assert self._hello is not None
         self.node.replica.saw_newer_topology = False
         self.node.membership.gossip.fetch_topology(self._hello.member)
@@ -269,7 +282,7 @@ class AcceptedSession(Session):
                 self.connection.send(encode(reply))
 
     def mark(self, durable_position: int) -> None:
-        """Send the member a durability mark if one is due, and another one when it will be."""
+        """Send the member a sync ack if one is due, and remember whether more are outstanding."""
         batches = self._batches
         assert batches is not None
         if not batches.owes_marks():
@@ -295,7 +308,7 @@ class AcceptedSession(Session):
 
     @property
     def follows(self) -> bool:
-        """Whether this is a client that has asked to be told of newer topologies."""
+        """Whether this is a client that subscribed to topology changes."""
         return self._role == _CLIENT and self._hello is not None and self._hello.follows
 
     @property
@@ -305,14 +318,16 @@ class AcceptedSession(Session):
         return self._sessions.closing and hello is not None and hello.role == ROLE_CLIENT
 
     def _comes_early(self, payloads: list[bytes]) -> bool:
-        """Return whether a user wants to log in before this node has asked others for users."""
+        """Return whether a user is logging in before this node has fetched the users from its
+        peers.
+        """
         if self.is_greeted or self.node.tables.are_known:
             return False
         frames = self.held or payloads
         return bool(frames) and decode_hello(frames[0]).user not in ("", OWNER)
 
     def _judge_login(self, hello: Hello) -> Reject | None:
-        """Return why a client is not taken; None if it is."""
+        """Authenticate a client. Returns the rejection, or None if the client is accepted."""
         access = self._sessions.access
         if access is None:
             return None
@@ -323,13 +338,13 @@ class AcceptedSession(Session):
         return None if self.caller is not None else Reject("login", WRONG_LOGIN)
 
     def count_answers(self, frames: list[bytes]) -> None:
-        """Count the bytes that the user is sent now, for a user's limit."""
+        """Count outgoing frames against the user's rate limit on bytes."""
         access = self._sessions.access
         if access is not None and self.caller is not None:
             access.count_bytes(self.caller, sum(map(len, frames)))
 
     def _greet(self, payload: bytes) -> None:
-        """Answer the ``Hello``, and set up the session for its role."""
+        """Respond to the ``Hello``, and set up the session for its role."""
         sessions = self._sessions
         config = sessions.config
         connection = self.connection
@@ -371,18 +386,21 @@ class AcceptedSession(Session):
             self._role = _BATCHES
             self._batches = BatchServer(self.node.replica, hello.role == ROLE_LARGE)
 
-    # The end.
+    # Closing.
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is open, and all answers have been read."""
+        """Whether no request is in flight and all responses have been sent."""
         if self._role == _STRANGER:
             return self.active_at <= self.node.env.now - IDLE_AFTER
         connection = self.connection
         return not (connection.in_flight or self.held or connection.dirty or connection.unsent)
 
     def give_way(self, reason: str) -> None:
-        """Close the connection to make room. An idle client is told to use another node."""
+        """Close the connection to make room for another.
+
+        An idle client is told to use another node.
+        """
         connection = self.connection
         if self._role != _CLIENT or not self.is_idle:
             connection.cut_off(reason)
@@ -392,7 +410,7 @@ class AcceptedSession(Session):
         connection.end()
 
     def _turn_away(self, payloads: list[bytes]) -> None:
-        """Refuse forwarded requests, and hold those of clients until ``let_go``."""
+        """During shutdown, refuse forwarded requests, and hold back client requests unstarted."""
         if self.is_leaving:
             self._hold(payloads)
             return
@@ -401,15 +419,16 @@ class AcceptedSession(Session):
             self.connection.send(refused_frame(number, NOT_OWNER, "this node is stopping"))
 
     def let_go(self) -> None:
-        """Close the connection unless a request is open; its other requests were never started."""
+        """Close the connection unless a request is in flight. Held requests are never started."""
         connection = self.connection
-        # Queued frames may confirm writes that are not in the log yet; they leave with their turn.
+        # Wait while frames are queued. They may acknowledge writes that are not in the write-ahead
+        # log yet, so they must not be sent before the end of the event loop iteration.
         if self._role == _CLIENT and not connection.in_flight and not connection.dirty:
             connection.send(encode(Reject(STOPPING, "this node is stopping")))
             connection.end()
 
     def give_up(self, reason: str) -> None:
-        """Close the connection: the handshake takes too long."""
+        """Close the connection because the handshake has timed out."""
         self.node.env.counters.handshakes_refused += 1
         self.connection.send(encode(Reject("malformed", reason)))
         self.connection.end()
@@ -419,7 +438,7 @@ class AcceptedSession(Session):
         if self._hello is not None:
             if self._hello.role == ROLE_CLIENT:
                 connection.send(encode(Reject("malformed", text)))
-            return  # The cause stands in this node's log.
+            return  # Members are not sent the reason. It is in this node's log.
         if data[:4] in HTTP_STARTS:
             connection.send(HTTP_ANSWER)
         else:
@@ -441,32 +460,33 @@ class AcceptedSession(Session):
 
 
 class CleanStop:
-    """The clean stop of one node, up to the end of its connections.
+    """Runs the clean shutdown of a node, up to the point where its connections are closed.
 
-    The driver runs the steps, each in a turn. After the last one it closes all connections, syncs
-    the log and writes the marker of a clean stop.
+    The driver runs each step in a separate event loop iteration. After the last step, it closes all
+    connections, syncs the write-ahead log, and writes the clean shutdown marker.
     """
 
     __slots__ = ("_deadline", "_left", "_sessions", "_timeout")
 
     def __init__(self, sessions: AcceptedSessions, timeout: int) -> None:
-        """``timeout`` is how long open requests may take, in microseconds."""
+        """``timeout`` is how long to wait for requests in flight, in microseconds."""
         sessions.closing = True
         self._sessions = sessions
         self._timeout = timeout
-        self._deadline = -1  # from the first step on
+        self._deadline = -1  # Set by the first step.
         self._left = False
 
     def advance_stop(self, busy: bool = False, farewell: bool = True) -> int:
-        """Run a step; return the microseconds until the next one, or ``STOPPED``.
+        """Run one step. Returns the microseconds until the next step, or ``STOPPED``.
 
-        ``busy`` says that a request is open on another port. With ``farewell`` the other members
-        are told that this one leaves.
+        ``busy`` says that a request is in flight on another port, such as HTTP. With ``farewell``,
+        the other members are notified that this node is shutting down.
         """
         sessions = self._sessions
         node = sessions.node
         if self._left:
-            sessions.let_go(forwarders=True)  # Their last answers left with the last turn.
+            # The last responses to forwarding members were sent in the previous iteration.
+            sessions.let_go(forwarders=True)
             return STOPPED
         now = node.env.now
         if self._deadline < 0:
@@ -476,7 +496,8 @@ class CleanStop:
         if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
             sessions.let_go()
             return PAUSE
-        sessions.let_go(forwarders=True)  # before members hear that it leaves, and close them
+        # Do this first, because members close their connections when they hear of the shutdown.
+        sessions.let_go(forwarders=True)
         if farewell:
             node.membership.leave()
         self._left = True

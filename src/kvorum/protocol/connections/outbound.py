@@ -1,7 +1,7 @@
 """Sessions of the connections that a node opens to the other members.
 
-There is one for each role: batches of reads and writes, batches of large values, control messages,
-and forwarded requests.
+There is one connection for each role: batches of reads and writes, batches of large values, control
+messages, and forwarded requests.
 """
 
 from abc import abstractmethod
@@ -23,11 +23,11 @@ from kvorum.wire.messages import (
 if TYPE_CHECKING:
     from kvorum.protocol.connections.peer_connector import Connector
 
-ANSWER_BYTES_MIN: Final = 8  # kind, code and request number
+ANSWER_BYTES_MIN: Final = 8  # The size of a response's kind, code and request number.
 
 
 class OpenedSession(Session):
-    """The session of one connection to a member."""
+    """The session of one outbound connection to a member."""
 
     __slots__ = ("_connector", "_opened_at", "is_welcomed", "role", "target")
 
@@ -37,8 +37,9 @@ class OpenedSession(Session):
         self._opened_at = 0
         self.target = connector.member.id
         self.role = connector.role
-        self.is_welcomed = False  # the handshake has succeeded
-        if self.role == ROLE_CONTROL:  # A ``Succeeded`` has a whole topology.
+        self.is_welcomed = False  # Whether the handshake has succeeded.
+        # The handshake response can be a ``Succeeded``, which contains a complete topology.
+        if self.role == ROLE_CONTROL:
             self.reader.payload_bytes_max = self.node.config.frame_bytes_max
 
     def begin(self) -> None:
@@ -57,15 +58,17 @@ class OpenedSession(Session):
         self.on_frames(payloads)
 
     def _greet(self, payload: bytes) -> None:
-        """Take the answer to this node's ``Hello``."""
+        """Handle the response to this node's ``Hello``."""
         if not self._connector.peers.knows(self.target):
-            self.connection.end()  # The member has left in this very turn.
+            # The member was removed from the topology during this event loop iteration.
+            self.connection.end()
             return
         reply = decode_reply(payload)
         if isinstance(reply, Reject):
             self.node.on_reject(self.target, reply)
-            # After a region was given up, the next attempt is made with the newer topology. Who
-            # stands still has no connections, and has said why.
+            # A fenced node has already logged why it has no connections. A rejection about a lost
+            # region is not logged immediately, because the next attempt will use the newer
+            # topology.
             if self.node.fencing.by is None:
                 self._connector.complain(reply.text, at_once=reply.code != GIVEN_UP)
         else:
@@ -86,18 +89,18 @@ class OpenedSession(Session):
 
     @abstractmethod
     def on_welcomed(self, welcome: Welcome) -> None:
-        """Act on the new connection."""
+        """Called when the handshake has succeeded."""
 
     @abstractmethod
     def on_frames(self, payloads: list[bytes]) -> None:
-        """Take the frames that follow the ``Welcome``."""
+        """Handle the frames that follow the ``Welcome``."""
 
     def on_lost(self) -> None:
-        """Act on the end of the connection, whether it was welcomed or not."""
+        """Called when the connection closes, whether or not the handshake had succeeded."""
 
 
 class LinkSession(OpenedSession):
-    """Sends batches to a member, and takes their answers."""
+    """Sends batches to a member and handles the responses."""
 
     __slots__ = ("_link",)
 
@@ -134,7 +137,7 @@ class LinkSession(OpenedSession):
 
 
 class ControlSession(OpenedSession):
-    """Sends control messages to a member, and takes their answers."""
+    """Sends control messages to a member and handles the responses."""
 
     __slots__ = ()
 
@@ -142,7 +145,8 @@ class ControlSession(OpenedSession):
         self.node.on_control_open(self.target)
         following = self.node.topology_sync
         if welcome.topology_epoch < following.newest.epoch:
-            # It may know nobody whom it could ask.
+            # Push the newer topology, because the member may not know any node from which to fetch
+            # it.
             newer = following.topology_since(welcome.topology_epoch, self.target)
             self.connection.send(encode(newer))
 
@@ -154,7 +158,7 @@ class ControlSession(OpenedSession):
 
 
 class ForwardSession(OpenedSession):
-    """Forwards requests to a member, and takes their answers."""
+    """Forwards requests to a member and handles the responses."""
 
     __slots__ = ()
 
@@ -166,7 +170,7 @@ class ForwardSession(OpenedSession):
         forwarder = self.node.forwarder
         for payload in payloads:
             if payload[0] == REJECT:
-                # The member is stopping, and has not started what it has not answered.
+                # The member is stopping, and has not started any of the unanswered requests.
                 forwarder.on_closed(self.target, begun=False)
                 self.connection.abort()
                 return
@@ -182,7 +186,7 @@ class ForwardSession(OpenedSession):
 
 
 def open_session(connection: SessionConnection, connector: "Connector") -> OpenedSession:
-    """Return the session for a connection that is being opened."""
+    """Create the session for a new outbound connection, according to its role."""
     kinds: dict[str, type[OpenedSession]] = {
         ROLE_DATA: LinkSession,
         ROLE_LARGE: LinkSession,

@@ -1,20 +1,24 @@
-"""The connections that a node opens to the other members, and keeps.
+"""Opens and maintains a node's connections to the other members.
 
-There are three to each member, for data, large values and control, and a fourth from the first
-request on that is forwarded to it. Each is opened again after its end, with growing pauses. Once a
-member is reached, or reaches this node, all connections to it are opened at once.
+A node has three connections to each member: for data, for large values and for control messages. A
+fourth is opened when the first request is forwarded to the member. A connection that closes is
+reopened with exponential backoff. As soon as any connection to or from a member succeeds, all
+missing connections to it are opened immediately.
 
-In a large cluster this holds for neighbours. The others are **on call**: a connection to one is
-opened when there is something to send, and closed after a minute without (``model/cluster/peer_selection.py``).
+In a large cluster, this applies only to a node's neighbors. The other members are connected **on
+demand**: a connection is opened when there is something to send, and closed after a minute without
+use (``model/cluster/peer_selection.py``).
 
-A cut leaves connections that stand and lead nowhere: what it has held up is repeated by the kernel
-after ever longer pauses, so they are of no use for as long again as the cut took. So requests for a
-member that owes answers have a second connection opened beside the first one, if the kernel repeats
-what was sent there: a member that is merely busy has confirmed it. If the member greets on the new
-one before it answers on the old, it takes the place of the old one. Each connection has pauses of
-its own, so the one for forwarded requests is judged by the answers that are owed on it.
+A network partition leaves **stalled** connections behind. TCP retransmits with exponential backoff,
+so after the network heals, a connection can remain useless for as long again as the outage lasted.
+Therefore, if a member's responses are overdue and the kernel is retransmitting, new requests cause
+a second connection to be opened beside the first. (A member that is merely busy still acknowledges
+TCP segments, so there are no retransmissions.) If the handshake on the new connection finishes
+before the member responds on the old one, the new connection replaces the old one. Each connection
+has its own TCP backoff, so the forwarding connection is checked separately, by its own overdue
+responses.
 
-The server and the simulator connect, each in its way (``Peers.dial``).
+The server and the simulator each implement ``PeerConnections.dial`` to open the connections.
 """
 
 from abc import abstractmethod
@@ -40,20 +44,26 @@ from kvorum.wire.messages import (
 if TYPE_CHECKING:
     from kvorum.protocol.node import Node
 
-HANDSHAKE_PATIENCE: Final = 3_000_000  # microseconds, as all here
-HELD_UP: Final = 250_000  # from one look whether a cut holds up the greeting to the next
-# From one attempt at an absent member to the next, times the number of them. The first role to
-# reach it has the others connected at once, so only that one is in a hurry.
+HANDSHAKE_PATIENCE: Final = 3_000_000
+# Interval between checks for a handshake that is stuck in TCP retransmission.
+HELD_UP: Final = 250_000
+# The maximum backoff of a data connection is this value times the number of unreachable members.
+# Only the data connection retries this often, because its success opens the other connections
+# immediately.
 PAUSE_PER_ABSENT: Final = 25_000
 PAUSE_LEAST: Final = 100_000
-PAUSE_WANTED: Final = 50_000  # however many are absent, for a member that requests wait for
-COMPLAIN_AFTER: Final = 5_000_000  # without a connection: others may start a little later
-REST_AFTER: Final = 60_000_000  # without a message a connection to a member on call is closed
-HELD_MAX: Final = 64  # messages that wait for a connection to a member on call
+# Retry interval while requests are waiting for the member, however many members are unreachable.
+PAUSE_WANTED: Final = 50_000
+# A missing connection is logged only after this time, because the other nodes may start a little
+# later than this one.
+COMPLAIN_AFTER: Final = 5_000_000
+# An on-demand connection is closed after this time without a message.
+REST_AFTER: Final = 60_000_000
+HELD_MAX: Final = 64  # Maximum number of messages that wait for an on-demand connection.
 
 
 class Connector:
-    """Keeps one connection to one member standing."""
+    """Keeps the connection of one role to one member open."""
 
     __slots__ = (
         "_began", "_count", "_held", "_is_called", "_is_over", "_is_wanted", "_is_watched",
@@ -65,33 +75,43 @@ class Connector:
         self.peers = peers
         self.member = member
         self.role = role
-        self.connection: SessionConnection | None = None  # while it stands
-        self.attempt: SessionConnection | None = None  # the member has not greeted on it yet
+        # The established connection, if there is one.
+        self.connection: SessionConnection | None = None
+        # A new connection whose handshake has not finished yet.
+        self.attempt: SessionConnection | None = None
         self._pause = peers.node.config.reconnect_first_ms * 1000
-        self._count = 0  # of attempts
-        self._began = 0  # when the last one did
-        self._is_called = False  # the member is known to be there, or requests wait for it
-        self._is_wanted = False  # requests wait for the next attempt
+        self._count = 0  # Number of connection attempts so far.
+        self._began = 0  # When the last attempt began.
+        # Whether to connect without backoff, because the member is known to be up or requests are
+        # waiting for it.
+        self._is_called = False
+        # Whether an early attempt is scheduled because requests are waiting.
+        self._is_wanted = False
         self._is_over = False
-        self._told = ""  # what the operator was told last, since there is no connection
-        self._missing_since = -1  # -1: nobody has complained since the last connection
-        self._held: list[bytes] = []  # messages to a member on call, until it greets
-        self._is_watched = False  # it ends when it is not used any more
-        self.was_held_up = False  # by a cut, and nothing has arrived on the connection since
+        self._told = ""  # The last error that was logged since the connection was lost.
+        # Time of the first failure since the last successful connection, or -1.
+        self._missing_since = -1
+        # Messages that wait for the handshake of an on-demand connection.
+        self._held: list[bytes] = []
+        self._is_watched = False  # Whether an idle check is scheduled.
+        # Whether the connection was seen in TCP retransmission and has received nothing since.
+        self.was_held_up = False
         self.used_at = peers.env.now
         self.rest_when_idle()
         self._dial()
 
     def _dial(self) -> None:
         if not self.peers.knows(self.member.id):
-            return  # The member has left in this very turn, and ``keep`` comes next.
+            # The member was removed during this event loop iteration, and ``PeerConnections.keep``
+            # will close this connector.
+            return
         self._count += 1
         self._began = self.peers.env.now
         self._is_called = False
         self.attempt = self.peers.dial(self)
 
     def _go_on(self, since: int) -> None:
-        """Connect again if that is needed: at once for who is called, else a pause after then."""
+        """Reconnect if necessary: immediately if urgent, otherwise one backoff after ``since``."""
         if self.attempt is not None or self._is_over:
             return
         if self._is_called:
@@ -111,13 +131,15 @@ class Connector:
             self._dial()
 
     def call(self) -> None:
-        """Connect at once, unless a connection stands and the member answers there."""
+        """Connect immediately, unless there is a connection that is not stalled."""
         if self.connection is None or self._hangs:
             self._is_called = True
             self._go_on(0)
 
     def want(self) -> None:
-        """Connect as soon as the last attempt is old enough, since requests wait for the member."""
+        """Connect as soon as ``WAITING_RETRY_US`` allows, because requests are waiting for the
+        member.
+        """
         if not self._is_wanted and (self.connection is None or self._hangs):
             self._is_wanted = True
             self.peers.later(self._began + PAUSE_WANTED - self.peers.env.now, self._on_wanted)
@@ -127,21 +149,21 @@ class Connector:
         self.call()
 
     def drop(self, held_up: bool = False) -> None:
-        """End the connection; with ``held_up`` only if a cut has left it."""
+        """Abort the connection. With ``held_up``, do so only if it is in TCP retransmission."""
         if self.connection is not None and (not held_up or self.connection.is_held_up):
             self.connection.abort()
 
     def end(self) -> None:
-        """Connect no more, and end what stands."""
+        """Close the connection and any attempt, and stop reconnecting."""
         self._is_over = True
         for each in (self.attempt, self.connection):
             if each is not None:
                 each.end()
 
-    # Members on call.
+    # On-demand connections.
 
     def rest_when_idle(self) -> None:
-        """End some time after the last message, if the member is on call."""
+        """Schedule a check that closes an on-demand connection once it is idle."""
         if not self._is_watched and self.member.id in self.peers.env.on_demand:
             self._is_watched = True
             self.peers.later(self.used_at + REST_AFTER - self.peers.env.now, self._rest)
@@ -157,7 +179,10 @@ class Connector:
             self.rest_when_idle()
 
     def hold(self, message: Message) -> bool:
-        """Keep a message for a member on call until it greets; return False if it cannot wait."""
+        """Queue a message until an on-demand connection is open.
+
+        Returns False if that is not possible.
+        """
         if self.member.id not in self.peers.env.on_demand or len(self._held) >= HELD_MAX:
             return False
         self._held.append(encode(message))
@@ -165,15 +190,16 @@ class Connector:
 
     @property
     def _link(self) -> Link | None:
-        """The link whose silence and waiting requests this connector looks after."""
+        """The link that this connection carries, or None if it is not the data connection."""
         return self.peers.env.links.get(self.member.id) if self.role == ROLE_DATA else None
 
     @property
     def _hangs(self) -> bool:
-        """Whether the connection may be one that a cut has left.
+        """Whether the connection may be stalled by a network partition.
 
-        It stays in doubt though the member has confirmed everything by now: the cut may have held
-        up the member's answers, too, which only the member's kernel knows.
+        The connection remains suspect even after the member has acknowledged all TCP segments. The
+        member's responses may be stuck in retransmission too, which only the member's kernel can
+        see.
         """
         if self.connection is None:
             return False
@@ -187,16 +213,19 @@ class Connector:
         return is_late and self.was_held_up
 
     def sound_connection(self) -> SessionConnection | None:
-        """Return the connection, unless a cut may have left it: then another one is opened."""
+        """Return the connection, or None if there is none or it is stalled.
+
+        For a stalled connection, a replacement is requested.
+        """
         if self._hangs:
             self.want()
             return None
         return self.connection
 
-    # What becomes of an attempt.
+    # The outcomes of a connection attempt.
 
     def on_failed(self, attempt: SessionConnection, reason: str, refused: bool) -> None:
-        """The member was not reached; ``refused``: nobody listens there, for certain."""
+        """Handle a failed attempt. ``refused`` means that nothing is listening at the address."""
         self.complain(reason)
         self._held = []
         attempt.abort()
@@ -204,7 +233,7 @@ class Connector:
             self._link.end_waits(self.peers.env.now)
 
     def on_connected(self, attempt: SessionConnection) -> None:
-        """Wait for the member's greeting, unless that is late, or a cut holds it up."""
+        """Start watching the handshake, so that it is aborted if it stalls or times out."""
         until = self.peers.env.now + HANDSHAKE_PATIENCE
         self.peers.later(HELD_UP, lambda: self._look_after(attempt, until))
 
@@ -218,14 +247,17 @@ class Connector:
             self.peers.later(HELD_UP, lambda: self._look_after(attempt, until))
 
     def on_welcomed(self, connection: SessionConnection) -> None:
-        """The member has accepted the connection."""
+        """Handle a successful handshake."""
         self._told, self._missing_since = "", -1
         self._is_called = False
         if self.connection is not None:
             if not self._hangs:
-                connection.abort()  # The member has answered on the other one after all.
+                # The old connection has recovered, so the new one is not needed.
+                connection.abort()
                 return
-            self.drop()  # Whatever the kernel says by now: one connection can stand.
+            # Drop the old connection even if it is no longer retransmitting, because there can be
+            # only one.
+            self.drop()
             self.peers.drop_held_up(self.member.id)
         self.connection, self.attempt = connection, None
         self.was_held_up = False
@@ -236,7 +268,7 @@ class Connector:
         self.peers.call(self.member.id)
 
     def on_closed(self, connection: SessionConnection) -> None:
-        """The connection has ended, whether it ever stood or not."""
+        """Handle a closed connection or attempt, and reconnect if necessary."""
         since = self.peers.env.now
         if connection is self.connection:
             self.connection = None
@@ -246,12 +278,12 @@ class Connector:
         self._go_on(since)
 
     def complain(self, text: str, at_once: bool = False) -> None:
-        """Tell the operator once why there is no connection, if that does not pass by itself.
+        """Log why there is no connection, if the problem persists. Each reason is logged once.
 
-        Where there is none of any role, one of them speaks for all.
+        If the member is not connected at all, only the data connector logs the problem.
         """
         if self.connection is not None:
-            return  # The attempt was made beside it.
+            return  # Only a replacement attempt failed. The existing connection is still open.
         env = self.peers.env
         if self._missing_since < 0:
             self._missing_since = env.now
@@ -276,30 +308,36 @@ def _place(member: Member) -> tuple[str, int]:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Peers(PeerNetwork):
-    """All connections of a node to other members."""
+    """All outbound connections of a node to the other members."""
 
     def __init__(self, node: "Node") -> None:
         self.node = node
         self.env = node.env
         self._members: dict[int, Member] = {}
-        self._connectors: dict[tuple[int, str], Connector] = {}  # by member and role
-        self._absent = 0  # members that stood without a data connection
-        self._counted_at = -1  # when that was
+        self._connectors: dict[tuple[int, str], Connector] = {}  # Keyed by member and role.
+        self._absent = 0  # Cached number of members without a data connection.
+        self._counted_at = -1  # When ``_absent`` was computed.
 
     @abstractmethod
     def dial(self, connector: Connector) -> SessionConnection:
-        """Begin to connect; ``connector`` is told what becomes of it, once this has returned."""
+        """Start connecting. The outcome is reported to ``connector`` only after
+        this has returned.
+        """
 
     def later(self, delay: int, job: Callable[[], None]) -> None:
-        """Run a job so many microseconds from now, when the node is in the middle of nothing."""
+        """Run a job after ``delay`` microseconds.
+
+        It runs from a timer, so it never re-enters the node.
+        """
         self.node.timers.at(self.env.now + delay, job)
 
     def on_topology(self, others: Sequence[Member]) -> None:
-        """Keep connections to exactly these members, at their addresses."""
-        self.later(0, lambda: self.keep(others))  # Ending a connection calls the node.
+        """Maintain connections to exactly these members, at their current addresses."""
+        # Deferred, because closing a connection calls back into the node.
+        self.later(0, lambda: self.keep(others))
 
     def keep(self, others: Sequence[Member]) -> None:
-        """Open and end connections at once, so that there are those to exactly these members."""
+        """Immediately open and close connections, so that exactly these members are connected."""
         self._members = {member.id: member for member in others}
         for place, connector in list(self._connectors.items()):
             member = self._members.get(connector.member.id)
@@ -316,11 +354,11 @@ class Peers(PeerNetwork):
                     self._connectors[member.id, role] = Connector(self, member, role)
 
     def knows(self, member: int) -> bool:
-        """Return whether the topology that is followed names a member."""
+        """Return whether a member is in the current topology."""
         return member in self.env.links or member in self.env.on_demand
 
     def _connector(self, target: int, role: str) -> Connector | None:
-        """Return the connector for a role; to a member on call it is made now."""
+        """Return the connector for a member and role, creating it for an on-demand member."""
         connector = self._connectors.get((target, role))
         if connector is None and target in self.env.on_demand and target in self._members:
             connector = self._connectors[target, role] = Connector(
@@ -331,18 +369,18 @@ class Peers(PeerNetwork):
         return connector
 
     def forget(self, connector: Connector) -> None:
-        """End a connector that nobody uses."""
+        """Close and remove an idle connector."""
         del self._connectors[connector.member.id, connector.role]
         connector.end()
 
     def write(self, link: Link, frames: list[bytes]) -> None:
-        """Send a link's frames of this turn."""
+        """Send the frames that a link has queued during this event loop iteration."""
         if self.env.links.get(link.peer) is link:
             role = ROLE_DATA
         elif self.env.large_links.get(link.peer) is link:
             role = ROLE_LARGE
         else:
-            return  # The member has left.
+            return  # The member has left the cluster.
         connector = self._connector(link.peer, role)
         if connector is None:
             return
@@ -353,7 +391,7 @@ class Peers(PeerNetwork):
             connection.send_all(frames)
 
     def send(self, target: int, message: Message) -> bool:
-        """Send a control message; return False if there is no connection for it."""
+        """Send a control message. Returns False if there is no connection for it."""
         if target in self.env.on_demand and target in self.node.members.gone:
             return False
         connector = self._connector(target, ROLE_CONTROL)
@@ -365,7 +403,7 @@ class Peers(PeerNetwork):
         return True
 
     def forward(self, target: int) -> ClientPort | None:
-        """Return the connection for forwarded requests; None while none leads to the member."""
+        """Return the connection for forwarded requests, or None while there is no usable one."""
         connector = self._connectors.get((target, ROLE_FORWARD))
         if connector is None and target in self._members:
             connector = Connector(self, self._members[target], ROLE_FORWARD)
@@ -377,8 +415,12 @@ class Peers(PeerNetwork):
 
     @property
     def pause(self) -> int:
-        """The time between two attempts at one member, which grows with the number absent."""
-        if self._counted_at != self.env.now:  # Once a turn: a start dials everybody in one.
+        """The maximum backoff of a data connection, which grows with the number of unreachable
+        members.
+        """
+        # Count only once per event loop iteration, because a starting node dials all members in the
+        # same iteration.
+        if self._counted_at != self.env.now:
             self._counted_at = self.env.now
             links = self.env.links.values()
             self._absent = sum([not (link.connected or link.on_call) for link in links])
@@ -389,17 +431,17 @@ class Peers(PeerNetwork):
         return [self._connectors[place] for place in places if place in self._connectors]
 
     def call(self, target: int) -> None:
-        """Open what is missing at once: the member is there."""
+        """Immediately open the missing connections to a member that is known to be up."""
         for connector in self._of(target):
             connector.call()
 
     def drop_held_up(self, target: int) -> None:
-        """Close the connections to a member that a cut has left."""
+        """Close the connections to a member that are in TCP retransmission."""
         for connector in self._of(target):
             connector.drop(held_up=True)
 
     def drop(self, target: int) -> None:
-        """Close all connections to a member after this turn, and open new ones."""
+        """Close all connections to a member after this event loop iteration, and reconnect."""
         for connector in self._of(target):
             self.later(0, connector.drop)
 

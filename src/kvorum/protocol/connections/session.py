@@ -1,16 +1,17 @@
-"""The session of a connection, which both the server and the simulator run.
+"""The base of connection sessions, which both the server and the simulator run.
 
 A session begins with a handshake. The side that opened the connection sends a ``Hello`` with a
-role, and the other side answers with ``Welcome`` or ``Reject``. The role decides which frames may
-follow, and which component of the node takes them: requests of clients, forwarded requests, batches
-of reads and writes between members, or control messages.
+role, and the other side responds with ``Welcome`` or ``Reject``. The role determines which frames
+may follow and which component of the node handles them: client requests, forwarded requests,
+batches of reads and writes between members, or control messages.
 
-A session does no I/O and has no clock. Its driver hands it frames within a turn. Its own frames are
-queued on the ``SessionConnection`` and leave at the end of the turn, when its writes are in the
-log. If the log refuses the writes, frames that confirm them must not leave (``RefusedWrites``).
+A session does no I/O and has no clock. Its driver passes it the received frames during an event
+loop iteration. Outgoing frames are queued on the ``SessionConnection`` and sent at the end of the
+iteration, once the iteration's writes are in the write-ahead log. If the log refuses the writes,
+the frames that acknowledge them must not be sent (see ``RefusedWrites``).
 
-``inbound.py`` has the sessions of accepted connections, ``outbound.py`` those of opened ones, which
-``peer_connector.py`` opens and keeps.
+``inbound.py`` and ``outbound.py`` contain the sessions for each direction. ``peer_connector.py``
+opens and maintains the outbound connections.
 """
 
 from abc import ABC, abstractmethod
@@ -25,27 +26,29 @@ from kvorum.wire.framing import FrameReader
 if TYPE_CHECKING:
     from kvorum.protocol.node import Node
 
-LARGE_FRAME: Final = 4096  # bytes; longer frames count towards ``output_bytes_max``
+LARGE_FRAME: Final = 4096  # Frames with more bytes than this count toward ``output_bytes_max``.
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SessionConnection(ClientPort):
-    """The driver's side of a connection."""
+    """The interface that a driver implements to give a session its connection."""
 
     __slots__ = ("confirms_writes", "dirty", "large_output", "output_bytes_max", "paused")
 
     def __init__(self, output_bytes_max: int) -> None:
         super().__init__()
-        self.dirty = False  # frames are queued for the end of the turn
-        self.large_output = 0  # bytes of the large frames among them
+        # Whether frames are queued to be sent at the end of this event loop iteration.
+        self.dirty = False
+        self.large_output = 0  # Total size of the large frames that are queued.
         self.output_bytes_max = output_bytes_max
-        self.paused = False  # the other side reads too slowly
-        self.confirms_writes = False  # frames sent here confirm that writes are in the log
+        self.paused = False  # Whether output is backed up because the other side reads too slowly.
+        # Whether frames on this connection acknowledge that writes are in the write-ahead log.
+        self.confirms_writes = False
 
     @property
     @abstractmethod
     def unsent(self) -> int:
-        """Bytes of earlier turns that the other side has not taken yet."""
+        """The number of bytes from earlier iterations that are still waiting to be sent."""
 
     @abstractmethod
     def pause_reading(self) -> None:
@@ -56,44 +59,48 @@ class SessionConnection(ClientPort):
 
     @abstractmethod
     def put_off(self) -> None:
-        """Have the session take the frames it holds, after all that have arrived."""
+        """Schedule the session to process its held frames, after the input that has already
+        arrived.
+        """
 
     @abstractmethod
     def end(self) -> None:
-        """Close after sending what is queued."""
+        """Close the connection after sending the queued frames."""
 
     @abstractmethod
     def abort(self) -> None:
-        """Close at once, without sending what is queued."""
+        """Close immediately, without sending the queued frames."""
 
     @abstractmethod
     def cut_off(self, reason: str) -> None:
-        """Report that the other side exceeds a limit, and close at once."""
+        """Log that the other side has exceeded a limit, and close immediately."""
 
     @abstractmethod
     def peer_name(self) -> str:
         """Return the other side's address, for logs."""
 
     def proven_name(self) -> str | None:
-        """Return the member whose certificate the other side has; empty: it has none.
+        """Return the member name in the other side's certificate.
 
-        None if nobody has to prove who he is on this connection.
+        The result is an empty string if the other side presented no member certificate, and None if
+        this connection does not require authentication.
         """
         return None
 
     @property
     def is_held_up(self) -> bool:
-        """Whether the kernel repeats what was sent, since the other side does not confirm it."""
+        """Whether the kernel is retransmitting data that the other side has not acknowledged."""
         return False
 
     @abstractmethod
     def send_all(self, frames: list[bytes]) -> None:
-        """Queue frames for the end of the turn, however large they are."""
+        """Queue frames for the end of the iteration, without applying the output limit."""
 
     def weigh(self, frame: bytes) -> bytes:
-        """Return the frame to send for a large one; close the connection if too much is queued.
+        """Account for a large frame and return the frame to send.
 
-        A single frame may have any length.
+        The connection is closed if the queued output already exceeds the limit. A single frame may
+        have any length.
         """
         if self.large_output > self.output_bytes_max:
             self.cut_off("it asks for more than it can be sent at once")
@@ -103,25 +110,26 @@ class SessionConnection(ClientPort):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Session(ABC):
-    """The common part of the sessions of accepted and of opened connections."""
+    """The base class of inbound and outbound sessions."""
 
     __slots__ = ("connection", "node", "reader")
 
     def __init__(self, node: "Node", connection: SessionConnection) -> None:
         self.node = node
         self.connection = connection
-        self.reader = FrameReader()  # The driver feeds it, and calls ``handle_frames``.
+        # The driver feeds received bytes to this reader and passes the frames to ``handle_frames``.
+        self.reader = FrameReader()
 
     @abstractmethod
     def begin(self) -> None:
-        """Act on the new connection."""
+        """Called when the connection has been opened."""
 
     @abstractmethod
     def handle_frames(self, payloads: list[bytes]) -> None:
         """Handle frames. Raises ``FrameInvalid`` or ``MessageInvalid``."""
 
     def on_invalid(self, text: str, data: bytes) -> None:
-        """Close the connection after malformed bytes; ``data`` arrived last."""
+        """Close the connection after malformed input. ``data`` is the last chunk received."""
         env = self.node.env
         env.counters.bad_frames += 1
         env.report("bad_frames", peer=self.connection.peer_name(), reason=text)
@@ -129,31 +137,32 @@ class Session(ABC):
         self.connection.end()
 
     def explain(self, text: str, data: bytes) -> None:
-        """Tell the other side what was malformed, if that helps it."""
+        """Tell the other side what was malformed. By default, nothing is sent."""
 
     @abstractmethod
     def on_closed(self) -> None:
-        """Act on the end of the connection, by either side."""
+        """Called when either side has closed the connection."""
 
 
 class RefusedWrites:
-    """Keeps frames that confirm writes from leaving if the log has refused the writes.
+    """Prevents acknowledgments from being sent for writes that the write-ahead log refused.
 
-    The connections concerned are closed, and members repeat their requests. All others go on: this
-    node's own puts count on the other owners, and reads are answered.
+    Connections with such frames queued are aborted, and their members retry the requests. All other
+    connections stay open, because reads still work and the puts that this node coordinates can
+    still succeed on the other owners.
     """
 
     __slots__ = ("_position",)
 
     def __init__(self) -> None:
-        self._position = -1  # of the log, at the last refusal
+        self._position = -1  # The position of the write-ahead log at the last refusal.
 
     def on_refused(self, node: "Node", unsent: Iterable[SessionConnection]) -> None:
-        """Act on a refused write; ``unsent`` are the connections with queued frames."""
+        """Handle a refused log write. ``unsent`` are the connections that have queued frames."""
         node.env.counters.log_refusals += 1
         position = node.store.position
         if position == self._position:
-            return  # Nothing was written, nor confirmed, after the last refusal.
+            return  # Nothing has been written or acknowledged since the last refusal.
         self._position = position
         node.when_durable.on_log_refused()
         for connection in list(unsent):

@@ -1,1 +1,1 @@
-"""Records kept for absent owners: taken, given back, and evicted under pressure."""
+"""Hinted handoff: stores, delivers and evicts the records kept for unavailable owners."""

@@ -1,11 +1,12 @@
-"""Hint eviction: makes room by removing hints that enough owners already cover.
+"""Hint eviction: frees space by removing hints whose writes enough owners already have.
 
-A hint is part of what a put has promised to its writer. So it may be removed early only if owners,
-when asked, hold a version that covers it, as many of them and as many on disk as the put asked for.
-The owner that the hint waits for then gets the write from those, by exchange. Eviction never loses
-a write; if only uncovered hints are left none is removed, and new ones are refused.
+A hint counts toward the quorum that a put promised to its client. It may therefore be removed early
+only if owners confirm that they have a version that covers it. There must be as many such owners as
+the put required, and as many of them must have it on disk as the put required. The owner for which
+the hint was meant later gets the write from them through anti-entropy. Eviction never loses a
+write: if no hint is covered, none is removed, and new hints are refused.
 
-An owner answers a query when what it reports is on its disk.
+An owner responds to a query only once the records that it reports are on its disk.
 """
 
 from functools import partial
@@ -20,34 +21,36 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
 
-ASKED_AT_ONCE: Final = 64  # hints in one query
-BYTES_AT_ONCE: Final = 1 << 20  # read for one query; its last hint may exceed this
-PATIENCE: Final = 1_000_000  # for answers
-PAUSE: Final = 5_000_000  # for an owner none of whose hints could be removed
-NEARLY_FULL: Final = 7  # eighths of a limit from which on hints are evicted
-ORDER_BYTES: Final = 24  # dot and clock of an lww record's value
+ASKED_AT_ONCE: Final = 64  # Maximum number of hints in one query.
+# Maximum size of the hints that are read for one query. The last hint may exceed it.
+BYTES_AT_ONCE: Final = 1 << 20
+PATIENCE: Final = 1_000_000  # How long to wait for the owners' responses.
+PAUSE: Final = 5_000_000  # How long to skip an owner after none of its hints could be evicted.
+NEARLY_FULL: Final = 7  # Eviction starts when the hints use this many eighths of a size limit.
+# Size of the dot and timestamp that precede the value of a last-write-wins record.
+ORDER_BYTES: Final = 24
 
-# What an owner answers for each key.
-MISSING: Final = 0  # no covering version, or the partition is not served there
-HELD: Final = 1  # a covering version in memory; the owner keeps nothing on disk
-ON_DISK: Final = 2  # a covering version on disk
+# The states that an owner can report for a key.
+MISSING: Final = 0  # The owner has no covering version, or does not serve the partition.
+HELD: Final = 1  # The owner has a covering version, but its storage engine keeps nothing on disk.
+ON_DISK: Final = 2  # The owner has a covering version on disk.
 
 
 def claim_of(record: bytes) -> bytes:
-    """Return a record without its values, which is enough to tell whether another covers it."""
+    """Return a record without its values, which is enough to check whether another covers it."""
     end = values_offset(record)
     return record[: end + ORDER_BYTES] if record_flags(record, 0) & LWW else record[:end]
 
 
 def is_covered(claim: bytes, record: bytes) -> bool:
-    """Return whether ``record`` has seen everything in ``claim``."""
+    """Return whether ``record`` includes or supersedes every write in the version metadata."""
     if record_flags(claim, 0) & LWW:
         return order_of(record) >= order_of(claim)
     return supersedes(record, claim)
 
 
 class Eviction:
-    """Asks owners about this node's hints, and answers such queries for its records."""
+    """Asks owners whether they cover this node's hints, and responds to such queries from peers."""
 
     __slots__ = (
         "_asked",
@@ -76,19 +79,26 @@ class Eviction:
         self._bytes_max = shared.config.hint_bytes_max
         self._per_peer_max = shared.config.hint_bytes_per_peer_max
         self._number = first_request_number(shared.env)
-        # Of each key in the open query: the hint's copy then, and what owners have answered.
+        # For each key in the outstanding query: the hint's stored record when the query was sent,
+        # and the states that owners have reported.
         self._asked: dict[bytes, tuple[bytes, list[int]]] = {}
-        self._waiting: dict[int, list[bytes]] = {}  # owner that has not answered -> its keys
-        self.asked_at = 0  # when the last query was sent
-        self._asked_for = 0  # the owner whose hints the last query was about
-        self._cursors: dict[int, int] = {}  # owner -> hints of its backlog examined in this pass
-        self._evicted_for: dict[int, None] = {}  # owners for which this pass has removed hints
-        self._paused: dict[int, int] = {}  # owner without removable hints -> end of its pause
+        # The keys that were sent to each owner that has not responded yet.
+        self._waiting: dict[int, list[bytes]] = {}
+        self.asked_at = 0  # When the last query was sent.
+        self._asked_for = 0  # The owner whose hints the last query was about.
+        # For each owner, how many hints of its backlog have been examined in the current pass.
+        self._cursors: dict[int, int] = {}
+        # The owners for which the current pass has evicted hints.
+        self._evicted_for: dict[int, None] = {}
+        # For each owner without evictable hints, the time until which it is skipped.
+        self._paused: dict[int, int] = {}
 
-    # Asking.
+    # Sending queries.
 
     def look(self) -> None:
-        """Send the next query if room is needed. Runs at intervals, and when a hint is refused."""
+        """Send the next query if space is needed. Called periodically, and when a
+        hint is refused.
+        """
         now = self._shared.env.now
         if self._waiting and now - self.asked_at >= PATIENCE:
             self._judge()
@@ -99,9 +109,9 @@ class Eviction:
             self._ask_for_cover(owner)
 
     def _crowded(self) -> int:
-        """Return the owner whose hints take the most room; 0 if there is room enough.
+        """Return the owner whose hints use the most space, or 0 if no eviction is needed.
 
-        Owners in a pause are left out, so 0 can also mean that no hint may be removed.
+        Owners that are being skipped are ignored, so 0 can also mean that no hint can be evicted.
         """
         shared = self._shared
         hints = self._hints
@@ -123,7 +133,9 @@ class Eviction:
         return owner if hints.refused_at + PATIENCE >= shared.env.now else 0
 
     def _ask_for_cover(self, owner: int) -> None:
-        """Ask the owners of the keys about the next hints in one owner's backlog."""
+        """Take the next hints in one owner's backlog, and ask their keys' owners if they cover
+        them.
+        """
         shared = self._shared
         begin = self._cursors.get(owner, 0)
         chosen = self._hints.backlogs[owner].some(begin, ASKED_AT_ONCE)
@@ -160,7 +172,7 @@ class Eviction:
             self._asked.clear()
 
     def on_answer(self, member: int, answer: CoverAnswer) -> None:
-        """Take an owner's answer; after the last one remove what is covered."""
+        """Record an owner's response. After the last response, evict the covered hints."""
         keys = self._waiting.get(member)
         if answer.number != self._number or keys is None or len(keys) != len(answer.states):
             return
@@ -172,7 +184,7 @@ class Eviction:
             self.look()
 
     def _judge(self) -> None:
-        """Remove the hints that are covered as their puts asked for and have not changed since."""
+        """Evict the hints that enough owners cover, unless they have changed since the query."""
         shared = self._shared
         asked, self._asked = self._asked, {}
         self._waiting.clear()
@@ -193,12 +205,12 @@ class Eviction:
             for owner, cursor in self._cursors.items():
                 self._cursors[owner] = max(cursor - evict, 0)
 
-    # Answering.
+    # Responding to queries.
 
     def on_query(self, member: int, query: CoverQuery) -> CoverAnswer | None:
-        """Answer which claims this node's records cover, once these records are on disk.
+        """Report which of the queried versions this node's records cover, once those are on disk.
 
-        Returns None if the answer is sent later, or if this node cannot answer.
+        Returns None if the response will be sent later, or if this node cannot respond.
         """
         shared = self._shared
         store = shared.store
@@ -216,7 +228,9 @@ class Eviction:
         return None
 
     def _covers(self, key: bytes, claim: bytes) -> bool:
-        """Return whether this node owns the key and has a record that covers ``claim``."""
+        """Return whether this node owns the key and has a record that covers the
+        version metadata.
+        """
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
         if self._partitions.owned[partition] < 0:

@@ -1,20 +1,22 @@
-"""Hinted handoff: sends hints to their owner when it is back, oldest first.
+"""Hinted handoff: sends hints to their owner, oldest first, once it is available again.
 
-The stored hints are the work list, so an interrupted handoff goes on where it was. Each hint is
+The stored hints are the work list, so an interrupted handoff resumes where it stopped. Each hint is
 sent as an ordinary put. It is removed once the owner has the record on disk (or in memory, if the
-owner keeps nothing on disk), unless the hint has received another write meanwhile. A hint may be
-sent twice, which does no harm. (Dynamo paper, section 4.6.)
+owner keeps nothing on disk), unless another write has been merged into the hint in the meantime.
+Sending a hint twice is harmless. See section 4.6 of the Dynamo paper.
 
-**Credit** keeps a node that has just come back from being flooded. A node that keeps hints for it
-sends an *offer* once a second. The owner answers with a credit: how much may be on its way to it at
-a time, shared among all nodes that offer. From the difference between two offers the owner learns
-how much it has taken, and charges that to its own background work. The last offer is of nothing. A
-few hints go ahead of the credit: after a short absence there are no more, and readers miss them.
+**Flow control** protects a node that has just returned from being flooded. Each node that has hints
+for it sends an *offer* once a second, with the size of its backlog. The owner responds with a
+*credit*, which limits how much the sender may have in flight. The total credit is divided among all
+senders. From the difference between two offers, the owner learns how many hints it has received,
+and charges them to its own background budget. A sender's final offer is zero. A few hints are sent
+before any credit arrives, because after a short outage they are often the whole backlog, and reads
+on the owner miss these writes until then.
 
-An owner that refuses a hint is left alone for a pause that doubles with each refusal.
+If an owner refuses a hint, the sender backs off exponentially.
 
-When a partition has moved, hints for members that do not own it any more go to all who do. If that
-is this node alone, it keeps them as records.
+After a partition has moved, hints for members that no longer own it are sent to all current owners.
+If this node is the only owner, it stores them as ordinary records.
 """
 
 from typing import Final, NamedTuple
@@ -39,19 +41,22 @@ from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
 OFFER_INTERVAL: Final = 1_000_000
 CREDIT_LASTS: Final = 3 * OFFER_INTERVAL
-CREDIT_ENTRIES: Final = 256  # on their way to this node at a time, from all senders together
+# Maximum number of hints in flight to this node, from all senders together.
+CREDIT_ENTRIES: Final = 256
 CREDIT_BYTES: Final = 4 << 20
-AHEAD_ENTRIES: Final = 8  # on their way to an owner that has given no credit yet, at a time
+# Maximum number of hints in flight to an owner that has not granted credit yet.
+AHEAD_ENTRIES: Final = 8
 AHEAD_BYTES: Final = 64 << 10
-PAUSE_FIRST: Final = 100_000  # after the first refusal
-PAUSE_LAST: Final = 10_000_000  # the longest pause
-PARKED_MAX: Final = 1_000  # keys of one owner that wait for a pause of their own
-KEY_REFUSALS: Final = (MALFORMED, NOT_TAKEN)  # refusals that concern only this key
-READ_AGAIN: Final = (LATER, STALE_GENERATION, OTHER_EPOCH)  # those of a copy that was outdated
+PAUSE_FIRST: Final = 100_000  # Backoff after the first refusal.
+PAUSE_LAST: Final = 10_000_000  # Maximum backoff.
+PARKED_MAX: Final = 1_000  # Maximum number of keys per owner that can have an individual backoff.
+KEY_REFUSALS: Final = (MALFORMED, NOT_TAKEN)  # Refusals that concern only one key.
+# Refusals which mean that the record was outdated, and must be read and sent again.
+READ_AGAIN: Final = (LATER, STALE_GENERATION, OTHER_EPOCH)
 
 
 class Recipient:
-    """The handoff to one owner: what is on its way, and the owner's credit."""
+    """The state of the handoff to one owner: the hints in flight, and the owner's credit."""
 
     __slots__ = (
         "bytes", "credit_bytes", "credit_entries", "credit_until", "not_before", "offered_at",
@@ -59,24 +64,27 @@ class Recipient:
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.sent: dict[bytes, None] = {}  # keys on their way
-        self.bytes = 0  # of their records
+        self.sent: dict[bytes, None] = {}  # The keys of the hints in flight.
+        self.bytes = 0  # Total size of the hints in flight.
         self.credit_entries = 0
         self.credit_bytes = 0
         self.credit_until = -1
         self.offered_at = -OFFER_INTERVAL
-        self.not_before = 0  # end of the pause after a refusal
-        self.pause = PAUSE_FIRST  # the next one
-        self.parked: dict[bytes, int] = {}  # key that the owner has refused -> end of its pause
+        self.not_before = 0  # End of the backoff after a refusal.
+        self.pause = PAUSE_FIRST  # Length of the next backoff.
+        # For each key that is being skipped, for example after a refusal, the end of its backoff.
+        self.parked: dict[bytes, int] = {}
 
     def forget_credit(self) -> None:
-        """Have the next hint offered at once, and few sent before there is new credit."""
+        """Discard the credit, so that a new offer is sent immediately and few hints are sent until
+        then.
+        """
         self.credit_until = -1
         self.offered_at = -OFFER_INTERVAL
 
 
 class Offerer(NamedTuple):
-    """A member that keeps hints for this node, by its last offer."""
+    """The latest offer of a member that has hints for this node."""
 
     entries: int
     offered_at: int
@@ -100,14 +108,17 @@ class HintDelivery(RecordSender):
         has_disk = not shared.peer_features.volatile.get(owner, False)
         super().__init__(shared, generations, owner, key, epoch, hinted=True, wants_disk=has_disk)
         self._handoff = handoff
-        self.size = size  # of the first attempt, which the owner's credit counts
+        # The size at the first attempt, which is counted against the owner's credit.
+        self.size = size
 
     def on_end(self, status: int) -> None:
         self._handoff.on_end(self, status)
 
 
 class Handoff(Task):
-    """Sends this node's hints to their owners, and gives credit to nodes with hints for it."""
+    """Sends this node's hints to their owners, and grants credit to nodes with
+    hints for this node.
+    """
 
     __slots__ = (
         "_background",
@@ -139,20 +150,22 @@ class Handoff(Task):
         self.env = shared.env
         self._current = partitions.current
         self._recipients: dict[int, Recipient] = {}
-        self._offerers: dict[int, Offerer] = {}  # members with hints for this node
-        self._turn = 0  # place of the owner served first in the last step
+        self._offerers: dict[int, Offerer] = {}  # The members that have hints for this node.
+        self._turn = 0  # Index of the owner that was served first in the last step.
         hints.load()
         self.wake()
 
     # Sending.
 
     def wake(self) -> None:
-        """Run soon: an owner may be back, or a hint has come."""
+        """Schedule the handoff, for example because an owner may be back or a hint was stored."""
         if self._hints.bytes or not self._hints.loaded:
             self._background.wake(self)
 
     def on_open(self, member: int) -> None:
-        """Offer a member's hints anew on its new control connection: nothing else may have come."""
+        """Repeat the offer on a new control connection, because the last offer or credit may be
+        lost.
+        """
         recipient = self._recipients.get(member)
         if recipient is not None:
             recipient.forget_credit()
@@ -168,7 +181,7 @@ class Handoff(Task):
         owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
         if not owners:
             return 0
-        # The owners take turns in being first, so that none of them uses up every allowance.
+        # Rotate the starting owner, so that no single owner uses up every allowance.
         self._turn = (self._turn + 1) % len(owners)
         cost = 0
         for owner in owners[self._turn :] + owners[: self._turn]:
@@ -177,7 +190,7 @@ class Handoff(Task):
         return cost
 
     def _review_some(self, allowance: int) -> int:
-        """Bring the owners of some hints up to date, in partitions that have changed hands."""
+        """Update the owners of some hints in partitions that have moved, and return the cost."""
         shared = self._shared
         hints = self._hints
         partition, keys = next(iter(hints.outdated.items()))
@@ -193,15 +206,16 @@ class Handoff(Task):
         return cost
 
     def _review(self, key: bytes, is_mine: bool) -> bool:
-        """Bring the owners of a hint up to date; return False if it cannot be read now.
+        """Update the owners of a hint. Returns False if that is not possible now.
 
-        With ``is_mine`` the owners that it waits for are lost, and nobody but this node would get
-        it.
+        ``is_only_replica`` means that no other node receives the partition's writes. The hint is
+        then merged into this node's own records, because it would otherwise be lost.
         """
         shared = self._shared
         held = self._hints.hint(key)
         if held is None:
-            return not shared.store.buffer.away  # Else it is damaged, and found by ``_send``.
+            # If the engine is available, the hint is damaged, and ``_send`` will remove it.
+            return not shared.store.buffer.away
         is_dropped = table_id_of(key) in shared.registry.dropped_ids
         if (
             is_mine
@@ -213,7 +227,9 @@ class Handoff(Task):
         return True
 
     def _step(self, owner: int, keys: Backlog, allowance: int) -> int:
-        """Send an owner as many hints as its credit and the allowance permit; return the cost."""
+        """Send an owner as many hints as its credit and the allowance permit, and
+        return the cost.
+        """
         recipient = self._recipients.get(owner)
         if recipient is None:
             recipient = self._recipients[owner] = Recipient()
@@ -239,7 +255,8 @@ class Handoff(Task):
         room = min(allowance // RECORD_SENT + 1, entries - len(recipient.sent))
         if room <= 0:
             return 0
-        # Hints on their way are the oldest, so they are at the head of the list.
+        # The hints in flight are the oldest, so they are at the head of the backlog and must be
+        # skipped.
         ahead = keys.some(0, room + len(recipient.sent) + len(recipient.parked))
         sent = recipient.sent
         waiting = [key for key in ahead if key not in sent and not self._is_parked(recipient, key)]
@@ -254,7 +271,7 @@ class Handoff(Task):
         return cost
 
     def _is_parked(self, recipient: Recipient, key: bytes) -> bool:
-        """Return whether the pause of a refused key lasts."""
+        """Return whether a key is still in its backoff."""
         until = recipient.parked.get(key)
         if until is None:
             return False
@@ -264,9 +281,9 @@ class Handoff(Task):
         return False
 
     def _send(self, owner: int, recipient: Recipient, key: bytes) -> int:
-        """Send one hint, or remove it if nobody needs it.
+        """Send one hint, or remove it if it is damaged or its table was dropped.
 
-        Returns the cost, 0 if the link is full.
+        Returns the cost, or 0 if the link is full.
         """
         shared = self._shared
         hint = self._hints.hint(key)
@@ -279,7 +296,8 @@ class Handoff(Task):
         partition = shared.ring.partition_of_engine_key(key)
         generation = self._current[partition]
         if generation < 0:
-            self._park(owner, recipient, key, PAUSE_FIRST)  # It is served soon after a start.
+            # The partition is not ready yet, which is normal shortly after a start.
+            self._park(owner, recipient, key, PAUSE_FIRST)
             return RECORD_READ
         self.env.faults.crash("handoff.before_send")
         copy = with_own(hint.copy, NO_OWN)
@@ -294,7 +312,7 @@ class Handoff(Task):
         return RECORD_SENT + (len(copy) >> BYTES_SHIFT)
 
     def _park(self, owner: int, recipient: Recipient, key: bytes, pause: int) -> None:
-        """Skip one key for a while."""
+        """Skip one key for ``pause`` microseconds."""
         now = self.env.now
         if len(recipient.parked) >= PARKED_MAX:
             waiting = self._hints.backlogs[owner]
@@ -307,7 +325,9 @@ class Handoff(Task):
             recipient.parked[key] = now + pause
 
     def on_end(self, delivery: HintDelivery, status: int) -> None:
-        """Remove a delivered hint; after a refusal pause for its key or for the owner."""
+        """Handle the outcome of a delivery: remove the hint, or back off for its
+        key or its owner.
+        """
         recipient = self._recipients[delivery.peer]
         recipient.sent.pop(delivery.key, None)
         recipient.bytes -= delivery.size
@@ -316,7 +336,7 @@ class Handoff(Task):
         elif status == LOST:
             recipient.forget_credit()
         elif status in READ_AGAIN:
-            self.wake()  # It is still in the backlog, and is read and sent again.
+            self.wake()  # The hint is still in the backlog, so it will be read and sent again.
         else:
             self.env.counters.hints_put_off += 1
             if status in KEY_REFUSALS:
@@ -326,7 +346,7 @@ class Handoff(Task):
             recipient.pause = min(2 * recipient.pause, PAUSE_LAST)
 
     def _on_delivered(self, delivery: HintDelivery, recipient: Recipient) -> None:
-        """Remove a delivered hint, unless it has changed meanwhile."""
+        """Remove a delivered hint, unless it has changed since it was sent."""
         shared = self._shared
         recipient.pause = PAUSE_FIRST
         if not shared.store.writable or self.env.faults.hit("handoff.send_again"):
@@ -340,7 +360,7 @@ class Handoff(Task):
         self.wake()
 
     def on_credit(self, member: int, credit: HandoffCredit) -> None:
-        """Take the owner's answer to an offer."""
+        """Handle the credit with which an owner responds to an offer."""
         recipient = self._recipients.get(member)
         if recipient is not None:
             recipient.credit_entries = credit.entries
@@ -351,7 +371,7 @@ class Handoff(Task):
     # Receiving.
 
     def on_offer(self, member: int, offer: HandoffOffer) -> HandoffCredit:
-        """Return the credit for a member that keeps hints for this node."""
+        """Return the credit for a member that has hints for this node."""
         now = self.env.now
         offerers = self._offerers
         before = offerers.pop(member, None)
