@@ -38,12 +38,12 @@ from kvorum.wire.messages.users import UserChange, UserList
 LEVEL_OF: Final = {GET: Level.READ, PUT: Level.WRITE}
 FREE_MAX: Final = 10_000
 NO_LOGIN: Final = (
-    "this cluster wants a login: put one into KVORUM_NODES, as kvorum user add prints it, or name "
-    "the cluster.pem in KVORUM_SECURE"
+    "this cluster requires credentials. Set KVORUM_NODES to the connection URL that kvorum user "
+    "add prints, or set KVORUM_SECURE to the path of cluster.pem"
 )
 WRONG_LOGIN: Final = (
-    "no such login: the key is wrong or has ended, or the user was removed. kvorum user key NAME "
-    "--new makes another key"
+    "invalid credentials: the key is wrong or was revoked, or the user was removed. An "
+    "administrator can create a new key with kvorum user key NAME --new"
 )
 
 
@@ -160,8 +160,11 @@ class Access:
         self._node.env.report("not_allowed", user=caller.user, wanted=wanted)
         advice = f"kvorum user set {caller.user} {option}"
         if reads and need.level == Level.ADMIN and self._tables.by_name(need.tables) is None:
-            advice = f"as administrator, kvorum table create {tables}; or {advice}"
-        return f"{caller.user} may {rights}, not {wanted}: {advice}"
+            advice = f"kvorum table create {tables}; or {advice}"
+        return (
+            f"user {caller.user} is not allowed to {wanted} (allowed: {rights}). An "
+            f"administrator can run: {advice}"
+        )
 
     def _name_old(self, caller: Caller) -> None:
         """Log, at most once a minute, a key that will stop working when the old

@@ -204,7 +204,9 @@ class AcceptedSession(Session):
             taken = 0
             for payload in payloads:
                 if payload[0] != BATCH:
-                    raise FrameInvalid(f"a data connection carried a frame of kind {payload[0]}")
+                    raise FrameInvalid(
+                        f"unexpected frame of kind {payload[0]} on a data connection"
+                    )
                 connection.send(batches.on_batch(payload))
                 if node.replica.saw_newer_topology:
                     self._fetch_topology()
@@ -255,14 +257,17 @@ class AcceptedSession(Session):
         elif frame[LENGTH_BYTES] == GET_OK:
             number = unpack_request_number(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET)[0]
             self.node.env.counters.overloads += 1
-            text = "too much waits here to be read already"
+            text = (
+                "the response was dropped because too many earlier responses on this "
+                "connection are still unread"
+            )
             if frame[LENGTH_BYTES + FLAGS_OFFSET] >> RESOLUTION_SHIFT == Resolution.ATOMIC:
                 # In an atomic table, this frame can be the result of a write that was applied, so
                 # the request must not be reported as refused.
                 return unknown_frame(number, text)
             return refused_frame(number, OVERLOADED, text)
         else:
-            connection.cut_off("it asks for more than it can be sent at once")
+            connection.cut_off("it requested more data than can be queued for one connection")
         return frame
 
     def _fetch_topology(self) -> None:
@@ -354,7 +359,10 @@ class AcceptedSession(Session):
         if not isinstance(answer, Reject) and hello.role == ROLE_CLIENT:
             answer = self._judge_login(hello) or answer
             if sessions.client_count >= config.clients_max:
-                text = f"{sessions.client_count} clients are connected, which is the limit"
+                text = (
+                    f"this node has reached its limit of {sessions.client_count} client "
+                    "connections (clients_max)"
+                )
                 answer = Reject("busy", text)
             elif sessions.closing:
                 answer = Reject("busy", "this node is stopping")
@@ -406,7 +414,13 @@ class AcceptedSession(Session):
             connection.cut_off(reason)
             return
         self.node.env.report("client_cut_off", peer=connection.peer_name(), reason=reason)
-        connection.send(encode(Reject(STOPPING, "this node needs the connection for others")))
+        connection.send(
+            encode(
+                Reject(
+                    STOPPING, "this node closed the idle connection to make room for other clients"
+                )
+            )
+        )
         connection.end()
 
     def _turn_away(self, payloads: list[bytes]) -> None:

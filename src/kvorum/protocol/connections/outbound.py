@@ -127,7 +127,7 @@ class LinkSession(OpenedSession):
             elif kind == MARK:
                 link.on_mark(payload)
             else:
-                raise FrameInvalid(f"a data connection carried a frame of kind {kind}")
+                raise FrameInvalid(f"unexpected frame of kind {kind} on a data connection")
 
     def on_lost(self) -> None:
         if self.is_welcomed:
@@ -175,7 +175,7 @@ class ForwardSession(OpenedSession):
                 self.connection.abort()
                 return
             if len(payload) < ANSWER_BYTES_MIN:
-                raise FrameInvalid("an answer is cut short")
+                raise FrameInvalid("the response to a forwarded request is truncated")
             forwarder.on_response(payload)
 
     def on_lost(self) -> None:

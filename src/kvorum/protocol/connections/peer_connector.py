@@ -241,7 +241,7 @@ class Connector:
         if attempt is not self.attempt:
             return
         if attempt.is_held_up or self.peers.env.now >= until:
-            self.complain("it accepts connections but does not answer")
+            self.complain("it accepts connections but does not respond to the handshake")
             attempt.abort()
         else:
             self.peers.later(HELD_UP, lambda: self._look_after(attempt, until))

@@ -103,7 +103,7 @@ class SessionConnection(ClientPort):
         have any length.
         """
         if self.large_output > self.output_bytes_max:
-            self.cut_off("it asks for more than it can be sent at once")
+            self.cut_off("it requested more data than can be queued for one connection")
         self.large_output += len(frame)
         return frame
 
