@@ -118,7 +118,7 @@ def test_a_volatile_owner_may_forget_after_it_was_asked(since: bool) -> None:
     """It loses all at a start, which may come before the hint is let go."""
     stage, key, fallback, told = let_go_everywhere(reaped=False)
     hint = Hint(2, 0, 0, told.owners, told.copy)
-    fallback.node.eviction.asked_at = fallback.steady()
+    fallback.node.eviction.queried_at = fallback.steady()
     for owner in stage.world.ring.owners_of_engine_key(key):
         process = stage.world.process(owner)
         process.machine.volatile = True

@@ -181,7 +181,7 @@ class ApiCall(Exchange):
         hashed = (yield from self.in_thread(digest)) if is_large else digest()
         now = self.connection.turns.env.wall / 1_000_000
         login, is_by = signature_of(self._headers, hashed, now)
-        self._caller = access.recognized(login, is_by, self.connection.peer_name())
+        self._caller = access.authenticate(login, is_by, self.connection.peer_name())
         if self._caller is None:
             raise Failure("UnrecognizedClientException", f"{INVALID_TOKEN}: {WRONG_LOGIN}")
         if early := access.count(self._caller):
@@ -198,7 +198,7 @@ class ApiCall(Exchange):
         if text := access.refusal(self._caller, RequiredRight(level, name)):
             raise Failure("AccessDeniedException", text)
         if level == Level.ADMIN:
-            access.note(self._caller, self._operation.__name__, name)
+            access.log_change(self._caller, self._operation.__name__, name)
 
     def _run_next_step(self) -> None:
         if self._steps is None:

@@ -11,7 +11,7 @@ from kvorum.dynamodb.service import OPERATIONS, DynamoApi
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
 from kvorum.protocol.connections.authorization import Caller
-from kvorum.protocol.connections.inbound import AcceptedSession
+from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
 from kvorum.server.net.connection import Accepted
@@ -141,7 +141,7 @@ class NativeCalls:
 
 def _caller_of(client: ClientPort) -> Caller | None:
     """Return the user of a native connection, or None if it needs no authentication."""
-    if not isinstance(client, Accepted) or not isinstance(client.session, AcceptedSession):
+    if not isinstance(client, Accepted) or not isinstance(client.session, InboundSession):
         # Without the session there is no way to know whose rights apply.
         raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")
     return client.session.caller

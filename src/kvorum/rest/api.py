@@ -89,11 +89,11 @@ class RestApi(HttpServer):
         access = self.access
         if access is not None and (need := need_of(head)) != NO_RIGHT:
             if head.route == TABLE and method == b"PUT":
-                need = access.need_to_create(need.tables)
+                need = access.right_to_create(need.tables)
             # A proxy may send requests of several users on one connection, so each is looked at.
             head.caller = caller = admit(access, connection, headers, need)
             if caller is not None and head.route == TABLE and need.level == Level.ADMIN:
-                access.note(caller, method.decode("latin-1"), need.tables)
+                access.log_change(caller, method.decode("latin-1"), need.tables)
         route = ROUTES[head.route]
         operation = route.operations.get(b"GET" if method == b"HEAD" else method)
         if operation is None:

@@ -76,7 +76,7 @@ ANSWER_BYTES_MAX: Final = 8 << 20  # a frame of answers takes no further record 
 UNRESPONSIVE_AFTER: Final = 500_000  # without an answer for so long a peer counts as dead here
 HANGS_AFTER: Final = 250_000  # without one for so long the connection may be what a cut has left
 # A request waits for so long for a peer without which it must be refused. If a path is back, the
-# next attempt to connect has begun by then, and has succeeded (``PAUSE_LEAST`` in the driver).
+# next attempt to connect has begun by then, and has succeeded (``BACKOFF_LIMIT_MIN_US`` in the driver).
 AWAITED_FOR: Final = 150_000
 NUMBERS: Final = 0xFFFFFFFF
 

@@ -76,6 +76,6 @@ def a_node_without_users_lets_everybody_in(patch: Patch) -> None:
             return ""
         return honest(self, caller, need)
 
-    honest_holds = Access._holds
-    patch.setattr(Access, "_holds", holds)
+    honest_holds = Access._is_valid
+    patch.setattr(Access, "_is_valid", holds)
     patch.setattr(Access, "refusal", refusal)

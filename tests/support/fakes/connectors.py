@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from kvorum.protocol.connections.peer_connector import Connector, Peers
+from kvorum.protocol.connections.peer_connector import Connector, PeerConnections
 from kvorum.protocol.connections.session import SessionConnection
 from tests.support.fakes.recording import OneNode
 
 
-class FakePeers(Peers):
+class FakePeers(PeerConnections):
     """The connections of ``one``, each made by a function."""
 
     def __init__(self, one: OneNode, make: Callable[[Connector], SessionConnection]) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.features.ranges.watch import POLL_INTERVAL_US, WATCH_MAX_US
-from kvorum.protocol.connections.inbound import AcceptedSessions, CleanStop
+from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import Answer
 
@@ -68,7 +68,7 @@ def test_who_has_gone_and_a_node_that_stops_are_not_waited_for(client: Client, h
         client.end()
     else:
         http.api.closing = True
-        CleanStop(AcceptedSessions(http.one.node, http.one.node.config), SECOND).advance_stop()
+        CleanShutdown(InboundSessions(http.one.node, http.one.node.config), SECOND).advance_stop()
     (reply,) = client.take_now()
     assert reply.status == 404
     assert client.ended

@@ -36,7 +36,7 @@ from kvorum.wire.messages.users import UserChange, UserList
 
 # A put of a complete record, with its version metadata, requires the admin level instead.
 LEVEL_OF: Final = {GET: Level.READ, PUT: Level.WRITE}
-FREE_MAX: Final = 10_000
+ALLOWED_CACHE_MAX: Final = 10_000
 NO_LOGIN: Final = (
     "this cluster requires credentials. Set KVORUM_NODES to the connection URL that kvorum user "
     "add prints, or set KVORUM_SECURE to the path of cluster.pem"
@@ -59,8 +59,19 @@ class Access:
     """Checks the credentials and the requests of one node's clients."""
 
     __slots__ = (
-        "_accounts", "_changes", "_free", "_limits", "_minute", "_newest", "_next_secret", "_node",
-        "_old", "_secrets", "_tables", "_users", "is_required",
+        "_accounts",
+        "_allowed_cache",
+        "_changes",
+        "_limits",
+        "_minute",
+        "_newest",
+        "_next_secret",
+        "_node",
+        "_reported_old_keys",
+        "_secrets",
+        "_tables",
+        "_users",
+        "is_required",
     )  # fmt: skip
 
     def __init__(
@@ -77,7 +88,7 @@ class Access:
         self._next_secret = len(secrets)
         self._newest = 0
         # The callers that were reported for using an old key during the current minute.
-        self._old: dict[Caller, None] = {}
+        self._reported_old_keys: dict[Caller, None] = {}
         self._minute = 0
         self._accounts = Accounts(node.tables, secrets[0], ca)
         self._limits = node.limits
@@ -85,7 +96,7 @@ class Access:
         self._users = node.tables.users
         # Cache of the gets and puts that were allowed for users without a rate limit. It is cleared
         # whenever users, rights or secrets change.
-        self._free: dict[tuple[Caller, int, str], None] = {}
+        self._allowed_cache: dict[tuple[Caller, int, str], None] = {}
         self._changes = 0  # The user registry's change count for which the cache is valid.
         self.is_required = is_required
 
@@ -99,16 +110,18 @@ class Access:
         self._secrets = {numbers[secret]: secret for secret in secrets}
         self._newest = numbers[secrets[0]]
         self._accounts.secret, self._accounts.ca = secrets[0], ca
-        self._free.clear()
+        self._allowed_cache.clear()
 
     def log_in(self, name: str, key: str, peer: str) -> Caller | None:
         """Authenticate a user name and key. On failure, log the address ``peer``
         and return None.
         """
-        given = key.encode()
-        return self.recognized(name, lambda own: hmac.compare_digest(own.encode(), given), peer)
+        presented = key.encode()
+        return self.authenticate(
+            name, lambda expected: hmac.compare_digest(expected.encode(), presented), peer
+        )
 
-    def recognized(self, name: str, proves: Callable[[str], bool], peer: str) -> Caller | None:
+    def authenticate(self, name: str, proves: Callable[[str], bool], peer: str) -> Caller | None:
         """Authenticate ``name`` with a callback, and return the caller, or None on failure.
 
         ``proves`` is called with each key that the user could have, and returns whether the client
@@ -119,7 +132,7 @@ class Access:
         for number, secret in self._secrets.items():
             if proves(key_of(secret, user, serial)):
                 caller = Caller(user, serial, number)
-        if caller is not None and self._holds(caller):
+        if caller is not None and self._is_valid(caller):
             return caller
         env = self._node.env
         env.counters.logins_refused += 1
@@ -127,7 +140,7 @@ class Access:
         env.report("login_refused", peer=peer)
         return None
 
-    def _holds(self, caller: Caller) -> bool:
+    def _is_valid(self, caller: Caller) -> bool:
         if caller.secret not in self._secrets:
             return False
         if caller.user == OWNER:
@@ -139,18 +152,18 @@ class Access:
         """Return an error message if the caller lacks the required right, or else
         an empty string.
         """
-        if not self._holds(caller):
+        if not self._is_valid(caller):
             return WRONG_LOGIN
         if caller.user == OWNER:
             return ""
         if caller.secret != self._newest:
-            self._name_old(caller)
+            self._report_old_key(caller)
         registry = self._users
         if need.level == Level.NONE or registry.level(caller.user, need.tables) >= need.level:
             return ""
         rights = rights_text(registry.rights(caller.user))
         # A user with read access may be told whether the table exists.
-        reads = registry.level(caller.user, need.tables) >= Level.READ
+        can_read = registry.level(caller.user, need.tables) >= Level.READ
         wanted = f"{need.level.name.lower()} {need.tables}"
         tables = f"'{need.tables}'" if "*" in need.tables else need.tables
         option = f"--{need.level.name.lower()} {tables}"
@@ -159,14 +172,14 @@ class Access:
         self._node.env.counters.not_allowed += 1
         self._node.env.report("not_allowed", user=caller.user, wanted=wanted)
         advice = f"kvorum user set {caller.user} {option}"
-        if reads and need.level == Level.ADMIN and self._tables.by_name(need.tables) is None:
+        if can_read and need.level == Level.ADMIN and self._tables.by_name(need.tables) is None:
             advice = f"kvorum table create {tables}; or {advice}"
         return (
             f"user {caller.user} is not allowed to {wanted} (allowed: {rights}). An "
             f"administrator can run: {advice}"
         )
 
-    def _name_old(self, caller: Caller) -> None:
+    def _report_old_key(self, caller: Caller) -> None:
         """Log, at most once a minute, a key that will stop working when the old
         secret is removed.
         """
@@ -174,9 +187,9 @@ class Access:
         minute = env.now // 60_000_000
         if minute != self._minute:
             self._minute = minute
-            self._old.clear()
-        if caller not in self._old:
-            self._old[caller] = None
+            self._reported_old_keys.clear()
+        if caller not in self._reported_old_keys:
+            self._reported_old_keys[caller] = None
             env.report("old_key", user=f"{caller.user}.{caller.serial}")
 
     def count(self, caller: Caller) -> Throttled | None:
@@ -187,7 +200,7 @@ class Access:
         """Count bytes sent or received against the user's rate limit."""
         self._limits.count_bytes(caller.user, size)
 
-    def note(self, caller: Caller, what: str, subject: str) -> None:
+    def log_change(self, caller: Caller, what: str, subject: str) -> None:
         """Log which user requested an administrative change."""
         self._node.env.report("change_asked", user=caller.user, what=what, subject=subject)
 
@@ -203,16 +216,18 @@ class Access:
         """Return the requests that the caller may make, and send refusals for the others."""
         allowed = []
         for payload in payloads:
-            if self._judge(client, caller, payload):
+            if self._check_request(client, caller, payload):
                 allowed.append(payload)
             else:
                 count_refusal(self._node, client, payload, NOT_ALLOWED)
         return allowed
 
-    def _judge(self, client: ClientPort, caller: Caller, payload: bytes) -> bool:
+    def _check_request(self, client: ClientPort, caller: Caller, payload: bytes) -> bool:
         kind = payload[0]
         if kind == CONTROL:
-            return self._judge_question(client, caller, decode_control(payload), len(payload))
+            return self._check_control_request(
+                client, caller, decode_control(payload), len(payload)
+            )
         table = table_in(payload)
         if not table:
             return True  # The frame is not a valid request. The node will reject it.
@@ -220,13 +235,13 @@ class Access:
             kind += frame_flags(payload) & WHOLE_RECORD
         if self._changes != self._users.changes:
             self._changes = self._users.changes
-            self._free.clear()
+            self._allowed_cache.clear()
         settings = self._tables.live(table)
         name = "" if settings is None else settings.name
         if settings is None and kind == GET and frame_flags(payload) & SLICE:
             name = EVERYTHING  # The Raft logs still contain the changes of dropped tables.
         request = (caller, kind, name)
-        if request in self._free:
+        if request in self._allowed_cache:
             return True
         level = LEVEL_OF.get(kind, Level.ADMIN)
         text = self.refusal(caller, RequiredRight(level, name) if name else NO_RIGHT)
@@ -235,42 +250,44 @@ class Access:
             client.send(refused_frame(number, NOT_ALLOWED, text))
             return False
         if not any(self._users.limit(caller.user, limit) for limit in LIMITS):
-            if len(self._free) > FREE_MAX:
-                self._free.clear()
+            if len(self._allowed_cache) > ALLOWED_CACHE_MAX:
+                self._allowed_cache.clear()
             # Requests with an old key are not cached, so that they continue to be logged.
             if caller.secret == self._newest:
-                self._free[request] = None
+                self._allowed_cache[request] = None
             return True
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         return self._limits.takes(client, number, len(payload), caller.user, caller.user)
 
-    def _judge_question(self, client: ClientPort, caller: Caller, question: Any, size: int) -> bool:
-        needs = self.needs(question)
+    def _check_control_request(
+        self, client: ClientPort, caller: Caller, message: Any, size: int
+    ) -> bool:
+        needs = self.required_rights(message)
         for need in needs:
             if text := self.refusal(caller, need):
                 # Messages that only members send have no request number.
-                number = getattr(question, "request", 0)
+                number = getattr(message, "request", 0)
                 client.refuse(number, NotAllowed(text))
                 return False
-        asked = self._node.request_handlers.get(type(question))
-        if asked is not None and asked.is_change and needs[0].level > Level.READ:
-            what = f"{type(question).__name__} {getattr(question, 'what', '')}".rstrip()
-            self.note(caller, what, getattr(question, "name", ""))
-        if self._limits.counts(question):
-            return self._limits.takes(client, question.request, size, caller.user, caller.user)
-        if isinstance(question, UserList | UserChange):
+        handler = self._node.request_handlers.get(type(message))
+        if handler is not None and handler.is_change and needs[0].level > Level.READ:
+            what = f"{type(message).__name__} {getattr(message, 'what', '')}".rstrip()
+            self.log_change(caller, what, getattr(message, "name", ""))
+        if self._limits.counts(message):
+            return self._limits.takes(client, message.request, size, caller.user, caller.user)
+        if isinstance(message, UserList | UserChange):
             try:
-                self._accounts.on_question(client, question)
+                self._accounts.on_question(client, message)
             except Refused as error:
-                client.refuse(question.request, error)
+                client.refuse(message.request, error)
             return False
         return True
 
-    def needs(self, question: Any) -> list[RequiredRight]:
+    def required_rights(self, message: Any) -> list[RequiredRight]:
         """Return the rights that a client's control request requires."""
-        asked = self._node.request_handlers.get(type(question))
-        return (owners if asked is None else asked.needs)(self._node, question)
+        handler = self._node.request_handlers.get(type(message))
+        return (owners if handler is None else handler.needs)(self._node, message)
 
-    def need_to_create(self, name: str) -> RequiredRight:
+    def right_to_create(self, name: str) -> RequiredRight:
         """Return the right that is required to create a table with this name."""
         return right_to_create(self._node, name)

@@ -24,7 +24,7 @@ from kvorum.errors import NOT_OWNER, OVERLOADED
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import OWNER
 from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Access, Caller
-from kvorum.protocol.connections.session import Session, SessionConnection
+from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.client_frames import (
     FLAGS_OFFSET,
@@ -53,40 +53,42 @@ if TYPE_CHECKING:
     from kvorum.protocol.node import Node
 
 # A new connection counts as idle if it has not sent its ``Hello`` after this time.
-IDLE_AFTER: Final = 1_000_000
-PAUSE: Final = 10_000  # Interval between checks for requests in flight while the node is stopping.
+HELLO_IDLE_US: Final = 1_000_000
+STOP_POLL_US: Final = (
+    10_000  # Interval between checks for requests in flight while the node is stopping.
+)
 STOPPED: Final = -1
-HTTP_ANSWER: Final = (
+HTTP_RESPONSE: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This is kvorum's native port, which does not speak HTTP: a node does so on the ports "
     b"that --http and --admin give it.\n"
 )
 
-_STRANGER: Final = 0
+_UNIDENTIFIED: Final = 0
 _CLIENT: Final = 1
 _BATCHES: Final = 2
 _CONTROL: Final = 3
 
 
-class AcceptedSessions:
+class InboundSessions:
     """The sessions of all inbound connections of one node."""
 
     def __init__(self, node: "Node", config: "NodeConfig") -> None:
         self.node = node
         self.config = config
-        self.open: dict[AcceptedSession, None] = {}
+        self.open: dict[InboundSession, None] = {}
         # The sessions whose member is waiting for a sync ack.
-        self.unmarked: dict[AcceptedSession, None] = {}
+        self.awaiting_sync_ack: dict[InboundSession, None] = {}
         # Number of client connections, including those of members that forward requests.
         self.client_count = 0
         self.member_count = 0  # Number of connections from members, in any role.
         self.closing = False  # Whether the node is stopping.
         # The access control of a secure cluster, or None without security.
         self.access: Access | None = None
-        node.on_new_owners = self.tell_clients
-        node.close_inbound = self.end_greeted
+        node.on_new_owners = self.notify_clients
+        node.close_inbound = self.close_established
 
-    def tell_clients(self) -> None:
+    def notify_clients(self) -> None:
         """Send the current topology epoch to the clients that subscribed to topology changes."""
         news = encode(TopologyNews(0, self.node.ring.epoch))
         for session in self.open:
@@ -108,8 +110,8 @@ class AcceptedSessions:
         reached the disk.
         """
         position = self.node.store.durable_position
-        for session in list(self.unmarked):
-            session.mark(position)
+        for session in list(self.awaiting_sync_ack):
+            session.send_sync_ack(position)
 
     def make_room(self, reason: str) -> None:
         """Close the client connection that has been idle longest.
@@ -118,21 +120,21 @@ class AcceptedSessions:
         """
         clients = [session for session in self.open if not session.is_member]
         idle = [session for session in clients if session.is_idle]
-        min(idle or clients, key=lambda session: session.active_at).give_way(reason)
+        min(idle or clients, key=lambda session: session.active_at).evict(reason)
 
-    def let_go(self, forwarders: bool = False) -> None:
+    def close_finished(self, forwarders: bool = False) -> None:
         """During shutdown, close the client connections that have no request in flight.
 
         With ``forwarders``, also close those of members that forward requests.
         """
         for session in list(self.open):
             if forwarders or (session.is_leaving and not session.connection.unsent):
-                session.let_go()
+                session.close_if_finished()
 
-    def end_greeted(self) -> None:
+    def close_established(self) -> None:
         """Close all connections that have finished their handshake, so that they must repeat it."""
         for session in list(self.open):
-            if session.is_greeted:
+            if session.is_established:
                 session.connection.end()
 
     def end_all(self) -> None:
@@ -143,15 +145,15 @@ class AcceptedSessions:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class AcceptedSession(Session):
+class InboundSession(ConnectionSession):
     """The session of one inbound connection."""
 
     __slots__ = ("_batches", "_hello", "_role", "_sessions", "active_at", "caller", "held")
 
-    def __init__(self, sessions: AcceptedSessions, connection: SessionConnection) -> None:
+    def __init__(self, sessions: InboundSessions, connection: SessionConnection) -> None:
         super().__init__(sessions.node, connection)
         self._sessions = sessions
-        self._role = _STRANGER
+        self._role = _UNIDENTIFIED
         self._hello: Hello | None = None
         self._batches: BatchServer | None = None
         # The authenticated user. None for a member, or if no credentials are required.
@@ -169,9 +171,9 @@ class AcceptedSession(Session):
         if access is not None:
             if self.caller is not None:
                 payloads = access.allowed(self.connection, self.caller, payloads)
-            elif self._comes_early(payloads):
+            elif self._must_wait_for_users(payloads):
                 if not self.held:
-                    self.node.tables.when_known(self.connection.put_off)
+                    self.node.tables.when_known(self.connection.schedule_held_frames)
                 self._hold(self.held + payloads)
                 return
         role = self._role
@@ -186,22 +188,22 @@ class AcceptedSession(Session):
             self.held = []
         if role == _CLIENT:
             if self._sessions.closing and payloads:
-                self._turn_away(payloads)
+                self._decline_requests(payloads)
                 return
-            taken = 0
+            handled = 0
             for payload in payloads:
                 node.on_client(connection, payload)
                 if connection.closed:
                     return
-                taken += 1
+                handled += 1
                 if connection.large_output + connection.awaited_bytes > connection.output_bytes_max:
                     break
-            if taken < len(payloads):
-                self._hold(payloads[taken:])
+            if handled < len(payloads):
+                self._hold(payloads[handled:])
         elif role == _BATCHES:
             batches = self._batches
             assert batches is not None
-            taken = 0
+            handled = 0
             for payload in payloads:
                 if payload[0] != BATCH:
                     raise FrameInvalid(
@@ -210,18 +212,18 @@ class AcceptedSession(Session):
                 connection.send(batches.on_batch(payload))
                 if node.replica.saw_newer_topology:
                     self._fetch_topology()
-                taken += 1
+                handled += 1
                 if connection.large_output > connection.output_bytes_max:
                     break
-            if taken < len(payloads):
-                self._hold(payloads[taken:])
+            if handled < len(payloads):
+                self._hold(payloads[handled:])
             # The writes may already be on disk, in which case no later sync would trigger the ack.
-            self.mark(node.store.durable_position)
+            self.send_sync_ack(node.store.durable_position)
         elif payloads:
             if role == _CONTROL:
-                self._take_control(payloads)
+                self._handle_control(payloads)
             else:
-                self._greet(payloads[0])
+                self._handle_hello(payloads[0])
                 if not connection.closed and len(payloads) > 1:
                     self.handle_frames(payloads[1:])
 
@@ -236,7 +238,7 @@ class AcceptedSession(Session):
         self.held = payloads
         self.connection.pause_reading()
 
-    def read_on(self) -> None:
+    def resume_if_ready(self) -> None:
         """Resume reading, unless frames are still held back or the other side is reading too
         slowly.
         """
@@ -244,11 +246,11 @@ class AcceptedSession(Session):
         if not self.held and not connection.paused and not connection.closed:
             connection.resume_reading()
 
-    def weigh(self, frame: bytes) -> bytes:
+    def apply_output_limit(self, frame: bytes) -> bytes:
         """Return a large frame, or an error frame to send instead if too much output is unread."""
         connection = self.connection
         if self._role != _CLIENT:
-            return SessionConnection.weigh(connection, frame)
+            return SessionConnection.apply_output_limit(connection, frame)
         unread = connection.large_output
         if connection.paused:
             unread += connection.unsent
@@ -276,7 +278,7 @@ class AcceptedSession(Session):
         self.node.replica.saw_newer_topology = False
         self.node.membership.gossip.fetch_topology(self._hello.member)
 
-    def _take_control(self, payloads: list[bytes]) -> None:
+    def _handle_control(self, payloads: list[bytes]) -> None:
         hello = self._hello
         assert hello is not None
         assert hello.start is not None
@@ -286,7 +288,7 @@ class AcceptedSession(Session):
             if reply is not None:
                 self.connection.send(encode(reply))
 
-    def mark(self, durable_position: int) -> None:
+    def send_sync_ack(self, durable_position: int) -> None:
         """Send the member a sync ack if one is due, and remember whether more are outstanding."""
         batches = self._batches
         assert batches is not None
@@ -296,16 +298,16 @@ class AcceptedSession(Session):
         if frame:
             self.connection.send(frame)
         if batches.owes_marks():
-            self._sessions.unmarked[self] = None
+            self._sessions.awaiting_sync_ack[self] = None
         else:
-            self._sessions.unmarked.pop(self, None)
+            self._sessions.awaiting_sync_ack.pop(self, None)
 
     # The handshake.
 
     @property
-    def is_greeted(self) -> bool:
+    def is_established(self) -> bool:
         """Whether the handshake has succeeded."""
-        return self._role != _STRANGER
+        return self._role != _UNIDENTIFIED
 
     @property
     def is_member(self) -> bool:
@@ -322,16 +324,16 @@ class AcceptedSession(Session):
         hello = self._hello
         return self._sessions.closing and hello is not None and hello.role == ROLE_CLIENT
 
-    def _comes_early(self, payloads: list[bytes]) -> bool:
+    def _must_wait_for_users(self, payloads: list[bytes]) -> bool:
         """Return whether a user is logging in before this node has fetched the users from its
         peers.
         """
-        if self.is_greeted or self.node.tables.are_known:
+        if self.is_established or self.node.tables.are_known:
             return False
         frames = self.held or payloads
         return bool(frames) and decode_hello(frames[0]).user not in ("", OWNER)
 
-    def _judge_login(self, hello: Hello) -> Reject | None:
+    def _authenticate(self, hello: Hello) -> Reject | None:
         """Authenticate a client. Returns the rejection, or None if the client is accepted."""
         access = self._sessions.access
         if access is None:
@@ -342,32 +344,32 @@ class AcceptedSession(Session):
         self.caller = access.log_in(hello.user, hello.key, self.connection.peer_name())
         return None if self.caller is not None else Reject("login", WRONG_LOGIN)
 
-    def count_answers(self, frames: list[bytes]) -> None:
+    def count_responses(self, frames: list[bytes]) -> None:
         """Count outgoing frames against the user's rate limit on bytes."""
         access = self._sessions.access
         if access is not None and self.caller is not None:
             access.count_bytes(self.caller, sum(map(len, frames)))
 
-    def _greet(self, payload: bytes) -> None:
+    def _handle_hello(self, payload: bytes) -> None:
         """Respond to the ``Hello``, and set up the session for its role."""
         sessions = self._sessions
         config = sessions.config
         connection = self.connection
         handshakes = self.node.handshakes
         hello = decode_hello(payload)
-        answer = handshakes.on_hello(hello, connection.proven_name())
-        if not isinstance(answer, Reject) and hello.role == ROLE_CLIENT:
-            answer = self._judge_login(hello) or answer
+        response = handshakes.on_hello(hello, connection.proven_name())
+        if not isinstance(response, Reject) and hello.role == ROLE_CLIENT:
+            response = self._authenticate(hello) or response
             if sessions.client_count >= config.clients_max:
                 text = (
                     f"this node has reached its limit of {sessions.client_count} client "
                     "connections (clients_max)"
                 )
-                answer = Reject("busy", text)
+                response = Reject("busy", text)
             elif sessions.closing:
-                answer = Reject("busy", "this node is stopping")
-        connection.send(encode(answer))
-        if isinstance(answer, Reject):
+                response = Reject("busy", "this node is stopping")
+        connection.send(encode(response))
+        if isinstance(response, Reject):
             connection.end()
             return
         self._hello = hello
@@ -399,12 +401,12 @@ class AcceptedSession(Session):
     @property
     def is_idle(self) -> bool:
         """Whether no request is in flight and all responses have been sent."""
-        if self._role == _STRANGER:
-            return self.active_at <= self.node.env.now - IDLE_AFTER
+        if self._role == _UNIDENTIFIED:
+            return self.active_at <= self.node.env.now - HELLO_IDLE_US
         connection = self.connection
         return not (connection.in_flight or self.held or connection.dirty or connection.unsent)
 
-    def give_way(self, reason: str) -> None:
+    def evict(self, reason: str) -> None:
         """Close the connection to make room for another.
 
         An idle client is told to use another node.
@@ -423,7 +425,7 @@ class AcceptedSession(Session):
         )
         connection.end()
 
-    def _turn_away(self, payloads: list[bytes]) -> None:
+    def _decline_requests(self, payloads: list[bytes]) -> None:
         """During shutdown, refuse forwarded requests, and hold back client requests unstarted."""
         if self.is_leaving:
             self._hold(payloads)
@@ -432,7 +434,7 @@ class AcceptedSession(Session):
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             self.connection.send(refused_frame(number, NOT_OWNER, "this node is stopping"))
 
-    def let_go(self) -> None:
+    def close_if_finished(self) -> None:
         """Close the connection unless a request is in flight. Held requests are never started."""
         connection = self.connection
         # Wait while frames are queued. They may acknowledge writes that are not in the write-ahead
@@ -441,7 +443,7 @@ class AcceptedSession(Session):
             connection.send(encode(Reject(STOPPING, "this node is stopping")))
             connection.end()
 
-    def give_up(self, reason: str) -> None:
+    def on_handshake_timeout(self, reason: str) -> None:
         """Close the connection because the handshake has timed out."""
         self.node.env.counters.handshakes_refused += 1
         self.connection.send(encode(Reject("malformed", reason)))
@@ -454,7 +456,7 @@ class AcceptedSession(Session):
                 connection.send(encode(Reject("malformed", text)))
             return  # Members are not sent the reason. It is in this node's log.
         if data[:4] in HTTP_STARTS:
-            connection.send(HTTP_ANSWER)
+            connection.send(HTTP_RESPONSE)
         else:
             text = f"{text}; this is a kvorum node's native port"
             connection.send(encode(Reject("malformed", text)))
@@ -466,29 +468,29 @@ class AcceptedSession(Session):
         if self._role == _CLIENT:
             sessions.client_count -= 1
         elif self._role == _BATCHES:
-            sessions.unmarked.pop(self, None)
+            sessions.awaiting_sync_ack.pop(self, None)
         elif self._role == _CONTROL:
             assert self._hello is not None
             assert self._hello.start is not None
             self.node.handshakes.on_control_closed(self._hello.member, self._hello.start.nonce)
 
 
-class CleanStop:
+class CleanShutdown:
     """Runs the clean shutdown of a node, up to the point where its connections are closed.
 
     The driver runs each step in a separate event loop iteration. After the last step, it closes all
     connections, syncs the write-ahead log, and writes the clean shutdown marker.
     """
 
-    __slots__ = ("_deadline", "_left", "_sessions", "_timeout")
+    __slots__ = ("_deadline", "_is_draining_done", "_sessions", "_timeout_us")
 
-    def __init__(self, sessions: AcceptedSessions, timeout: int) -> None:
+    def __init__(self, sessions: InboundSessions, timeout: int) -> None:
         """``timeout`` is how long to wait for requests in flight, in microseconds."""
         sessions.closing = True
         self._sessions = sessions
-        self._timeout = timeout
+        self._timeout_us = timeout
         self._deadline = -1  # Set by the first step.
-        self._left = False
+        self._is_draining_done = False
 
     def advance_stop(self, busy: bool = False, farewell: bool = True) -> int:
         """Run one step. Returns the microseconds until the next step, or ``STOPPED``.
@@ -498,21 +500,21 @@ class CleanStop:
         """
         sessions = self._sessions
         node = sessions.node
-        if self._left:
+        if self._is_draining_done:
             # The last responses to forwarding members were sent in the previous iteration.
-            sessions.let_go(forwarders=True)
+            sessions.close_finished(forwarders=True)
             return STOPPED
         now = node.env.now
         if self._deadline < 0:
-            self._deadline = now + self._timeout
-            for part in node.features:
-                part.on_stop()
+            self._deadline = now + self._timeout_us
+            for feature in node.features:
+                feature.on_stop()
         if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
-            sessions.let_go()
-            return PAUSE
+            sessions.close_finished()
+            return STOP_POLL_US
         # Do this first, because members close their connections when they hear of the shutdown.
-        sessions.let_go(forwarders=True)
+        sessions.close_finished(forwarders=True)
         if farewell:
             node.membership.leave()
-        self._left = True
+        self._is_draining_done = True
         return 0

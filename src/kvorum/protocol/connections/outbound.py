@@ -7,7 +7,7 @@ messages, and forwarded requests.
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from kvorum.protocol.connections.session import Session, SessionConnection
+from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import ANSWERS, MARK, REJECT, FrameInvalid
 from kvorum.wire.messages import (
@@ -23,10 +23,10 @@ from kvorum.wire.messages import (
 if TYPE_CHECKING:
     from kvorum.protocol.connections.peer_connector import Connector
 
-ANSWER_BYTES_MIN: Final = 8  # The size of a response's kind, code and request number.
+RESPONSE_BYTES_MIN: Final = 8  # The size of a response's kind, code and request number.
 
 
-class OpenedSession(Session):
+class OutboundSession(ConnectionSession):
     """The session of one outbound connection to a member."""
 
     __slots__ = ("_connector", "_opened_at", "is_welcomed", "role", "target")
@@ -51,13 +51,13 @@ class OpenedSession(Session):
         if not payloads:
             return
         if not self.is_welcomed:
-            self._greet(payloads.pop(0))
+            self._handle_handshake_response(payloads.pop(0))
             if self.connection.closed:
                 return
         self._connector.was_held_up = False
         self.on_frames(payloads)
 
-    def _greet(self, payload: bytes) -> None:
+    def _handle_handshake_response(self, payload: bytes) -> None:
         """Handle the response to this node's ``Hello``."""
         if not self._connector.peers.knows(self.target):
             # The member was removed from the topology during this event loop iteration.
@@ -70,7 +70,7 @@ class OpenedSession(Session):
             # region is not logged immediately, because the next attempt will use the newer
             # topology.
             if self.node.fencing.by is None:
-                self._connector.complain(reply.text, at_once=reply.code != GIVEN_UP)
+                self._connector.log_failure(reply.text, at_once=reply.code != GIVEN_UP)
         else:
             problem = self.node.handshakes.on_welcome(self.target, reply, self._opened_at)
             if not problem:
@@ -80,7 +80,7 @@ class OpenedSession(Session):
                     self.is_welcomed = True
                     self.on_welcomed(reply)
                 return
-            self._connector.complain(problem, at_once=True)
+            self._connector.log_failure(problem, at_once=True)
         self.connection.end()
 
     def on_closed(self) -> None:
@@ -99,7 +99,7 @@ class OpenedSession(Session):
         """Called when the connection closes, whether or not the handshake had succeeded."""
 
 
-class LinkSession(OpenedSession):
+class LinkSession(OutboundSession):
     """Sends batches to a member and handles the responses."""
 
     __slots__ = ("_link",)
@@ -136,18 +136,18 @@ class LinkSession(OpenedSession):
                 self.node.on_data_closed(self.target)
 
 
-class ControlSession(OpenedSession):
+class ControlSession(OutboundSession):
     """Sends control messages to a member and handles the responses."""
 
     __slots__ = ()
 
     def on_welcomed(self, welcome: Welcome) -> None:
         self.node.on_control_open(self.target)
-        following = self.node.topology_sync
-        if welcome.topology_epoch < following.newest.epoch:
+        topology_sync = self.node.topology_sync
+        if welcome.topology_epoch < topology_sync.newest.epoch:
             # Push the newer topology, because the member may not know any node from which to fetch
             # it.
-            newer = following.topology_since(welcome.topology_epoch, self.target)
+            newer = topology_sync.topology_since(welcome.topology_epoch, self.target)
             self.connection.send(encode(newer))
 
     def on_frames(self, payloads: list[bytes]) -> None:
@@ -157,7 +157,7 @@ class ControlSession(OpenedSession):
                 self.connection.send(encode(reply))
 
 
-class ForwardSession(OpenedSession):
+class ForwardSession(OutboundSession):
     """Forwards requests to a member and handles the responses."""
 
     __slots__ = ()
@@ -174,7 +174,7 @@ class ForwardSession(OpenedSession):
                 forwarder.on_closed(self.target, begun=False)
                 self.connection.abort()
                 return
-            if len(payload) < ANSWER_BYTES_MIN:
+            if len(payload) < RESPONSE_BYTES_MIN:
                 raise FrameInvalid("the response to a forwarded request is truncated")
             forwarder.on_response(payload)
 
@@ -185,9 +185,9 @@ class ForwardSession(OpenedSession):
             self.node.forwarder.on_not_opened(self.target)
 
 
-def open_session(connection: SessionConnection, connector: "Connector") -> OpenedSession:
+def open_session(connection: SessionConnection, connector: "Connector") -> OutboundSession:
     """Create the session for a new outbound connection, according to its role."""
-    kinds: dict[str, type[OpenedSession]] = {
+    kinds: dict[str, type[OutboundSession]] = {
         ROLE_DATA: LinkSession,
         ROLE_LARGE: LinkSession,
         ROLE_CONTROL: ControlSession,

@@ -44,34 +44,48 @@ from kvorum.wire.messages import (
 if TYPE_CHECKING:
     from kvorum.protocol.node import Node
 
-HANDSHAKE_PATIENCE: Final = 3_000_000
+HANDSHAKE_TIMEOUT_US: Final = 3_000_000
 # Interval between checks for a handshake that is stuck in TCP retransmission.
-HELD_UP: Final = 250_000
+HANDSHAKE_POLL_US: Final = 250_000
 # The maximum backoff of a data connection is this value times the number of unreachable members.
 # Only the data connection retries this often, because its success opens the other connections
 # immediately.
-PAUSE_PER_ABSENT: Final = 25_000
-PAUSE_LEAST: Final = 100_000
+BACKOFF_PER_UNREACHABLE_US: Final = 25_000
+BACKOFF_LIMIT_MIN_US: Final = 100_000
 # Retry interval while requests are waiting for the member, however many members are unreachable.
-PAUSE_WANTED: Final = 50_000
+WAITING_RETRY_US: Final = 50_000
 # A missing connection is logged only after this time, because the other nodes may start a little
 # later than this one.
-COMPLAIN_AFTER: Final = 5_000_000
+LOG_FAILURE_AFTER_US: Final = 5_000_000
 # An on-demand connection is closed after this time without a message.
-REST_AFTER: Final = 60_000_000
-HELD_MAX: Final = 64  # Maximum number of messages that wait for an on-demand connection.
+IDLE_TIMEOUT_US: Final = 60_000_000
+QUEUED_MESSAGES_MAX: Final = 64  # Maximum number of messages that wait for an on-demand connection.
 
 
 class Connector:
     """Keeps the connection of one role to one member open."""
 
     __slots__ = (
-        "_began", "_count", "_held", "_is_called", "_is_over", "_is_wanted", "_is_watched",
-        "_missing_since", "_pause", "_told", "attempt", "connection", "member", "peers", "role",
-        "used_at", "was_held_up",
+        "_attempted_at",
+        "_attempts",
+        "_backoff_us",
+        "_has_idle_check",
+        "_is_closed",
+        "_is_urgent",
+        "_is_wanted",
+        "_logged_error",
+        "_missing_since",
+        "_queued",
+        "attempt",
+        "connection",
+        "member",
+        "peers",
+        "role",
+        "used_at",
+        "was_held_up",
     )  # fmt: skip
 
-    def __init__(self, peers: "Peers", member: Member, role: str) -> None:
+    def __init__(self, peers: "PeerConnections", member: Member, role: str) -> None:
         self.peers = peers
         self.member = member
         self.role = role
@@ -79,25 +93,25 @@ class Connector:
         self.connection: SessionConnection | None = None
         # A new connection whose handshake has not finished yet.
         self.attempt: SessionConnection | None = None
-        self._pause = peers.node.config.reconnect_first_ms * 1000
-        self._count = 0  # Number of connection attempts so far.
-        self._began = 0  # When the last attempt began.
+        self._backoff_us = peers.node.config.reconnect_first_ms * 1000
+        self._attempts = 0  # Number of connection attempts so far.
+        self._attempted_at = 0  # When the last attempt began.
         # Whether to connect without backoff, because the member is known to be up or requests are
         # waiting for it.
-        self._is_called = False
+        self._is_urgent = False
         # Whether an early attempt is scheduled because requests are waiting.
         self._is_wanted = False
-        self._is_over = False
-        self._told = ""  # The last error that was logged since the connection was lost.
+        self._is_closed = False
+        self._logged_error = ""  # The last error that was logged since the connection was lost.
         # Time of the first failure since the last successful connection, or -1.
         self._missing_since = -1
         # Messages that wait for the handshake of an on-demand connection.
-        self._held: list[bytes] = []
-        self._is_watched = False  # Whether an idle check is scheduled.
+        self._queued: list[bytes] = []
+        self._has_idle_check = False  # Whether an idle check is scheduled.
         # Whether the connection was seen in TCP retransmission and has received nothing since.
         self.was_held_up = False
         self.used_at = peers.env.now
-        self.rest_when_idle()
+        self.close_when_idle()
         self._dial()
 
     def _dial(self) -> None:
@@ -105,44 +119,48 @@ class Connector:
             # The member was removed during this event loop iteration, and ``PeerConnections.keep``
             # will close this connector.
             return
-        self._count += 1
-        self._began = self.peers.env.now
-        self._is_called = False
+        self._attempts += 1
+        self._attempted_at = self.peers.env.now
+        self._is_urgent = False
         self.attempt = self.peers.dial(self)
 
-    def _go_on(self, since: int) -> None:
+    def _reconnect(self, since: int) -> None:
         """Reconnect if necessary: immediately if urgent, otherwise one backoff after ``since``."""
-        if self.attempt is not None or self._is_over:
+        if self.attempt is not None or self._is_closed:
             return
-        if self._is_called:
+        if self._is_urgent:
             self._dial()
         elif self.connection is None:
-            count = self._count
-            pause = self._pause
+            count = self._attempts
+            pause = self._backoff_us
             config = self.peers.node.config
             longest = config.reconnect_last_ms * 1000
             if self.role == ROLE_DATA:
-                longest = min(longest, self.peers.pause)
-            self._pause = min(2 * pause, longest)
-            self.peers.later(since + pause - self.peers.env.now, lambda: self._on_pause(count))
+                longest = min(longest, self.peers.backoff_limit_us)
+            self._backoff_us = min(2 * pause, longest)
+            self.peers.later(
+                since + pause - self.peers.env.now, lambda: self._on_backoff_over(count)
+            )
 
-    def _on_pause(self, count: int) -> None:
-        if count == self._count and not self._is_over:
+    def _on_backoff_over(self, count: int) -> None:
+        if count == self._attempts and not self._is_closed:
             self._dial()
 
     def call(self) -> None:
         """Connect immediately, unless there is a connection that is not stalled."""
-        if self.connection is None or self._hangs:
-            self._is_called = True
-            self._go_on(0)
+        if self.connection is None or self._is_stalled:
+            self._is_urgent = True
+            self._reconnect(0)
 
     def want(self) -> None:
         """Connect as soon as ``WAITING_RETRY_US`` allows, because requests are waiting for the
         member.
         """
-        if not self._is_wanted and (self.connection is None or self._hangs):
+        if not self._is_wanted and (self.connection is None or self._is_stalled):
             self._is_wanted = True
-            self.peers.later(self._began + PAUSE_WANTED - self.peers.env.now, self._on_wanted)
+            self.peers.later(
+                self._attempted_at + WAITING_RETRY_US - self.peers.env.now, self._on_wanted
+            )
 
     def _on_wanted(self) -> None:
         self._is_wanted = False
@@ -150,42 +168,45 @@ class Connector:
 
     def drop(self, held_up: bool = False) -> None:
         """Abort the connection. With ``held_up``, do so only if it is in TCP retransmission."""
-        if self.connection is not None and (not held_up or self.connection.is_held_up):
+        if self.connection is not None and (not held_up or self.connection.is_retransmitting):
             self.connection.abort()
 
     def end(self) -> None:
         """Close the connection and any attempt, and stop reconnecting."""
-        self._is_over = True
-        for each in (self.attempt, self.connection):
-            if each is not None:
-                each.end()
+        self._is_closed = True
+        for connection in (self.attempt, self.connection):
+            if connection is not None:
+                connection.end()
 
     # On-demand connections.
 
-    def rest_when_idle(self) -> None:
+    def close_when_idle(self) -> None:
         """Schedule a check that closes an on-demand connection once it is idle."""
-        if not self._is_watched and self.member.id in self.peers.env.on_demand:
-            self._is_watched = True
-            self.peers.later(self.used_at + REST_AFTER - self.peers.env.now, self._rest)
+        if not self._has_idle_check and self.member.id in self.peers.env.on_demand:
+            self._has_idle_check = True
+            self.peers.later(self.used_at + IDLE_TIMEOUT_US - self.peers.env.now, self._check_idle)
 
-    def _rest(self) -> None:
-        self._is_watched = False
-        if self._is_over:
+    def _check_idle(self) -> None:
+        self._has_idle_check = False
+        if self._is_closed:
             return
-        is_idle = self.peers.env.now - self.used_at >= REST_AFTER
+        is_idle = self.peers.env.now - self.used_at >= IDLE_TIMEOUT_US
         if is_idle and self.member.id in self.peers.env.on_demand:
             self.peers.forget(self)
         else:
-            self.rest_when_idle()
+            self.close_when_idle()
 
     def hold(self, message: Message) -> bool:
         """Queue a message until an on-demand connection is open.
 
         Returns False if that is not possible.
         """
-        if self.member.id not in self.peers.env.on_demand or len(self._held) >= HELD_MAX:
+        if (
+            self.member.id not in self.peers.env.on_demand
+            or len(self._queued) >= QUEUED_MESSAGES_MAX
+        ):
             return False
-        self._held.append(encode(message))
+        self._queued.append(encode(message))
         return True
 
     @property
@@ -194,7 +215,7 @@ class Connector:
         return self.peers.env.links.get(self.member.id) if self.role == ROLE_DATA else None
 
     @property
-    def _hangs(self) -> bool:
+    def _is_stalled(self) -> bool:
         """Whether the connection may be stalled by a network partition.
 
         The connection remains suspect even after the member has acknowledged all TCP segments. The
@@ -204,20 +225,20 @@ class Connector:
         if self.connection is None:
             return False
         if self.role == ROLE_FORWARD:
-            is_late = self.peers.node.forwarder.is_stalled(self.member.id)
+            is_overdue = self.peers.node.forwarder.is_stalled(self.member.id)
         else:
             link = self._link
-            is_late = link is not None and link.hangs(self.peers.env.now)
-        if is_late and self.connection.is_held_up:
+            is_overdue = link is not None and link.hangs(self.peers.env.now)
+        if is_overdue and self.connection.is_retransmitting:
             self.was_held_up = True
-        return is_late and self.was_held_up
+        return is_overdue and self.was_held_up
 
-    def sound_connection(self) -> SessionConnection | None:
+    def usable_connection(self) -> SessionConnection | None:
         """Return the connection, or None if there is none or it is stalled.
 
         For a stalled connection, a replacement is requested.
         """
-        if self._hangs:
+        if self._is_stalled:
             self.want()
             return None
         return self.connection
@@ -226,32 +247,32 @@ class Connector:
 
     def on_failed(self, attempt: SessionConnection, reason: str, refused: bool) -> None:
         """Handle a failed attempt. ``refused`` means that nothing is listening at the address."""
-        self.complain(reason)
-        self._held = []
+        self.log_failure(reason)
+        self._queued = []
         attempt.abort()
         if refused and self._link is not None:
             self._link.end_waits(self.peers.env.now)
 
     def on_connected(self, attempt: SessionConnection) -> None:
         """Start watching the handshake, so that it is aborted if it stalls or times out."""
-        until = self.peers.env.now + HANDSHAKE_PATIENCE
-        self.peers.later(HELD_UP, lambda: self._look_after(attempt, until))
+        until = self.peers.env.now + HANDSHAKE_TIMEOUT_US
+        self.peers.later(HANDSHAKE_POLL_US, lambda: self._check_handshake(attempt, until))
 
-    def _look_after(self, attempt: SessionConnection, until: int) -> None:
+    def _check_handshake(self, attempt: SessionConnection, until: int) -> None:
         if attempt is not self.attempt:
             return
-        if attempt.is_held_up or self.peers.env.now >= until:
-            self.complain("it accepts connections but does not respond to the handshake")
+        if attempt.is_retransmitting or self.peers.env.now >= until:
+            self.log_failure("it accepts connections but does not respond to the handshake")
             attempt.abort()
         else:
-            self.peers.later(HELD_UP, lambda: self._look_after(attempt, until))
+            self.peers.later(HANDSHAKE_POLL_US, lambda: self._check_handshake(attempt, until))
 
     def on_welcomed(self, connection: SessionConnection) -> None:
         """Handle a successful handshake."""
-        self._told, self._missing_since = "", -1
-        self._is_called = False
+        self._logged_error, self._missing_since = "", -1
+        self._is_urgent = False
         if self.connection is not None:
-            if not self._hangs:
+            if not self._is_stalled:
                 # The old connection has recovered, so the new one is not needed.
                 connection.abort()
                 return
@@ -261,10 +282,10 @@ class Connector:
             self.peers.drop_held_up(self.member.id)
         self.connection, self.attempt = connection, None
         self.was_held_up = False
-        if self._held:
-            connection.send_all(self._held)
-            self._held = []
-        self._pause = self.peers.node.config.reconnect_first_ms * 1000
+        if self._queued:
+            connection.send_all(self._queued)
+            self._queued = []
+        self._backoff_us = self.peers.node.config.reconnect_first_ms * 1000
         self.peers.call(self.member.id)
 
     def on_closed(self, connection: SessionConnection) -> None:
@@ -274,10 +295,10 @@ class Connector:
             self.connection = None
         elif connection is self.attempt:
             self.attempt = None
-            since = self._began
-        self._go_on(since)
+            since = self._attempted_at
+        self._reconnect(since)
 
-    def complain(self, text: str, at_once: bool = False) -> None:
+    def log_failure(self, text: str, at_once: bool = False) -> None:
         """Log why there is no connection, if the problem persists. Each reason is logged once.
 
         If the member is not connected at all, only the data connector logs the problem.
@@ -288,10 +309,10 @@ class Connector:
         if self._missing_since < 0:
             self._missing_since = env.now
         link = env.links.get(self.member.id)
-        speaks = self.role == ROLE_DATA or (link is not None and link.connected)
-        lasts = speaks and env.now - self._missing_since >= COMPLAIN_AFTER
-        if text != self._told and (at_once or lasts):
-            self._told = text
+        is_reporter = self.role == ROLE_DATA or (link is not None and link.connected)
+        is_persistent = is_reporter and env.now - self._missing_since >= LOG_FAILURE_AFTER_US
+        if text != self._logged_error and (at_once or is_persistent):
+            self._logged_error = text
             env.report(
                 "connect_refused",
                 member=self.member.id,
@@ -302,12 +323,12 @@ class Connector:
             )
 
 
-def _place(member: Member) -> tuple[str, int]:
+def _address(member: Member) -> tuple[str, int]:
     return member.host, member.port
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Peers(PeerNetwork):
+class PeerConnections(PeerNetwork):
     """All outbound connections of a node to the other members."""
 
     def __init__(self, node: "Node") -> None:
@@ -339,13 +360,13 @@ class Peers(PeerNetwork):
     def keep(self, others: Sequence[Member]) -> None:
         """Immediately open and close connections, so that exactly these members are connected."""
         self._members = {member.id: member for member in others}
-        for place, connector in list(self._connectors.items()):
+        for key, connector in list(self._connectors.items()):
             member = self._members.get(connector.member.id)
-            if member is None or _place(member) != _place(connector.member):
-                del self._connectors[place]
+            if member is None or _address(member) != _address(connector.member):
+                del self._connectors[key]
                 connector.end()
         for connector in self._connectors.values():
-            connector.rest_when_idle()
+            connector.close_when_idle()
         for member in others:
             if member.id in self.env.on_demand:
                 continue
@@ -411,10 +432,10 @@ class Peers(PeerNetwork):
         if connector is None:
             return None
         connector.used_at = self.env.now
-        return connector.sound_connection()
+        return connector.usable_connection()
 
     @property
-    def pause(self) -> int:
+    def backoff_limit_us(self) -> int:
         """The maximum backoff of a data connection, which grows with the number of unreachable
         members.
         """
@@ -424,29 +445,33 @@ class Peers(PeerNetwork):
             self._counted_at = self.env.now
             links = self.env.links.values()
             self._absent = sum([not (link.connected or link.on_call) for link in links])
-        return max(PAUSE_LEAST, PAUSE_PER_ABSENT * self._absent)
+        return max(BACKOFF_LIMIT_MIN_US, BACKOFF_PER_UNREACHABLE_US * self._absent)
 
-    def _of(self, target: int) -> list[Connector]:
-        places = [(target, role) for role in NODE_ROLES]
-        return [self._connectors[place] for place in places if place in self._connectors]
+    def _connectors_of(self, target: int) -> list[Connector]:
+        keys = [(target, role) for role in NODE_ROLES]
+        return [self._connectors[key] for key in keys if key in self._connectors]
 
     def call(self, target: int) -> None:
         """Immediately open the missing connections to a member that is known to be up."""
-        for connector in self._of(target):
+        for connector in self._connectors_of(target):
             connector.call()
 
     def drop_held_up(self, target: int) -> None:
         """Close the connections to a member that are in TCP retransmission."""
-        for connector in self._of(target):
+        for connector in self._connectors_of(target):
             connector.drop(held_up=True)
 
     def drop(self, target: int) -> None:
         """Close all connections to a member after this event loop iteration, and reconnect."""
-        for connector in self._of(target):
+        for connector in self._connectors_of(target):
             self.later(0, connector.drop)
 
     @property
     def connections(self) -> list[SessionConnection]:
         """The connections that are open or being opened."""
-        both = [each for one in self._connectors.values() for each in (one.connection, one.attempt)]
-        return [each for each in both if each is not None]
+        candidates = [
+            connection
+            for connector in self._connectors.values()
+            for connection in (connector.connection, connector.attempt)
+        ]
+        return [connection for connection in candidates if connection is not None]

@@ -58,7 +58,7 @@ class SessionConnection(ClientPort):
     def resume_reading(self) -> None: ...
 
     @abstractmethod
-    def put_off(self) -> None:
+    def schedule_held_frames(self) -> None:
         """Schedule the session to process its held frames, after the input that has already
         arrived.
         """
@@ -88,7 +88,7 @@ class SessionConnection(ClientPort):
         return None
 
     @property
-    def is_held_up(self) -> bool:
+    def is_retransmitting(self) -> bool:
         """Whether the kernel is retransmitting data that the other side has not acknowledged."""
         return False
 
@@ -96,7 +96,7 @@ class SessionConnection(ClientPort):
     def send_all(self, frames: list[bytes]) -> None:
         """Queue frames for the end of the iteration, without applying the output limit."""
 
-    def weigh(self, frame: bytes) -> bytes:
+    def apply_output_limit(self, frame: bytes) -> bytes:
         """Account for a large frame and return the frame to send.
 
         The connection is closed if the queued output already exceeds the limit. A single frame may
@@ -109,7 +109,7 @@ class SessionConnection(ClientPort):
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Session(ABC):
+class ConnectionSession(ABC):
     """The base class of inbound and outbound sessions."""
 
     __slots__ = ("connection", "node", "reader")

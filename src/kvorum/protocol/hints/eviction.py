@@ -21,40 +21,44 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
 
-ASKED_AT_ONCE: Final = 64  # Maximum number of hints in one query.
+HINTS_PER_QUERY_MAX: Final = 64  # Maximum number of hints in one query.
 # Maximum size of the hints that are read for one query. The last hint may exceed it.
-BYTES_AT_ONCE: Final = 1 << 20
-PATIENCE: Final = 1_000_000  # How long to wait for the owners' responses.
-PAUSE: Final = 5_000_000  # How long to skip an owner after none of its hints could be evicted.
-NEARLY_FULL: Final = 7  # Eviction starts when the hints use this many eighths of a size limit.
+BYTES_PER_QUERY_MAX: Final = 1 << 20
+RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the owners' responses.
+SKIP_OWNER_US: Final = (
+    5_000_000  # How long to skip an owner after none of its hints could be evicted.
+)
+THRESHOLD_EIGHTHS: Final = (
+    7  # Eviction starts when the hints use this many eighths of a size limit.
+)
 # Size of the dot and timestamp that precede the value of a last-write-wins record.
 ORDER_BYTES: Final = 24
 
 # The states that an owner can report for a key.
 MISSING: Final = 0  # The owner has no covering version, or does not serve the partition.
-HELD: Final = 1  # The owner has a covering version, but its storage engine keeps nothing on disk.
+IN_MEMORY: Final = (
+    1  # The owner has a covering version, but its storage engine keeps nothing on disk.
+)
 ON_DISK: Final = 2  # The owner has a covering version on disk.
 
 
-def claim_of(record: bytes) -> bytes:
+def version_metadata(record: bytes) -> bytes:
     """Return a record without its values, which is enough to check whether another covers it."""
     end = values_offset(record)
     return record[: end + ORDER_BYTES] if record_flags(record, 0) & LWW else record[:end]
 
 
-def is_covered(claim: bytes, record: bytes) -> bool:
+def is_covered(metadata: bytes, record: bytes) -> bool:
     """Return whether ``record`` includes or supersedes every write in the version metadata."""
-    if record_flags(claim, 0) & LWW:
-        return order_of(record) >= order_of(claim)
-    return supersedes(record, claim)
+    if record_flags(metadata, 0) & LWW:
+        return order_of(record) >= order_of(metadata)
+    return supersedes(record, metadata)
 
 
 class Eviction:
     """Asks owners whether they cover this node's hints, and responds to such queries from peers."""
 
     __slots__ = (
-        "_asked",
-        "_asked_for",
         "_bytes_max",
         "_cursors",
         "_evicted_for",
@@ -63,10 +67,12 @@ class Eviction:
         "_partitions",
         "_paused",
         "_per_peer_max",
+        "_queried",
+        "_queried_owner",
         "_records",
         "_shared",
         "_waiting",
-        "asked_at",
+        "queried_at",
     )
 
     def __init__(
@@ -81,11 +87,11 @@ class Eviction:
         self._number = first_request_number(shared.env)
         # For each key in the outstanding query: the hint's stored record when the query was sent,
         # and the states that owners have reported.
-        self._asked: dict[bytes, tuple[bytes, list[int]]] = {}
+        self._queried: dict[bytes, tuple[bytes, list[int]]] = {}
         # The keys that were sent to each owner that has not responded yet.
         self._waiting: dict[int, list[bytes]] = {}
-        self.asked_at = 0  # When the last query was sent.
-        self._asked_for = 0  # The owner whose hints the last query was about.
+        self.queried_at = 0  # When the last query was sent.
+        self._queried_owner = 0  # The owner whose hints the last query was about.
         # For each owner, how many hints of its backlog have been examined in the current pass.
         self._cursors: dict[int, int] = {}
         # The owners for which the current pass has evicted hints.
@@ -95,20 +101,20 @@ class Eviction:
 
     # Sending queries.
 
-    def look(self) -> None:
+    def evict_if_needed(self) -> None:
         """Send the next query if space is needed. Called periodically, and when a
         hint is refused.
         """
         now = self._shared.env.now
-        if self._waiting and now - self.asked_at >= PATIENCE:
-            self._judge()
+        if self._waiting and now - self.queried_at >= RESPONSE_TIMEOUT_US:
+            self._evict_covered()
         if self._waiting or not self._shared.store.writable:
             return
-        owner = self._crowded()
+        owner = self._owner_to_evict()
         if owner:
-            self._ask_for_cover(owner)
+            self._send_queries(owner)
 
-    def _crowded(self) -> int:
+    def _owner_to_evict(self) -> int:
         """Return the owner whose hints use the most space, or 0 if no eviction is needed.
 
         Owners that are being skipped are ignored, so 0 can also mean that no hint can be evicted.
@@ -126,84 +132,84 @@ class Eviction:
         if not sizes:
             return 0
         owner = max(sizes, key=lambda member: (sizes[member], member))
-        if hints.bytes * 8 >= self._bytes_max * NEARLY_FULL:
+        if hints.bytes * 8 >= self._bytes_max * THRESHOLD_EIGHTHS:
             return owner
-        if sizes[owner] * 8 >= self._per_peer_max * NEARLY_FULL:
+        if sizes[owner] * 8 >= self._per_peer_max * THRESHOLD_EIGHTHS:
             return owner
-        return owner if hints.refused_at + PATIENCE >= shared.env.now else 0
+        return owner if hints.refused_at + RESPONSE_TIMEOUT_US >= shared.env.now else 0
 
-    def _ask_for_cover(self, owner: int) -> None:
+    def _send_queries(self, owner: int) -> None:
         """Take the next hints in one owner's backlog, and ask their keys' owners if they cover
         them.
         """
         shared = self._shared
         begin = self._cursors.get(owner, 0)
-        chosen = self._hints.backlogs[owner].some(begin, ASKED_AT_ONCE)
+        chosen = self._hints.backlogs[owner].some(begin, HINTS_PER_QUERY_MAX)
         if not chosen:
             self._cursors[owner] = 0
             if owner not in self._evicted_for:
-                self._paused[owner] = shared.env.now + PAUSE
+                self._paused[owner] = shared.env.now + SKIP_OWNER_US
             self._evicted_for.pop(owner, None)
             return
-        questions: dict[int, tuple[list[bytes], list[bytes]]] = {}
-        size = looked_at = 0
+        queries: dict[int, tuple[list[bytes], list[bytes]]] = {}
+        size = examined = 0
         for key in chosen:
-            if size >= BYTES_AT_ONCE:
+            if size >= BYTES_PER_QUERY_MAX:
                 break
-            looked_at += 1
+            examined += 1
             hint = self._hints.hint(key)
             if hint is None:
                 continue  # Handoff removes damaged hints.
             size += len(hint.copy)
-            self._asked[key] = hint.copy, []
-            claim = claim_of(record_of(hint.copy))
+            self._queried[key] = hint.copy, []
+            metadata = version_metadata(record_of(hint.copy))
             for member in shared.ring.owners_of_engine_key(key):
-                asked, claims = questions.setdefault(member, ([], []))
-                asked.append(key)
-                claims.append(claim)
-        self._cursors[owner] = begin + looked_at
+                keys, versions = queries.setdefault(member, ([], []))
+                keys.append(key)
+                versions.append(metadata)
+        self._cursors[owner] = begin + examined
         self._number += 1
-        self._asked_for = owner
-        for member, (asked, claims) in questions.items():
-            if shared.env.send(member, CoverQuery(self._number, asked, claims)):
-                self._waiting[member] = asked
-        self.asked_at = shared.env.now
+        self._queried_owner = owner
+        for member, (keys, versions) in queries.items():
+            if shared.env.send(member, CoverQuery(self._number, keys, versions)):
+                self._waiting[member] = keys
+        self.queried_at = shared.env.now
         if not self._waiting:
-            self._asked.clear()
+            self._queried.clear()
 
-    def on_answer(self, member: int, answer: CoverAnswer) -> None:
+    def on_response(self, member: int, response: CoverAnswer) -> None:
         """Record an owner's response. After the last response, evict the covered hints."""
         keys = self._waiting.get(member)
-        if answer.number != self._number or keys is None or len(keys) != len(answer.states):
+        if response.number != self._number or keys is None or len(keys) != len(response.states):
             return
         del self._waiting[member]
-        for key, state in zip(keys, answer.states, strict=True):
-            self._asked[key][1].append(state)
+        for key, state in zip(keys, response.states, strict=True):
+            self._queried[key][1].append(state)
         if not self._waiting:
-            self._judge()
-            self.look()
+            self._evict_covered()
+            self.evict_if_needed()
 
-    def _judge(self) -> None:
+    def _evict_covered(self) -> None:
         """Evict the hints that enough owners cover, unless they have changed since the query."""
         shared = self._shared
-        asked, self._asked = self._asked, {}
+        queried, self._queried = self._queried, {}
         self._waiting.clear()
         if not shared.store.writable:
             return
-        evict = 0
-        for key, (copy, states) in asked.items():
+        evicted = 0
+        for key, (stored, states) in queried.items():
             hint = self._hints.hint(key)
-            if hint is None or hint.copy[HEAD_BYTES:] != copy[HEAD_BYTES:]:
+            if hint is None or hint.copy[HEAD_BYTES:] != stored[HEAD_BYTES:]:
                 continue
-            held = sum(state >= HELD for state in states)
+            covering = sum(state >= IN_MEMORY for state in states)
             on_disk = states.count(ON_DISK)
-            if held >= hint.w and on_disk >= hint.disks:
+            if covering >= hint.w and on_disk >= hint.disks:
                 self._hints.evict(key)
-                evict += 1
-        if evict:
-            self._evicted_for[self._asked_for] = None
+                evicted += 1
+        if evicted:
+            self._evicted_for[self._queried_owner] = None
             for owner, cursor in self._cursors.items():
-                self._cursors[owner] = max(cursor - evict, 0)
+                self._cursors[owner] = max(cursor - evicted, 0)
 
     # Responding to queries.
 
@@ -216,18 +222,18 @@ class Eviction:
         store = shared.store
         if len(query.keys) != len(query.claims) or not store.writable:
             return None
-        state = HELD if store.volatile else ON_DISK
+        state = IN_MEMORY if store.volatile else ON_DISK
         states = bytes(
-            state if self._covers(key, claim) else MISSING
-            for key, claim in zip(query.keys, query.claims, strict=True)
+            state if self._covers(key, metadata) else MISSING
+            for key, metadata in zip(query.keys, query.claims, strict=True)
         )
-        answer = CoverAnswer(query.number, states)
+        response = CoverAnswer(query.number, states)
         if not any(states) or shared.when_durable.all_on_disk:
-            return answer
-        shared.when_durable.then(partial(shared.env.send, member, answer))
+            return response
+        shared.when_durable.then(partial(shared.env.send, member, response))
         return None
 
-    def _covers(self, key: bytes, claim: bytes) -> bool:
+    def _covers(self, key: bytes, metadata: bytes) -> bool:
         """Return whether this node owns the key and has a record that covers the
         version metadata.
         """
@@ -235,10 +241,10 @@ class Eviction:
         partition = shared.ring.partition_of_engine_key(key)
         if self._partitions.owned[partition] < 0:
             return False
-        held = self._records.get(key)
-        if not held:
+        stored = self._records.get(key)
+        if not stored:
             return False
-        record = record_of(held)
-        return (record_flags(record, 0) ^ record_flags(claim, 0)) & LWW == 0 and is_covered(
-            claim, record
+        record = record_of(stored)
+        return (record_flags(record, 0) ^ record_flags(metadata, 0)) & LWW == 0 and is_covered(
+            metadata, record
         )

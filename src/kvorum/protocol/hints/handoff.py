@@ -39,16 +39,16 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_TAKEN, OK, OTHER_EPOCH, STALE_GENERATION
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
-OFFER_INTERVAL: Final = 1_000_000
-CREDIT_LASTS: Final = 3 * OFFER_INTERVAL
+OFFER_INTERVAL_US: Final = 1_000_000
+CREDIT_LIFETIME_US: Final = 3 * OFFER_INTERVAL_US
 # Maximum number of hints in flight to this node, from all senders together.
 CREDIT_ENTRIES: Final = 256
 CREDIT_BYTES: Final = 4 << 20
 # Maximum number of hints in flight to an owner that has not granted credit yet.
-AHEAD_ENTRIES: Final = 8
-AHEAD_BYTES: Final = 64 << 10
-PAUSE_FIRST: Final = 100_000  # Backoff after the first refusal.
-PAUSE_LAST: Final = 10_000_000  # Maximum backoff.
+INITIAL_CREDIT_ENTRIES: Final = 8
+INITIAL_CREDIT_BYTES: Final = 64 << 10
+BACKOFF_MIN_US: Final = 100_000  # Backoff after the first refusal.
+BACKOFF_MAX_US: Final = 10_000_000  # Maximum backoff.
 PARKED_MAX: Final = 1_000  # Maximum number of keys per owner that can have an individual backoff.
 KEY_REFUSALS: Final = (MALFORMED, NOT_TAKEN)  # Refusals that concern only one key.
 # Refusals which mean that the record was outdated, and must be read and sent again.
@@ -59,19 +59,26 @@ class Recipient:
     """The state of the handoff to one owner: the hints in flight, and the owner's credit."""
 
     __slots__ = (
-        "bytes", "credit_bytes", "credit_entries", "credit_until", "not_before", "offered_at",
-        "parked", "pause", "sent",
+        "backoff_us",
+        "bytes",
+        "credit_bytes",
+        "credit_entries",
+        "credit_until",
+        "in_flight",
+        "not_before",
+        "offered_at",
+        "parked",
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.sent: dict[bytes, None] = {}  # The keys of the hints in flight.
+        self.in_flight: dict[bytes, None] = {}  # The keys of the hints in flight.
         self.bytes = 0  # Total size of the hints in flight.
         self.credit_entries = 0
         self.credit_bytes = 0
         self.credit_until = -1
-        self.offered_at = -OFFER_INTERVAL
+        self.offered_at = -OFFER_INTERVAL_US
         self.not_before = 0  # End of the backoff after a refusal.
-        self.pause = PAUSE_FIRST  # Length of the next backoff.
+        self.backoff_us = BACKOFF_MIN_US  # Length of the next backoff.
         # For each key that is being skipped, for example after a refusal, the end of its backoff.
         self.parked: dict[bytes, int] = {}
 
@@ -80,7 +87,7 @@ class Recipient:
         then.
         """
         self.credit_until = -1
-        self.offered_at = -OFFER_INTERVAL
+        self.offered_at = -OFFER_INTERVAL_US
 
 
 class Offerer(NamedTuple):
@@ -123,13 +130,13 @@ class Handoff(Task):
     __slots__ = (
         "_background",
         "_current",
+        "_first_owner_index",
         "_generations",
         "_hints",
         "_merger",
         "_offerers",
         "_recipients",
         "_shared",
-        "_turn",
         "env",
     )
 
@@ -151,7 +158,7 @@ class Handoff(Task):
         self._current = partitions.current
         self._recipients: dict[int, Recipient] = {}
         self._offerers: dict[int, Offerer] = {}  # The members that have hints for this node.
-        self._turn = 0  # Index of the owner that was served first in the last step.
+        self._first_owner_index = 0  # Index of the owner that was served first in the last step.
         hints.load()
         self.wake()
 
@@ -177,53 +184,53 @@ class Handoff(Task):
             self._hints.load()
             return LOAD_SLICE * RECORD_READ
         if self._hints.outdated and shared.store.writable:
-            return self._review_some(allowance)
+            return self._reassign_some(allowance)
         owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
         if not owners:
             return 0
         # Rotate the starting owner, so that no single owner uses up every allowance.
-        self._turn = (self._turn + 1) % len(owners)
+        self._first_owner_index = (self._first_owner_index + 1) % len(owners)
         cost = 0
-        for owner in owners[self._turn :] + owners[: self._turn]:
+        for owner in owners[self._first_owner_index :] + owners[: self._first_owner_index]:
             if cost < allowance:
                 cost += self._step(owner, self._hints.backlogs[owner], allowance - cost)
         return cost
 
-    def _review_some(self, allowance: int) -> int:
+    def _reassign_some(self, allowance: int) -> int:
         """Update the owners of some hints in partitions that have moved, and return the cost."""
         shared = self._shared
         hints = self._hints
         partition, keys = next(iter(hints.outdated.items()))
         if keys is None:
             keys = hints.outdated[partition] = hints.keys_of(partition)
-        is_mine = shared.ring.takers(partition) == (shared.me,)
+        is_only_replica = shared.ring.takers(partition) == (shared.me,)
         cost = 1
-        while keys and cost < allowance and self._review(keys[-1], is_mine):
+        while keys and cost < allowance and self._reassign(keys[-1], is_only_replica):
             del keys[-1]
             cost += RECORD_READ
         if not keys:
             del hints.outdated[partition]
         return cost
 
-    def _review(self, key: bytes, is_mine: bool) -> bool:
+    def _reassign(self, key: bytes, is_only_replica: bool) -> bool:
         """Update the owners of a hint. Returns False if that is not possible now.
 
         ``is_only_replica`` means that no other node receives the partition's writes. The hint is
         then merged into this node's own records, because it would otherwise be lost.
         """
         shared = self._shared
-        held = self._hints.hint(key)
-        if held is None:
+        hint = self._hints.hint(key)
+        if hint is None:
             # If the engine is available, the hint is damaged, and ``_send`` will remove it.
             return not shared.store.buffer.away
         is_dropped = table_id_of(key) in shared.registry.dropped_ids
         if (
-            is_mine
+            is_only_replica
             and not is_dropped
-            and not self._merger.merge_received(key, with_own(held.copy, NO_OWN))
+            and not self._merger.merge_received(key, with_own(hint.copy, NO_OWN))
         ):
             return False
-        self._hints.reassign(key, held)
+        self._hints.reassign(key, hint)
         return True
 
     def _step(self, owner: int, keys: Backlog, allowance: int) -> int:
@@ -246,22 +253,24 @@ class Handoff(Task):
             or not self._shared.store.writable
         ):
             return 0
-        if now - recipient.offered_at >= OFFER_INTERVAL:
+        if now - recipient.offered_at >= OFFER_INTERVAL_US:
             recipient.offered_at = now
             env.send(owner, HandoffOffer(len(keys), keys.bytes))
-        entries, size = AHEAD_ENTRIES, AHEAD_BYTES
+        entries, size = INITIAL_CREDIT_ENTRIES, INITIAL_CREDIT_BYTES
         if now < recipient.credit_until:
             entries, size = recipient.credit_entries, recipient.credit_bytes
-        room = min(allowance // RECORD_SENT + 1, entries - len(recipient.sent))
-        if room <= 0:
+        capacity = min(allowance // RECORD_SENT + 1, entries - len(recipient.in_flight))
+        if capacity <= 0:
             return 0
         # The hints in flight are the oldest, so they are at the head of the backlog and must be
         # skipped.
-        ahead = keys.some(0, room + len(recipient.sent) + len(recipient.parked))
-        sent = recipient.sent
-        waiting = [key for key in ahead if key not in sent and not self._is_parked(recipient, key)]
+        candidates = keys.some(0, capacity + len(recipient.in_flight) + len(recipient.parked))
+        sent = recipient.in_flight
+        waiting = [
+            key for key in candidates if key not in sent and not self._is_parked(recipient, key)
+        ]
         cost = 0
-        for key in waiting[:room]:
+        for key in waiting[:capacity]:
             if recipient.bytes >= size or cost >= allowance:
                 break
             spent = self._send(owner, recipient, key)
@@ -297,19 +306,19 @@ class Handoff(Task):
         generation = self._current[partition]
         if generation < 0:
             # The partition is not ready yet, which is normal shortly after a start.
-            self._park(owner, recipient, key, PAUSE_FIRST)
+            self._park(owner, recipient, key, BACKOFF_MIN_US)
             return RECORD_READ
         self.env.faults.crash("handoff.before_send")
-        copy = with_own(hint.copy, NO_OWN)
+        stored = with_own(hint.copy, NO_OWN)
         epoch = shared.ring.partition_epoch(partition)
-        if not HintDelivery(self, shared, self._generations, owner, key, epoch, len(copy)).send(
-            copy, generation
+        if not HintDelivery(self, shared, self._generations, owner, key, epoch, len(stored)).send(
+            stored, generation
         ):
             return 0
         self.env.counters.hints_offered += 1
-        recipient.sent[key] = None
-        recipient.bytes += len(copy)
-        return RECORD_SENT + (len(copy) >> BYTES_SHIFT)
+        recipient.in_flight[key] = None
+        recipient.bytes += len(stored)
+        return RECORD_SENT + (len(stored) >> BYTES_SHIFT)
 
     def _park(self, owner: int, recipient: Recipient, key: bytes, pause: int) -> None:
         """Skip one key for ``pause`` microseconds."""
@@ -317,9 +326,9 @@ class Handoff(Task):
         if len(recipient.parked) >= PARKED_MAX:
             waiting = self._hints.backlogs[owner]
             recipient.parked = {
-                each: until
-                for each, until in recipient.parked.items()
-                if until > now and each in waiting
+                parked_key: until
+                for parked_key, until in recipient.parked.items()
+                if until > now and parked_key in waiting
             }
         if len(recipient.parked) < PARKED_MAX:
             recipient.parked[key] = now + pause
@@ -329,7 +338,7 @@ class Handoff(Task):
         key or its owner.
         """
         recipient = self._recipients[delivery.peer]
-        recipient.sent.pop(delivery.key, None)
+        recipient.in_flight.pop(delivery.key, None)
         recipient.bytes -= delivery.size
         if status == OK:
             self._on_delivered(delivery, recipient)
@@ -340,15 +349,15 @@ class Handoff(Task):
         else:
             self.env.counters.hints_put_off += 1
             if status in KEY_REFUSALS:
-                self._park(delivery.peer, recipient, delivery.key, PAUSE_LAST)
+                self._park(delivery.peer, recipient, delivery.key, BACKOFF_MAX_US)
                 return
-            recipient.not_before = self.env.now + recipient.pause
-            recipient.pause = min(2 * recipient.pause, PAUSE_LAST)
+            recipient.not_before = self.env.now + recipient.backoff_us
+            recipient.backoff_us = min(2 * recipient.backoff_us, BACKOFF_MAX_US)
 
     def _on_delivered(self, delivery: HintDelivery, recipient: Recipient) -> None:
         """Remove a delivered hint, unless it has changed since it was sent."""
         shared = self._shared
-        recipient.pause = PAUSE_FIRST
+        recipient.backoff_us = BACKOFF_MIN_US
         if not shared.store.writable or self.env.faults.hit("handoff.send_again"):
             return  # The removal cannot be stored, so the hint is sent again later.
         if self._hints.settle(
@@ -365,7 +374,7 @@ class Handoff(Task):
         if recipient is not None:
             recipient.credit_entries = credit.entries
             recipient.credit_bytes = credit.bytes
-            recipient.credit_until = self.env.now + CREDIT_LASTS
+            recipient.credit_until = self.env.now + CREDIT_LIFETIME_US
             self.wake()
 
     # Receiving.
@@ -375,13 +384,13 @@ class Handoff(Task):
         now = self.env.now
         offerers = self._offerers
         before = offerers.pop(member, None)
-        for offerer, known in list(offerers.items()):
-            if now - known.offered_at > CREDIT_LASTS:
+        for offerer, last_offer in list(offerers.items()):
+            if now - last_offer.offered_at > CREDIT_LIFETIME_US:
                 del offerers[offerer]
         if before is not None and before.entries > offer.entries:
-            elapsed = min(now - before.offered_at, CREDIT_LASTS)
-            taken = before.entries - offer.entries
-            self._background.charge_received(taken, elapsed // (len(offerers) + 1))
+            elapsed = min(now - before.offered_at, CREDIT_LIFETIME_US)
+            received = before.entries - offer.entries
+            self._background.charge_received(received, elapsed // (len(offerers) + 1))
         if offer.entries <= 0:
             return HandoffCredit(0, 0)
         offerers[member] = Offerer(offer.entries, now)

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.config import NodeConfig
-from kvorum.protocol.connections.inbound import AcceptedSession, AcceptedSessions
+from kvorum.protocol.connections.inbound import InboundSession, InboundSessions
 from kvorum.protocol.connections.session import LARGE_FRAME as LARGE_FRAME
-from kvorum.protocol.connections.session import Session, SessionConnection
+from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.server.logging_setup import log_traceback
 from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.framing import FrameInvalid
@@ -105,7 +105,7 @@ class Connection(SessionConnection):
 
     def send(self, frame: bytes) -> None:
         if len(frame) > LARGE_FRAME:
-            frame = self.weigh(frame)
+            frame = self.apply_output_limit(frame)
         if self.dirty:
             self.output.append(frame)
         else:
@@ -130,7 +130,7 @@ class Connection(SessionConnection):
         if self.transport is not None:
             self.transport.resume_reading()
 
-    def put_off(self) -> None:
+    def schedule_held_frames(self) -> None:
         """Have ``go_on`` called when the node is through with what it is at."""
         if not self.is_put_off:
             self.is_put_off = True
@@ -238,7 +238,7 @@ class FrameConnection(Connection):
 
     __slots__ = ("session",)
 
-    session: Session
+    session: ConnectionSession
 
     def on_open(self) -> None:
         self.session.begin()
@@ -258,7 +258,7 @@ class FrameConnection(Connection):
         self.session.on_closed()
 
 
-class Listener(AcceptedSessions):
+class Listener(InboundSessions):
     """Accepts connections for the node that ``turns`` drive."""
 
     def __init__(self, turns: "Turns", config: NodeConfig) -> None:
@@ -281,7 +281,7 @@ class Accepted(FrameConnection):
     def __init__(self, listener: Listener) -> None:
         config = listener.config
         super().__init__(listener.turns, config.client_output_bytes_max)
-        self.session = self._accepted = AcceptedSession(listener, self)
+        self.session = self._accepted = InboundSession(listener, self)
         self._timer = listener.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
         self._unread_seconds = config.unread_timeout_ms / 1000
 
@@ -289,17 +289,17 @@ class Accepted(FrameConnection):
         self.is_put_off = False
         if not self.closed:
             self.take_in(b"")
-            self._accepted.read_on()
+            self._accepted.resume_if_ready()
 
     def flush(self) -> None:
         if self._accepted.caller is not None:
-            self._accepted.count_answers([self.first, *self.output])
+            self._accepted.count_responses([self.first, *self.output])
         super().flush()
         if self._accepted.held and not self.paused:
-            self.put_off()
+            self.schedule_held_frames()
 
-    def weigh(self, frame: bytes) -> bytes:
-        return self._accepted.weigh(frame)
+    def apply_output_limit(self, frame: bytes) -> bytes:
+        return self._accepted.apply_output_limit(frame)
 
     def on_closed(self) -> None:
         self._timer.cancel()
@@ -307,11 +307,11 @@ class Accepted(FrameConnection):
 
     def pause_writing(self) -> None:
         super().pause_writing()
-        if self._accepted.is_greeted:
+        if self._accepted.is_established:
             self._arm_unread()
 
     def resume_writing(self) -> None:
-        if self._accepted.is_greeted:
+        if self._accepted.is_established:
             self._timer.cancel()
         if not self._accepted.held:
             super().resume_writing()
@@ -319,7 +319,7 @@ class Accepted(FrameConnection):
         self.paused = False
         if not self.closed:
             self.turns.begin()
-            self.put_off()
+            self.schedule_held_frames()
 
     def _arm_unread(self) -> None:
         self._timer.cancel()
@@ -336,7 +336,7 @@ class Accepted(FrameConnection):
             self.cut_off("it does not read its answers")
 
     def _on_patience(self) -> None:
-        if self.closed or self._accepted.is_greeted:
+        if self.closed or self._accepted.is_established:
             return
         transport = self.transport
         kept_until = 0.0 if transport is None else transport.get_extra_info("kept_until", 0.0)
@@ -345,4 +345,4 @@ class Accepted(FrameConnection):
             self._timer = self.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
         else:
             self.turns.begin()
-            self._accepted.give_up(f"no Hello came within {HELLO_SECONDS} seconds")
+            self._accepted.on_handshake_timeout(f"no Hello came within {HELLO_SECONDS} seconds")

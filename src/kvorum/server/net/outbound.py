@@ -10,7 +10,11 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Unreachable
 from kvorum.model.cluster.topology import Member
 from kvorum.protocol.connections.outbound import open_session
-from kvorum.protocol.connections.peer_connector import HANDSHAKE_PATIENCE, Connector, Peers
+from kvorum.protocol.connections.peer_connector import (
+    HANDSHAKE_TIMEOUT_US,
+    Connector,
+    PeerConnections,
+)
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.server.net.connect import connect
 from kvorum.server.net.connection import FrameConnection
@@ -52,7 +56,7 @@ class Outgoing(FrameConnection):
                 self.take_in(data if decrypt is None else decrypt(data))
 
     @property
-    def is_held_up(self) -> bool:
+    def is_retransmitting(self) -> bool:
         if TCP_INFO is None or self.connected is None:
             return False
         try:
@@ -78,7 +82,7 @@ class Outgoing(FrameConnection):
         super().on_closed()
 
 
-class OutgoingPeers(Peers):
+class OutgoingPeers(PeerConnections):
     """All connections of this node to other members."""
 
     def __init__(
@@ -116,10 +120,13 @@ class OutgoingPeers(Peers):
             protocol = self._security.open(attempt, member.name, lambda: self._fall_back(connector))
         self._plain.pop(connector, None)
         try:
-            async with asyncio.timeout(HANDSHAKE_PATIENCE / 1_000_000):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_US / 1_000_000):
                 if self.cuts is not None:
                     await self.cuts.end_for(member)
-                address, pause = Address(member.host, member.port), self.pause / 1_000_000
+                address, pause = (
+                    Address(member.host, member.port),
+                    self.backoff_limit_us / 1_000_000,
+                )
                 attempt.connected = connected = await connect(address, pause)
                 await self._turns.loop.create_connection(
                     lambda: protocol,  # type: ignore[type-var]  # No Protocol by class: see Connection.

@@ -314,7 +314,7 @@ class OpenedTls(TlsTransport):
 
     def _report(self, reason: str) -> None:
         """Tell the connection that the other side's certificate was refused."""
-        self._connection.connector.complain(reason, at_once=True)
+        self._connection.connector.log_failure(reason, at_once=True)
 
 
 class Handshakes:

@@ -249,7 +249,7 @@ class History(OutcomeWitness):
         """
         record = record_of(hint.copy)
         write = self.keys[key].mints[0].write
-        asked_at = process.moment_of(process.node.eviction.asked_at)
+        asked_at = process.moment_of(process.node.eviction.queried_at)
         on_owners = on_disk = 0
         ring = self._world.ring_near(process.machine.member)
         number = ring.partition_of_engine_key(key)

@@ -6,10 +6,10 @@ The sessions are those that the server runs, and so is what keeps connections to
 
 from typing import TYPE_CHECKING
 
-from kvorum.protocol.connections.inbound import AcceptedSession
+from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.connections.outbound import open_session
-from kvorum.protocol.connections.peer_connector import Connector, Peers
-from kvorum.protocol.connections.session import LARGE_FRAME, Session, SessionConnection
+from kvorum.protocol.connections.peer_connector import Connector, PeerConnections
+from kvorum.protocol.connections.session import LARGE_FRAME, ConnectionSession, SessionConnection
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
 from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.framing import ANSWERS, BATCH, PUT, FrameInvalid
@@ -30,7 +30,7 @@ class Connection(SessionConnection, Receiver):
 
     __slots__ = ("gone", "output", "process", "session", "socket")
 
-    session: Session
+    session: ConnectionSession
 
     def __init__(self, process: "Process", output_bytes_max: int) -> None:
         super().__init__(output_bytes_max)
@@ -89,7 +89,7 @@ class Connection(SessionConnection, Receiver):
         if not self.dirty:
             self.dirty = True
             self.process.unsent.append(self)
-        self.output.append(frame if len(frame) <= LARGE_FRAME else self.weigh(frame))
+        self.output.append(frame if len(frame) <= LARGE_FRAME else self.apply_output_limit(frame))
 
     def send_all(self, frames: list[bytes]) -> None:
         if not self.dirty:
@@ -107,7 +107,7 @@ class Connection(SessionConnection, Receiver):
 
     def resume_reading(self) -> None: ...
 
-    def put_off(self) -> None:
+    def schedule_held_frames(self) -> None:
         self.process.put_off[self] = None
 
     def go_on(self) -> None:
@@ -166,11 +166,11 @@ class Outgoing(Connection):
         self.connector = connector
         self.session = open_session(self, connector)
         self.attempt: Attempt = process.world.network.connect(
-            process.machine.member, connector.member.id, self, connector.peers.pause
+            process.machine.member, connector.member.id, self, connector.peers.backoff_limit_us
         )
 
     @property
-    def is_held_up(self) -> bool:
+    def is_retransmitting(self) -> bool:
         socket = self.socket
         if socket is None or not socket.held_up:
             return False
@@ -190,7 +190,7 @@ class Outgoing(Connection):
         super().on_closed()
 
 
-class SimulatedPeers(Peers):
+class SimulatedPeers(PeerConnections):
     """All connections of a process to other members."""
 
     def __init__(self, process: "Process") -> None:
@@ -211,11 +211,11 @@ class Accepted(Connection):
 
     __slots__ = ("accepted", "puts")
 
-    accepted: AcceptedSession
+    accepted: InboundSession
 
     def __init__(self, process: "Process", end: End) -> None:
         super().__init__(process, process.config.client_output_bytes_max)
-        self.accepted = AcceptedSession(process.accepted, self)
+        self.accepted = InboundSession(process.accepted, self)
         self.session = self.accepted
         self.socket = end
         self.puts: dict[int, bytes] = {}
@@ -223,7 +223,7 @@ class Accepted(Connection):
 
     def note(self, payload: bytes) -> None:
         super().note(payload)
-        if self.accepted.is_greeted and not self.accepted.is_member:
+        if self.accepted.is_established and not self.accepted.is_member:
             self.process.world.witness.on_client_frame(self, payload)
         if payload[0] == PUT:
             self.process.world.witness.on_put_comes(self, payload)
@@ -238,10 +238,10 @@ class Accepted(Connection):
     def go_on(self) -> None:
         if not self.closed:
             self.take_in(b"")
-            self.accepted.read_on()
+            self.accepted.resume_if_ready()
 
-    def weigh(self, frame: bytes) -> bytes:
-        return self.accepted.weigh(frame)
+    def apply_output_limit(self, frame: bytes) -> bytes:
+        return self.accepted.apply_output_limit(frame)
 
     def flush(self) -> None:
         if not self.gone:
@@ -252,4 +252,4 @@ class Accepted(Connection):
                 witness.on_answer_leaves(self.process, self, frame)
         super().flush()
         if self.accepted.held:
-            self.put_off()
+            self.schedule_held_frames()

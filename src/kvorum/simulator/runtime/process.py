@@ -21,7 +21,7 @@ from kvorum.model.cluster.peer_selection import members_on_call
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.connections.authorization import Access
-from kvorum.protocol.connections.inbound import STOPPED, AcceptedSessions, CleanStop
+from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.node import Node
@@ -108,7 +108,7 @@ class Process:
         self.config = config
         self.store = store
         self.alive = True
-        self.stopping: CleanStop | None = None
+        self.stopping: CleanShutdown | None = None
         self.held: dict[bytes, int] = {}  # dot -> log position at which it came in
         self.hints_shed = 0  # evictions counted when a hint was last removed
         self.judged = False  # a judge reads its store, which no fault may disturb
@@ -143,7 +143,7 @@ class Process:
             FEATURES,
             given=machine.topology,
         )
-        self.accepted: AcceptedSessions = AcceptedSessions(self.node, config)
+        self.accepted: InboundSessions = InboundSessions(self.node, config)
         if machine.world.plan.users:
             self.accepted.access = Access(self.node, (SECRET,), True)
 
@@ -374,7 +374,7 @@ class Process:
         """Stop as on a signal: answer open requests first."""
         if self.stopping is None:
             self.world.network.listen(self.machine.member, None)
-            self.stopping = CleanStop(self.accepted, self.config.stop_timeout_ms * 1000)
+            self.stopping = CleanShutdown(self.accepted, self.config.stop_timeout_ms * 1000)
             self._act(self._stop_on)
 
     def _stop_on(self) -> None:

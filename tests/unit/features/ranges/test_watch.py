@@ -4,7 +4,7 @@ from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.ranges import watch
 from kvorum.features.ranges.watch import KeyWatches
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.connections.inbound import AcceptedSessions, CleanStop
+from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 from tests.support.fakes.recording import OneNode, RecordingPort
@@ -78,7 +78,7 @@ def test_a_node_that_stops_keeps_nobody_waiting() -> None:
     ask(one)
     mark = mark_of(one)
     ask(one, mark, 60_000)
-    CleanStop(AcceptedSessions(one.node, one.node.config), SECOND).advance_stop()
+    CleanShutdown(InboundSessions(one.node, one.node.config), SECOND).advance_stop()
     assert refusal(one) == QUORUM_NOT_MET
     ask(one, mark, 60_000)
     assert refusal(one) == QUORUM_NOT_MET

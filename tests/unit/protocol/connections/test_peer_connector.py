@@ -3,9 +3,9 @@
 from itertools import pairwise
 
 from kvorum.protocol.connections.peer_connector import (
-    COMPLAIN_AFTER,
-    HELD_UP,
-    REST_AFTER,
+    HANDSHAKE_POLL_US,
+    IDLE_TIMEOUT_US,
+    LOG_FAILURE_AFTER_US,
     Connector,
 )
 from kvorum.protocol.connections.session import SessionConnection
@@ -31,7 +31,7 @@ class Way(SessionConnection):
         self.connector = connector
 
     @property
-    def is_held_up(self) -> bool:
+    def is_retransmitting(self) -> bool:
         if self.looks >= 0:
             self.held_up = self.looks > 0
             self.looks -= 1
@@ -56,7 +56,7 @@ class Way(SessionConnection):
 
     def resume_reading(self) -> None: ...
 
-    def put_off(self) -> None: ...
+    def schedule_held_frames(self) -> None: ...
 
     def cut_off(self, reason: str) -> None: ...
 
@@ -103,7 +103,7 @@ def test_pauses_grow_while_nobody_listens_and_a_member_that_calls_ends_them() ->
 
 
 def test_an_attempt_that_a_cut_holds_up_is_given_up_and_so_is_a_late_one() -> None:
-    for held_up, patience in ((True, HELD_UP), (False, 3 * SECOND)):
+    for held_up, patience in ((True, HANDSHAKE_POLL_US), (False, 3 * SECOND)):
         node = Dialling()
         attempt = node.last
         node.connector.on_connected(attempt)
@@ -169,11 +169,11 @@ def test_a_member_that_starts_a_little_later_is_no_reason_to_complain() -> None:
     def complain(text: str, at_once: bool = False) -> list[str]:
         node.one.env.reported.clear()
         for connector in connectors:
-            connector.complain(text, at_once)
+            connector.log_failure(text, at_once)
         return [detail["role"] for _, detail in node.one.env.reported]
 
     assert complain("Connection refused") == []
-    node.one.env.now += COMPLAIN_AFTER - SECOND
+    node.one.env.now += LOG_FAILURE_AFTER_US - SECOND
     assert complain("no answer") == []
     node.one.env.now += SECOND
     assert complain("no answer") == [ROLE_DATA]
@@ -224,11 +224,11 @@ def test_a_connection_to_a_member_on_call_ends_a_minute_after_the_last_message()
     peers.send(3, WordQuery())
     (way,) = peers.dialled
     way.connector.on_welcomed(way)
-    peers.wait(REST_AFTER // 2)
+    peers.wait(IDLE_TIMEOUT_US // 2)
     peers.send(3, WordQuery())
-    peers.wait(REST_AFTER - 1)
+    peers.wait(IDLE_TIMEOUT_US - 1)
     assert not way.closed
-    peers.wait(REST_AFTER)
+    peers.wait(IDLE_TIMEOUT_US)
     assert way.closed
     assert peers.dialled == [way], "nobody opens it again"
 

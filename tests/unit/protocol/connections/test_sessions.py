@@ -12,19 +12,19 @@ from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, Level, Register, key_of, login_of
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import (
-    HTTP_ANSWER,
-    IDLE_AFTER,
+    HELLO_IDLE_US,
+    HTTP_RESPONSE,
     STOPPED,
-    AcceptedSession,
-    AcceptedSessions,
-    CleanStop,
+    CleanShutdown,
+    InboundSession,
+    InboundSessions,
 )
 from kvorum.protocol.connections.outbound import open_session
 from kvorum.protocol.connections.peer_connector import Connector
 from kvorum.protocol.connections.session import (
     LARGE_FRAME,
+    ConnectionSession,
     RefusedWrites,
-    Session,
     SessionConnection,
 )
 from kvorum.wire.client_frames import (
@@ -76,7 +76,7 @@ class Line(SessionConnection):
 
     __slots__ = ("ended", "frames", "held_up", "reading", "session")
 
-    session: Session
+    session: ConnectionSession
 
     def __init__(self) -> None:
         super().__init__(BOUND)
@@ -86,7 +86,7 @@ class Line(SessionConnection):
         self.held_up = False
 
     @property
-    def is_held_up(self) -> bool:
+    def is_retransmitting(self) -> bool:
         return self.held_up
 
     @property
@@ -94,7 +94,11 @@ class Line(SessionConnection):
         return 0
 
     def send(self, frame: bytes) -> None:
-        weigh = self.session.weigh if isinstance(self.session, AcceptedSession) else self.weigh
+        weigh = (
+            self.session.apply_output_limit
+            if isinstance(self.session, InboundSession)
+            else self.apply_output_limit
+        )
         self.frames.append(frame if len(frame) <= LARGE_FRAME else weigh(frame))
 
     def send_all(self, frames: list[bytes]) -> None:
@@ -110,7 +114,7 @@ class Line(SessionConnection):
     def resume_reading(self) -> None:
         self.reading = True
 
-    def put_off(self) -> None:
+    def schedule_held_frames(self) -> None:
         raise AssertionError("no session here asks for it")
 
     def end(self) -> None:
@@ -137,11 +141,11 @@ class Accepting:
 
     def __init__(self, config: NodeConfig | None = None) -> None:
         self.one = OneNode(2, topology=TOPOLOGY)
-        self.sessions = AcceptedSessions(self.one.node, config or self.one.config)
+        self.sessions = InboundSessions(self.one.node, config or self.one.config)
 
     def line(self, hello: Hello | None = None) -> Line:
         line = Line()
-        line.session = AcceptedSession(self.sessions, line)
+        line.session = InboundSession(self.sessions, line)
         line.session.begin()
         if hello is not None:
             line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
@@ -403,7 +407,7 @@ def test_clients_that_ask_for_it_hear_of_a_newer_topology() -> None:
     lines = [there.client(follows=True), there.client()]
     for line in lines:
         line.take()
-    there.sessions.tell_clients()
+    there.sessions.notify_clients()
     (news,) = lines[0].take()
     assert isinstance(decode_control(news), TopologyNews)
     assert lines[1].take() == []
@@ -414,7 +418,7 @@ def test_a_stranger_is_told_what_this_port_is(data: bytes) -> None:
     line = Accepting().line()
     line.session.on_invalid("that is no frame", data)
     if data.startswith(b"GET"):
-        assert line.frames == [HTTP_ANSWER]
+        assert line.frames == [HTTP_RESPONSE]
     else:
         reply = decode_reply(line.take()[0])
         assert isinstance(reply, Reject)
@@ -426,9 +430,9 @@ def test_a_connection_without_a_hello_is_idle_after_a_while_and_given_up() -> No
     there = Accepting()
     line = there.line()
     session = line.session
-    assert isinstance(session, AcceptedSession)
+    assert isinstance(session, InboundSession)
     assert not session.is_idle
-    there.one.advance(IDLE_AFTER)
+    there.one.advance(HELLO_IDLE_US)
     assert session.is_idle
     session.give_up("no hello came")
     assert line.take()[0][0] == REJECT
@@ -465,7 +469,7 @@ def test_what_the_log_has_refused_is_not_confirmed(confirms: bool) -> None:
 def test_members_hear_that_a_node_leaves_unless_it_fails(farewell: bool) -> None:
     there = Accepting()
     there.one.env.sent.clear()
-    stop = CleanStop(there.sessions, 1_000)
+    stop = CleanShutdown(there.sessions, 1_000)
     assert stop.advance_stop(farewell=farewell) == 0
     assert bool(there.one.env.sent) is farewell
     assert stop.advance_stop(farewell=farewell) == STOPPED
@@ -506,7 +510,7 @@ def test_a_secure_node_takes_requests_of_who_has_a_login(
             return proven
 
     line = Proven()
-    line.session = AcceptedSession(there.sessions, line)
+    line.session = InboundSession(there.sessions, line)
     line.session.begin()
     hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
     line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
@@ -536,13 +540,13 @@ def test_what_a_user_is_sent_counts_for_its_limit() -> None:
     there.sessions.access = Access(there.one.node, (b"secret",), is_required=True)
     for user, is_limited in (("shop.1", True), (OWNER, False)):
         line = Line()
-        line.session = AcceptedSession(there.sessions, line)
+        line.session = InboundSession(there.sessions, line)
         line.session.begin()
-        line.session.count_answers([bytes(9000)])
+        line.session.count_responses([bytes(9000)])
         key = key_of(b"secret", *login_of(user))
         hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
         line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
-        line.session.count_answers([bytes(1500), bytes(1500)])
+        line.session.count_responses([bytes(1500), bytes(1500)])
         line.session.handle_frames(
             [get_frame(1, 0, DEFAULT_TABLE_ID, b"k", b"", 9, 255)[LENGTH_BYTES:]]
         )
@@ -553,17 +557,17 @@ def test_what_a_user_is_sent_counts_for_its_limit() -> None:
 def test_a_node_that_has_just_started_asks_for_users_before_they_log_in() -> None:
     """In a cluster of five it takes two answers; the same member does not count twice."""
     one = OneNode(count=5, adopts=False)
-    sessions = AcceptedSessions(one.node, one.config)
+    sessions = InboundSessions(one.node, one.config)
     sessions.access = Access(one.node, (b"secret",), is_required=True)
     put_off: list[Line] = []
 
     class Waiting(Line):
-        def put_off(self) -> None:
+        def schedule_held_frames(self) -> None:
             put_off.append(self)
 
     lines = {OWNER: Line(), "shop.1": Waiting()}
     for user, line in lines.items():
-        line.session = AcceptedSession(sessions, line)
+        line.session = InboundSession(sessions, line)
         line.session.begin()
         hello = Hello(
             1,

@@ -5,7 +5,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import first_record, lww_record
-from kvorum.protocol.hints.eviction import PAUSE, claim_of, is_covered
+from kvorum.protocol.hints.eviction import SKIP_OWNER_US, is_covered, version_metadata
 from kvorum.wire.batch_client import OK, OVERLOADED
 from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
 from tests.support.fakes import recording
@@ -135,7 +135,7 @@ def test_where_no_owner_can_be_asked_nothing_is_shed_and_it_is_tried_again() -> 
     assert story.hints.count == 2
     story.env.unreachable.clear()
     asked = story.questions()
-    for _ in range(4 * PAUSE // LOOK):
+    for _ in range(4 * SKIP_OWNER_US // LOOK):
         if not asked:
             story.advance(LOOK // 4)
             asked = story.questions()
@@ -151,7 +151,7 @@ def test_where_no_owner_can_be_asked_nothing_is_shed_and_it_is_tried_again() -> 
 @pytest.mark.parametrize("durable", [True, False])
 def test_an_owner_answers_once_what_it_holds_is_on_its_disk_if_it_has_one(durable: bool) -> None:
     owner = OneNode(durable=durable).connect()
-    query = CoverQuery(7, [owner.hold()], [claim_of(BOOK)])
+    query = CoverQuery(7, [owner.hold()], [version_metadata(BOOK)])
     answer = CoverAnswer(7, bytes((ON_DISK if durable else HELD,)))
     if durable:
         assert owner.node.on_control(2, query) is None
@@ -163,13 +163,13 @@ def test_an_owner_answers_once_what_it_holds_is_on_its_disk_if_it_has_one(durabl
 
 def test_a_claim_says_as_much_as_its_record() -> None:
     second = update(LONG, seen_of(LONG), value(dot(8, 2), b"more"))
-    assert is_covered(claim_of(LONG), second)
-    assert not is_covered(claim_of(second), LONG)
-    assert len(claim_of(LONG)) < 100
+    assert is_covered(version_metadata(LONG), second)
+    assert not is_covered(version_metadata(second), LONG)
+    assert len(version_metadata(LONG)) < 100
     early, late = (lww_record(value(dot(8, 1), b"v" * 50, clock=clock)) for clock in (3, 4))
-    assert is_covered(claim_of(early), late)
-    assert is_covered(claim_of(early), early)
-    assert not is_covered(claim_of(late), early)
+    assert is_covered(version_metadata(early), late)
+    assert is_covered(version_metadata(early), early)
+    assert not is_covered(version_metadata(late), early)
 
 
 def test_an_answer_to_the_start_before_is_not_taken_for_one_to_this_start(

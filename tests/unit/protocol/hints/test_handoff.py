@@ -81,7 +81,7 @@ def test_a_few_hints_go_ahead_of_the_credit_and_the_others_wait_for_it() -> None
     story = Story(hints=20)
     story.connect(2)
     story.advance(STEP)
-    assert story.sent() == story.keys[: handoff.AHEAD_ENTRIES]
+    assert story.sent() == story.keys[: handoff.INITIAL_CREDIT_ENTRIES]
     story.credit(100)
     assert story.sent() == story.keys
 
@@ -143,7 +143,7 @@ def test_what_comes_after_a_delivery_changes_nothing(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An owner without a disk has it when it says so; its mark, or its end, is no news."""
-    monkeypatch.setattr(handoff, "AHEAD_ENTRIES", 1)
+    monkeypatch.setattr(handoff, "INITIAL_CREDIT_ENTRIES", 1)
     story = Story(hints=2)
     story.node.peer_features.volatile[2] = True
     story.back(entries=1)
@@ -177,7 +177,7 @@ def test_credit_is_shared_among_all_who_offer() -> None:
     assert first == HandoffCredit(handoff.CREDIT_ENTRIES, handoff.CREDIT_BYTES)
     second = one.node.on_control(3, HandoffOffer(10, 1_000))
     assert second == HandoffCredit(handoff.CREDIT_ENTRIES // 2, handoff.CREDIT_BYTES // 2)
-    one.advance(handoff.CREDIT_LASTS + 1)
+    one.advance(handoff.CREDIT_LIFETIME_US + 1)
     assert one.node.on_control(3, HandoffOffer(10, 1_000)) == first
 
 

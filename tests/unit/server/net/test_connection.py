@@ -272,14 +272,14 @@ def test_a_node_that_stops_begins_nothing_more_and_says_so() -> None:
     caller.send(caller.put(1))
     caller.listener.closing = True
     caller.send(caller.put(2))
-    caller.listener.let_go()
+    caller.listener.close_finished()
     assert not caller.connection.closed, "it is owed an answer"
     for member in one.others:
         one.answers(member, OK)
-    caller.listener.let_go()
+    caller.listener.close_finished()
     assert not caller.connection.closed, "that answer is not on its way yet"
     caller.turns.end()
-    caller.listener.let_go()
+    caller.listener.close_finished()
     answer, goodbye = caller.take()
     assert (answer[0], unpack_request_number(answer, 4)[0]) == (PUT_OK, 1)
     assert decode_reply(goodbye) == Reject(STOPPING, "this node is stopping")
@@ -294,12 +294,12 @@ def test_a_node_that_stops_sends_what_others_forward_to_other_owners() -> None:
     caller = Caller(one, other.node.handshakes.hello(one.me, ROLE_FORWARD))
     caller.listener.closing = True
     caller.send(caller.put(1) + caller.gets(1))
-    caller.listener.let_go()
+    caller.listener.close_finished()
     answers = [decode_failure(payload)[0] for payload in caller.take()]
     assert answers == [NOT_OWNER] * 2
     assert one.env.counters.puts == one.env.counters.gets == 0
     assert not caller.connection.closed
-    caller.listener.let_go(forwarders=True)
+    caller.listener.close_finished(forwarders=True)
     (goodbye,) = caller.take()
     assert decode_reply(goodbye) == Reject(STOPPING, "this node is stopping")
 
@@ -330,7 +330,7 @@ def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller
     caller.send(caller.gets(1))
     caller.transport.unread = 100
     caller.listener.closing = True
-    caller.listener.let_go()
+    caller.listener.close_finished()
     assert caller.listener.busy
     assert not caller.connection.closed
     caller.transport.unread = 0
