@@ -1,7 +1,7 @@
-"""What happens to the nodes of a world is told to a witness, which may judge it.
+"""The hooks through which checkers observe the nodes of a simulation.
 
-This one keeps nothing: it is that of a cluster in somebody's tests. ``checks/history.py`` has the
-one that knows what the simulator's own clients were told.
+The base class ignores all events, which is what the in-process cluster of ``kvorum.testing`` needs.
+``checks/history.py`` has the observer that records and checks a simulated workload.
 """
 
 from typing import TYPE_CHECKING
@@ -13,31 +13,31 @@ if TYPE_CHECKING:
 
 
 class Witness:
-    """Hears of every start, turn, answer and end, while they happen."""
+    """Receives process starts and stops, event loop iterations, and client traffic."""
 
     def watch(self, process: "Process") -> None:
-        """Called before the node of a new process is made."""
+        """Called for a new process before its node is constructed."""
 
     def on_turn(self, process: "Process", overlay_before: int) -> None:
-        """Called when a turn's work is done; ``overlay_before`` is the overlay's size before it."""
+        """Called after an event loop iteration; ``overlay_before`` is the earlier memtable size."""
 
     def on_put_comes(self, port: "Accepted", payload: bytes) -> None:
-        """Called when a client's put arrives; one noted in ``port.puts`` has its answer told."""
+        """Called when a put arrives. Add it to ``port.puts`` to be notified of the response."""
 
     def on_answer_leaves(self, process: "Process", port: "Accepted", frame: bytes) -> None:
-        """Called before an answer is sent to a client that has put something."""
+        """Called before each frame is sent on a connection that has entries in ``port.puts``."""
 
     def on_client_frame(self, port: "Accepted", payload: bytes) -> None:
         """Called when a frame arrives from a client, as opposed to a node that forwards."""
 
     def on_frames_leave(self, port: "Accepted", frames: list[bytes]) -> None:
-        """Called before the output of a turn is sent on an accepted connection."""
+        """Called before an event loop iteration's output is sent on an inbound connection."""
 
     def on_start(self, machine: "Machine") -> None:
-        """Called when a machine's store is open, before its process begins."""
+        """Called when a machine has opened its store, before its process starts."""
 
     def on_death(self, machine: "Machine", power: bool) -> None:
-        """Called when a process ends; ``power`` says that its machine lost power."""
+        """Called when a process ends. ``power`` is true if its machine lost power."""
 
     def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
         """Called when a disk has lost a key, or everything written after ``since``."""

@@ -1,8 +1,8 @@
-"""A simulated cluster with its clients, on one virtual clock.
+"""The simulated world: a cluster, its clients and its checkers on one virtual clock.
 
-A world is made from a plan, which determines everything in it: machines, network, clients and
-faults share nothing with the real world. Each fault registers how it is undone; ``heal`` undoes
-those that remain, so that the end can be judged.
+A plan determines everything in a world. Its machines, network, clients and faults use no real time
+or I/O. Each fault registers a function that undoes it, and ``heal`` undoes all remaining faults so
+that the final state can be checked.
 """
 
 from collections import Counter
@@ -45,11 +45,12 @@ if TYPE_CHECKING:
 
 LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
 NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27, 8192)))
-HOSTS: Final = {  # by name
+HOSTS: Final = {  # The IP address of each node name.
     name: f"10.0.{number >> 8}.{number & 255}" for number, name in enumerate(NAMES, start=1)
 }
-MANUAL_START_SPREAD_US: Final = 500_000  # from the first node's start to the last one's
-FAILURES_KEPT: Final = 3  # of each checker
+# Nodes that are started by hand start within this time of each other.
+MANUAL_START_SPREAD_US: Final = 500_000
+FAILURES_KEPT: Final = 3  # The number of failures that are kept per checker.
 
 
 def checker_of(failure: str) -> str:
@@ -57,11 +58,11 @@ def checker_of(failure: str) -> str:
 
 
 class Convicted(Exception):
-    """Ends a run early: the checker given as ``until`` has found a failure."""
+    """Raised to end a run early when the checker named by ``until`` reports a failure."""
 
 
 def _members_of(plan: Plan) -> tuple[Member, ...]:
-    """Return the members with which the cluster begins."""
+    """Return the initial members of the cluster."""
     return tuple(
         Member(
             number + 1,
@@ -79,23 +80,25 @@ class World:
     """The cluster, clients and checkers of one plan."""
 
     def __init__(self, plan: Plan, trace: Trace, until: str = "", is_judged: bool = True) -> None:
-        """Build the world. The run ends at the first failure of the checker ``until``.
+        """Build the world. The run ends at the first failure of the checker named by ``until``.
 
-        Only one whose clients are the simulator's own can be judged.
+        Set ``is_judged`` to false if the clients are not the simulator's own, because the history
+        cannot check writes that it does not know.
         """
         self.plan = plan
         self._until = until
         self.schedule = Schedule(plan.seed, trace)
         self.failures: list[str] = []
         self.counts: Counter[str] = Counter()
-        self.counters: Counter[str] = Counter()  # of all processes, summed up
+        self.counters: Counter[str] = Counter()  # The sums of the node counters of all processes.
         self.faults: Counter[str] = Counter()
-        self.points: Counter[str] = Counter()  # hits of each fault point
-        self.points_open = False  # they are only hit while clients work
+        self.points: Counter[str] = Counter()  # How often each fault point was triggered.
+        self.points_open = False  # Fault points trigger only while the workload runs.
         self.operations = 0
-        self.struck = False  # some fault has happened
-        self.crowded = False  # some write buffer was full
-        self.healed = False  # and none will any more
+        self.struck = False  # Whether any fault has been injected.
+        self.crowded = False  # Whether any node's write buffer has been full.
+        # Whether the faults have been healed, after which no new faults are injected.
+        self.healed = False
         self.network = Network(self.schedule, plan)
         members = _members_of(plan)
         default = plan.tables[0]
@@ -108,8 +111,10 @@ class World:
             default.w,
             default.durability,
         )
-        self.ring = Ring(self.founding)  # under the newest topology that any node has
-        self.far_rings = self._make_far_rings()  # the same for each region but the first
+        # The first region's ring under the newest topology that any node has.
+        self.ring = Ring(self.founding)
+        # The rings of the other regions under the same topology.
+        self.far_rings = self._make_far_rings()
         self.history = History(self)
         self.checks = Checks(self, self.history)
         self.witness: Witness = self.history if is_judged else Witness()
@@ -117,19 +122,21 @@ class World:
         self.given_up = GivenUp(self)
         self.renewal = Renewal(self)
         self._names = plan.members
-        self.everybody: dict[int, Machine] = {}  # also those that have left
+        # All machines by member id, including those that have left the cluster.
+        self.everybody: dict[int, Machine] = {}
         for member in members:
             self.everybody[member.id] = Machine(
                 self, member.id, member.id in plan.volatile, self.founding
             )
             self.everybody[member.id].founding = not plan.started_by_hand
-        self.machines = dict(self.everybody)  # the present members
-        self.wishes: list[Wish] = []  # changes of the members that were asked for
-        # By partition: when its next owners were named last, and when they took over.
+        self.machines = dict(self.everybody)  # The machines of the current members.
+        self.wishes: list[Wish] = []  # The membership changes that have been requested.
+        # By partition: when its latest move began, and when the new owners took over.
         self.moved_at: dict[int, tuple[int, int]] = {}
-        # By partition: when it last came to owners that all keep nothing on a disk, and to which.
+        # By partition: when it last moved to owners that all have no disk, and which owners these
+        # were.
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
-        # By epoch: hash of its topology, and which members have put it in force, and when.
+        # By epoch: the hash of the topology, and when each machine applied it.
         self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
         self.story: Story | None = None
         if trace.keep:
@@ -145,31 +152,31 @@ class World:
         self._last_healer = 0
 
     def pick(self, number: int) -> Machine:
-        """Return the machine with this number, modulo the members: a plan may name more."""
+        """Return the member with this number, wrapping around if there are fewer members."""
         members = list(self.machines)
         return self.machines[members[(number - 1) % len(members)]]
 
     @property
     def running(self) -> "list[Process]":
-        """The processes of all members that run."""
+        """The processes of all running members."""
         return [each.process for each in self.machines.values() if each.process is not None]
 
     def process(self, member: int) -> "Process":
-        """Return the process of a member that runs."""
+        """Return the process of a member, which must be running."""
         process = self.everybody[member].process
         assert process is not None
         return process
 
     def name_of(self, member: int) -> str:
-        """Return a member's name, also of one that was let in and has not started yet."""
+        """Return a member's name, even if it has joined but not started yet."""
         if member in self.everybody:
             return self.everybody[member].name
         return next(each.name for each in self.ring.topology.members if each.id == member)
 
-    # Members that come and go.
+    # Membership and topology.
 
     def new_name(self) -> str:
-        """Return a name that no member has had."""
+        """Return a node name that has not been used before."""
         self._names += 1
         return NAMES[self._names - 1]
 
@@ -178,18 +185,21 @@ class World:
         return Address(HOSTS[name], 7401)
 
     def member_at(self, address: Address) -> int:
-        """Return the member at an address, or the last one there; 0 if there was none."""
+        """Return the id of the current or former member at an address, or 0 if there is none."""
         there = [each for each in self.everybody.values() if HOSTS[each.name] == address.host]
         return there[0].member if there else 0
 
     def on_topology(self, machine: Machine, topology: Topology) -> None:
-        """Note that a node has put a topology in force; the newest one counts.
+        """Record that a node has applied a topology, and track the newest topology.
 
-        If all who have had a topology lose it with their disks, the founding one is followed anew.
+        If every node that had a topology loses it with its disk, the cluster starts again from the
+        initial topology, and may legitimately reuse an epoch.
         """
         machine.put_in_force(topology)
         if machine.is_given_up:
-            return  # What is decided there concerns nobody else.
+            # Topology changes in a region that was declared lost do not affect the surviving
+            # cluster.
+            return
         document = topology_hash(topology)
         known, holders = self._topologies.get(topology.epoch, (document, {}))
         if known != document:
@@ -199,7 +209,8 @@ class World:
                 self._begin_anew(topology)
             holders = {}
         process = machine.process
-        if process is None or not process.store.failed:  # Otherwise it is in memory alone.
+        # A node whose store has failed holds the topology only in memory.
+        if process is None or not process.store.failed:
             holders[machine] = self.schedule.now
         self._topologies[topology.epoch] = document, holders
         if topology.epoch > self.ring.epoch:
@@ -211,7 +222,8 @@ class World:
             gives_up = topology.removals != self.ring.topology.removals
             self.given_up.on_topology(self.ring.topology, topology)
             self.ring.put_in_force(topology)
-            if gives_up:  # Those who were given up may just have let somebody in.
+            # The lost region may have just admitted a node that the survivors do not know.
+            if gives_up:
                 self._take_strangers_away()
             self.far_rings = self._make_far_rings()
             for region in topology.regions:
@@ -223,8 +235,10 @@ class World:
     def _follow_entry(
         self, last: Ring | None, number: int, entry: PartitionEntry, epoch: int
     ) -> None:
-        """Note who begins and ends to hold a partition; ``last`` is the region's ring so far."""
-        # Whoever was let in, and never learned of that, has no machine.
+        """Record the nodes that gain or lose a partition. ``last`` is the region's
+        previous ring.
+        """
+        # A member that never learned that its join succeeded has no machine.
         there, now = self.everybody, self.schedule.now
         takers = () if last is None else last.takers(number)
         for member in sorted({*entry.owners, *entry.others} ^ {*takers}):
@@ -249,7 +263,7 @@ class World:
         ]
 
     def ring_near(self, member: int) -> Ring:
-        """Return the ring of the region in which a member is or was."""
+        """Return the ring of the region to which a current or former member belongs."""
         there = self.ring.member(member)
         region = there.region if there is not None else self.plan.region_of(member)
         return next((ring for ring in self.far_rings if ring.region == region), self.ring)
@@ -258,22 +272,23 @@ class World:
         """Return the owners of a key in all regions."""
         owners = self.ring.owners_of_engine_key(engine_key)
         for ring in self.far_rings:
-            # The first member of a region owns all there, also before it has started.
+            # The first member of a region owns all its partitions even before it has a machine.
             owners += ring.owners_of_engine_key(engine_key)
         return tuple([owner for owner in owners if owner in self.everybody])
 
     def has_missed_its_end(self, machine: Machine, partition: int) -> bool:
-        """Return whether a machine has never heard that it was to hold nothing of a partition.
+        """Return whether a machine missed the topology that removed it from a partition.
 
-        Reap rounds do not wait for it then, so what it has left may be outdated.
+        Reap rounds did not wait for the machine after that, so its remaining records may be stale.
         """
         _, heard = self._topologies.get(machine.let_go.get(partition, 0), (b"", {machine: 0}))
         return machine not in heard
 
     def _begin_anew(self, topology: Topology) -> None:
-        """Follow a topology that replaces a lost one.
+        """Switch to a topology that replaces one that all nodes have lost.
 
-        Members that only the lost one names are strangers now: an operator takes them away.
+        Members that existed only in the lost topology are unknown to the cluster now, so they are
+        shut down and wiped, as an operator would do.
         """
         self.given_up.on_topology(self.ring.topology, topology)
         self.ring.put_in_force(topology)
@@ -290,9 +305,10 @@ class World:
             self.schedule.after(0, machine.wipe)
 
     def agrees_since(self, at: int) -> bool:
-        """Return whether all nodes that run have had the present topology in force since ``at``."""
+        """Return whether all running nodes have been using the newest topology since ``at``."""
         _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
-        # A node in memory has begun with the founding one again.
+        # The epoch is compared too, because a node without a disk restarts with the initial
+        # topology.
         return all(
             each.node.ring.epoch == self.ring.epoch and holders.get(each.machine, 0) <= at
             for each in self.running
@@ -300,26 +316,26 @@ class World:
 
     @property
     def has_lost_topology(self) -> bool:
-        """Whether no disk has the newest topology any more."""
+        """Whether every node that had the newest topology has lost it."""
         _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
         return all(each.has_forgotten(at) for each, at in holders.items())
 
     @property
     def has_lost_removals(self) -> bool:
-        """Whether regions were given up, and no member has the newest topology any more."""
+        """Whether regions were declared lost, and no member has the newest topology any more."""
         return bool(self.ring.topology.removals) and self.has_lost_topology
 
     def depart(self, machine: Machine) -> None:
-        """Note that a member has left the cluster, and stopped."""
+        """Record that a member has left the cluster and stopped."""
         self.machines.pop(machine.member, None)
         self.count("members left")
 
     def add_client(
         self, knows_all: bool = False, only: int = 0, region: str | None = None
     ) -> SimulatedClient:
-        """Return a new client that knows the addresses of some members, all, or ``only`` one.
+        """Start a client that knows the addresses of some members, of all, or of ``only`` one.
 
-        All of them are in one region: ``region``, or that of the client.
+        The addresses are all in one region: ``region`` if it is given, or else the client's own.
         """
         client = SimulatedClient(self, FIRST_CLIENT + len(self.clients), knows_all, only, region)
         self.clients.append(client)
@@ -327,7 +343,7 @@ class World:
         return client
 
     def start(self) -> None:
-        """Start all nodes: together, or one after another if a person starts them."""
+        """Start all nodes, either together or one after another as an operator would."""
         random = self.schedule.random_for("start")
         for machine in self.machines.values():
             if self.plan.started_by_hand:
@@ -335,10 +351,10 @@ class World:
             else:
                 machine.start()
 
-    # Notes.
+    # Failures and statistics.
 
     def fail(self, text: str) -> None:
-        """Record a failure that a checker has found."""
+        """Record a failure. ``text`` begins with the name of the checker and a colon."""
         self.schedule.tell(f"FAILURE {text}")
         checker = checker_of(text)
         kept = sum(failure.startswith(checker) for failure in self.failures)
@@ -352,7 +368,7 @@ class World:
         self.counts[what] += 1
 
     def note_point(self, name: str, machine: str) -> None:
-        """Count a hit of a fault point."""
+        """Record that a fault point has triggered."""
         self.struck = True
         self.points[name] += 1
         self.schedule.tell(f"fault point {name}: {machine}")
@@ -364,7 +380,7 @@ class World:
     # Faults.
 
     def until_healed(self, duration: int, heal: Callable[[], None]) -> None:
-        """Undo a fault after ``duration``, or earlier if everything is healed."""
+        """Call ``heal`` after ``duration``, or earlier if all faults are healed before then."""
         self._last_healer += 1
         number = self._last_healer
         self._healers[number] = heal
@@ -399,22 +415,26 @@ class World:
         )
 
     def read_behind(self, found: Found) -> list[Machine]:
-        """Return who was read for an answer that may miss writes; nobody for another one."""
+        """Return the replicas that served a get if it may have missed writes, or else an empty
+        list.
+        """
         return [self.everybody[each] for each in found.replicas if found.may_miss_acknowledged]
 
     @property
     def may_lie_about_disks(self) -> bool:
-        """Whether a disk was rolled back or damaged, so that marks it gave may be wrong."""
+        """Whether a disk was rolled back or corrupted, which may invalidate its durability acks."""
         return any(fault in self.faults for fault in ("rolled_back_disk", "rot"))
 
     @property
     def is_crowded(self) -> bool:
-        """Whether a write buffer was full, or a running node has refused for a limit."""
+        """Whether a write buffer has been full, or a running node has refused a request as
+        overload.
+        """
         return self.crowded or any(each.env.counters.overloads for each in self.running)
 
     @property
     def writable(self) -> bool:
-        """Whether every node that should run takes writes, and no slow sync is under way."""
+        """Whether every node that should run accepts writes, and no slow sync is in progress."""
         for machine in self.machines.values():
             process = machine.process
             if machine.wanted and (
@@ -425,10 +445,10 @@ class World:
 
     @property
     def busy(self) -> bool:
-        """Whether any client waits for an answer."""
+        """Whether any client is waiting for a response."""
         return any(client.pending for client in self.clients)
 
     def stop(self) -> None:
-        """Add up the counters of the processes that still run."""
+        """Collect the counters of the processes that are still running at the end of the run."""
         for process in self.running:
             self.add_counters(process)

@@ -1,6 +1,6 @@
-"""The trace of a run, as text and as a hash: two runs of one seed must have the same lines.
+"""The trace of a run, whose hash shows whether two runs of a seed were identical.
 
-All lines are hashed; the text is kept only on request.
+The events are always hashed, but their text is kept only on request.
 """
 
 from hashlib import blake2b
@@ -10,9 +10,10 @@ FLUSH_LINES: Final = 256
 
 
 class Trace:
-    """The events of a run, line by line, with their virtual times in microseconds.
+    """The events of a run, one per line, with their virtual times in microseconds.
 
-    A text that is kept has remarks for people instead of the lines that only tell runs apart.
+    The kept text omits low-level network deliveries, which are only hashed, and has readable
+    descriptions of the messages instead.
     """
 
     __slots__ = ("_hash", "_pending", "keep", "lines")
@@ -54,7 +55,7 @@ class Trace:
         return self._hash.hexdigest()
 
     def text(self) -> str:
-        """Return the lines kept, with times in seconds."""
+        """Return the kept lines, with times in seconds."""
         shown = []
         for line in self.lines:
             time, _, rest = line.partition(" ")

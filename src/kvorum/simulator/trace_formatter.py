@@ -1,9 +1,9 @@
-"""A run as people read it: who stored what, who sent what to whom, in the protocol's words.
+"""Describes the messages and store changes of a run in human-readable lines.
 
-Traces and the golden scripts are made of these lines. Dots are written as (actor, counter), and
-an actor by its node's letter: ``a`` for the first actor of node a, ``a2`` for its second, and so
-on. Probes and acks that bring nothing new are left out, as long as they can arrive: there are some
-of them in every second. Nothing here takes part in the run, and none of it is hashed.
+Traces and golden scripts consist of these lines. A dot is written as (actor, counter), and an actor
+by the name of its node: ``a`` for the first actor of node a, ``a2`` for its second, and so on.
+Gossip probes and their acks are omitted if they carry no news and can be delivered, because there
+are several every second. The formatter does not affect the run, and its output is not hashed.
 """
 
 from collections.abc import Callable
@@ -120,11 +120,11 @@ STATUS_NAMES: Final = (
     "behind, and holds nothing", "slice", "differs",
 )  # fmt: skip
 VALUE_CHARACTERS: Final = 24
-Host = Callable[[int], str]  # from a member's id to its name
+Host = Callable[[int], str]  # Maps a member id to the member's name.
 
 
 class Story:
-    """Tells a world's events, line by line."""
+    """Formats the events of a simulation, and passes each line to a callback."""
 
     def __init__(self, world: "World", tell: Callable[[str], None]) -> None:
         self._world = world
@@ -132,10 +132,10 @@ class Story:
         self._keys: dict[bytes, str] = {}
         self._actors: dict[bytes, str] = {}
         self._actor_counts: dict[int, int] = {}
-        self.with_gossip = False  # tell what members say and believe of each other, too
-        self.with_lag = False  # whether the probes of lag monitors are told
+        self.with_gossip = False  # Whether to include gossip messages and changes of member status.
+        self.with_lag = False  # Whether to include the probes that measure replication lag.
 
-    # Names.
+    # Formatting names and values.
 
     def host(self, number: int) -> str:
         machine = self._world.machines.get(number)
@@ -168,7 +168,7 @@ class Story:
 
     def record(self, record: bytes) -> str:
         values = [Value(encoded) for encoded in split_values(record)]
-        # By their text, since dots are drawn at random.
+        # Sort by text for a stable output, because the order of the dots depends on random ids.
         return " | ".join(sorted(self.value(value) for value in values))
 
     # Events.
@@ -183,7 +183,7 @@ class Story:
         self._tell(f"{machine}  lets go of {self.key(key)} for {owner}")
 
     def sent(self, end: "End", frame: bytes) -> None:
-        """Note a frame that leaves; what was asked in it can be learned from it."""
+        """Describe a frame that is being sent, and remember the names of the keys in it."""
         payload = frame[LENGTH_BYTES:]
         kind = payload[0]
         lines: list[str] = []
@@ -237,7 +237,7 @@ class Story:
         return ""
 
     def reported(self, machine: str, event: str, detail: dict[str, Any]) -> None:
-        """Note what a node has told its operator."""
+        """Describe an event that a node has logged."""
         line = _new_belief(event, detail, self.host) if self.with_gossip else ""
         if line:
             self._tell(f"{machine}  {line}")
@@ -256,7 +256,7 @@ class Story:
         return f"Get {self._learn(table, payload[GET_HEAD_BYTES:key_end], sort_key)}{relayed}"
 
     def _after(self, message: Control) -> str:
-        """Return the line for a get that must have seen a write: the latest dots that it names."""
+        """Return the line for a get with ``after=``, with the latest dots of its context."""
         if not isinstance(message, AfterQuery):
             return ""
         name = self._learn(message.table_id, message.partition_key, message.sort_key)
@@ -265,7 +265,9 @@ class Story:
         return f"Get {name} after {', '.join(dots)}"
 
     def _learn(self, table: bytes, partition_key: bytes, sort_key: bytes) -> str:
-        """Return the name of a key, under which it is told from now on."""
+        """Return the readable name of a key, and remember it for lines that have only the engine
+        key.
+        """
         name = partition_key.decode("utf-8", "replace")
         name += f"/{sort_key.decode('utf-8', 'replace')}" if sort_key else ""
         self._keys[engine_key(self._world.ring.hash_key, table, partition_key, sort_key)] = name
@@ -348,7 +350,7 @@ class Story:
 
 
 def _exchange(message: Control) -> str:
-    """Return the line for a message of an exchange; empty if it is another one."""
+    """Return the line for an anti-entropy message, or an empty string for any other message."""
     match message:
         case ExchangeDigest(known=known, asks=asks):
             text = "my digest" if known else "no digest yet"
@@ -375,16 +377,17 @@ def _exchange(message: Control) -> str:
 
 
 def _claim(message: Control) -> str:
-    """Return the line for a message about who leads a log; empty if it is another one."""
+    """Return the line for a Raft election message, or an empty string for any other message."""
     if isinstance(message, LogVote):
         return f"LogVote: {'yes' if message.granted else 'no'}"
     return "LogClaim" if isinstance(message, LogClaim) else ""
 
 
 def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
-    """Return the line for a gossip message, or an empty string if it is not worth one.
+    """Return the line for a gossip message, or an empty string if it carries no news.
 
-    ``target`` is what the receiver believes now; None if the message cannot arrive.
+    ``target`` is the receiver's current view of the members, or None if the message cannot be
+    delivered.
     """
     match message:
         case Probe():
@@ -418,7 +421,7 @@ def _brings_news(news: News, target: Members) -> bool:
 
 
 def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
-    """Return the line for a report of a new belief; empty if it reports something else."""
+    """Return the line for a change of member status, or an empty string for any other event."""
     kind, _, state = event.partition("_")
     if kind != "member" or "incarnation" not in detail:
         return ""
@@ -439,7 +442,7 @@ def _belief(belief: Belief, host: Host) -> str:
 
 
 def _range(message: Control, shown: Callable[[Found], str]) -> str:
-    """Return the line for a message of a range; ``shown`` puts a record into words."""
+    """Return the line for a range query or its response. ``shown`` formats a record."""
     if isinstance(message, RangeQuery):
         start, end = _text(message.start), _text(message.end or b"")
         reverse = " from its end" if message.reverse else ""
@@ -451,12 +454,12 @@ def _range(message: Control, shown: Callable[[Found], str]) -> str:
 
 
 def _slice_question(body: bytes) -> str:
-    """Return a coordinator's question about a slice in words."""
+    """Describe a coordinator's request for a slice of a range."""
     return f"ReplicaRange: I hold {len(decode_slice_query(body).hashes) // 8}"
 
 
 def _slice_answer(payload: bytes, record: Callable[[bytes], str]) -> str:
-    """Return a replica's answer about a slice in words."""
+    """Describe a replica's response with a slice of a range."""
     answer = decode_slice_answer(payload)
     parts = [f"{_text(sort_key)} = {record(each)}" for sort_key, each in answer.rows]
     if answer.lacking:
@@ -469,7 +472,7 @@ def _text(key: bytes) -> str:
 
 
 def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
-    """Return the line for a message of a reap round; ``key`` and ``host`` give names."""
+    """Return the line for a message of a reap round. ``key`` and ``host`` format names."""
 
     def generation(of: int) -> str:
         return f"generation {number_of(of)} of {host(raised_by(of))}" if of else "the first one"

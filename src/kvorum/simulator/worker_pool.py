@@ -1,8 +1,9 @@
-"""Forked processes that work through tasks, so that simulations use more than one core.
+"""A pool of forked worker processes, so that simulations can use more than one core.
 
-``multiprocessing.Pool`` may wait for ever: for the result of a worker that the kernel has killed
-for want of memory, and for the end of one that SIGTERM has met in the moment of its fork. These
-workers share no lock, so they can be killed at any time, and the death of one is an error.
+``multiprocessing.Pool`` is not used because it can hang: it waits forever for the result of a
+worker that the kernel killed for lack of memory, and for the exit of a worker that received SIGTERM
+while it was being forked. These workers share no lock, so they can be killed at any time, and the
+death of a worker raises an error.
 """
 
 import multiprocessing
@@ -26,11 +27,12 @@ def share_out(
     what: str,
     fresh: bool = False,
 ) -> Generator[Outcome, None, None]:
-    """Yield ``work(task)`` of each task as it ends; closing the generator ends the processes.
+    """Yield ``work(task)`` for each task as it completes. Closing the generator ends the workers.
 
-    ``what`` names a task for people, as ``"seed {}"``. A fork beside threads may copy a lock that
-    nobody releases, so the processes are forked before this returns. With ``fresh`` each further
-    task gets a new process, too; then the caller must not start threads.
+    ``what`` is a format string that names a task in error messages, such as ``"seed {}"``. The
+    workers are forked before this function returns, because forking after threads have started may
+    copy a lock that is never released. With ``fresh``, each later task gets a new process too, so
+    the caller must not start threads.
     """
     left = iter(tasks)
     busy = [_Worker(work, task, what) for task in islice(left, processes)]
@@ -38,7 +40,7 @@ def share_out(
 
 
 class _Worker(Generic[Outcome]):
-    """A process, and the task that it works on."""
+    """A worker process and its current task."""
 
     def __init__(self, work: Callable[[int], Outcome], task: int, what: str) -> None:
         self._work = work
@@ -50,7 +52,8 @@ class _Worker(Generic[Outcome]):
         self.pipe, far_end = multiprocessing.Pipe()
         context = multiprocessing.get_context("fork")
         self._process = context.Process(target=self._serve, args=(far_end,), daemon=True)
-        # An interrupt is for this process: each worker would print a traceback.
+        # Block SIGINT in the worker, because otherwise every worker would print a traceback on
+        # Ctrl-C.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             self._process.start()
@@ -60,14 +63,15 @@ class _Worker(Generic[Outcome]):
 
     def _serve(self, pipe: Connection) -> None:
         self.pipe.close()
-        with suppress(EOFError, ConnectionError):  # Whoever gave the tasks has ended.
+        # These errors mean that the parent process has exited.
+        with suppress(EOFError, ConnectionError):
             while True:
                 pipe.send(self._try(pipe.recv()))
 
     def _try(self, task: int) -> Outcome | Exception:
         try:
             return self._work(task)
-        except Exception as error:  # It is raised again by ``outcome``.
+        except Exception as error:  # ``outcome`` raises the error again in the parent process.
             error.add_note(f"{self._what.format(task)}: {traceback.format_exc()}")
             return error
 
@@ -76,7 +80,7 @@ class _Worker(Generic[Outcome]):
             self.end()
             self._start()
         self._task = task
-        with suppress(ConnectionError):  # It has died, as ``outcome`` will say.
+        with suppress(ConnectionError):  # The worker has died, which ``outcome`` will report.
             self.pipe.send(task)
 
     def outcome(self) -> Outcome:

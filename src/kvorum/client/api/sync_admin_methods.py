@@ -89,7 +89,9 @@ class StoreCalls(Store, Calls):
         Creating it again is fine, unless a setting that is given differs from the table's.
         ``limits`` are "requests" and "bytes" a second at each node, for all clients together.
         """
-        return describe_tables(self._run(control_requests.ask_create(name, options, limits)))[0]
+        return describe_tables(self._run(control_requests.ask_create(name, options, limits)))[
+            0
+        ]
 
     def set_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableChanges]
@@ -243,7 +245,9 @@ class StoreCalls(Store, Calls):
     ) -> list[LocalCopy]:
         """Return one node's own copies of up to 1,000 keys, without repairing them."""
         member = self._member_named(node)
-        return decode_copies(self._run(control_requests.ask_local(table, keys, sort_key, member)))
+        return decode_copies(
+            self._run(control_requests.ask_local(table, keys, sort_key, member))
+        )
 
     def list_aside(
         self, node: str | int, *, start: bytes = b"", limit: int = 256

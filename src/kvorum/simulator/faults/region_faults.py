@@ -1,7 +1,8 @@
-"""The faults of whole regions: they lose their power or their disks, leave, or are given up.
+"""Faults of entire regions, which lose power or all disks, leave, or are declared lost.
 
-Like other disasters (``node_faults.py``) these are functions of the world and an entry of its plan. The
-member that the entry names tells the region. They do nothing where there is only one.
+Like the other faults (see ``node_faults.py``), these are functions of the world and a planned
+fault. They affect the region of the member that the planned fault names, and have no effect on a
+cluster with a single region.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -23,9 +24,9 @@ if TYPE_CHECKING:
 
 
 def _machines(world: "World", fault: PlannedFault) -> "list[Machine]":
-    """Return the machines of the region of a member; none if there is no other region."""
+    """Return the machines in the faulty member's region, or none if there is no other region."""
     if len(world.ring.topology.regions) == 1:
-        return []  # Perhaps since the other one leaves.
+        return []  # The plan may have had a second region, which has left or is leaving.
     region = world.pick(fault.node).region
     there = [machine for machine in world.machines.values() if machine.region == region]
     return there if len(there) < len(world.machines) else []
@@ -36,7 +37,7 @@ def _names(machines: "Iterable[Machine]") -> str:
 
 
 def power_loss_of_region(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Let all machines of a region lose power at once; they start again one by one."""
+    """Cut the power to all machines of a region at once, and restart them one by one."""
     machines = _machines(world, fault)
     for machine in machines:
         machine.lose_power()
@@ -45,10 +46,10 @@ def power_loss_of_region(world: "World", fault: PlannedFault, random: Random) ->
 
 
 def wiped_region(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Give all machines of a region new disks.
+    """Replace the disks of all machines in a region with empty ones.
 
-    A person starts them with the topology that another region has: the first one may not name that
-    region, and nobody here is left who knows a later one.
+    The operator restarts the nodes with the topology from another region. This is necessary because
+    the initial topology may not include that region, and no local node remembers a later one.
     """
     machines = _machines(world, fault)
     for machine in machines:
@@ -62,7 +63,7 @@ def wiped_region(world: "World", fault: PlannedFault, random: Random) -> str:
 
 
 def leave_region(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Tell all members of a region to leave."""
+    """Decommission all members of a region."""
     machines = _machines(world, fault)
     for name in [machine.name for machine in machines]:
 
@@ -74,7 +75,7 @@ def leave_region(world: "World", fault: PlannedFault, random: Random) -> str:
 
 
 def lose_region(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Destroy all machines of a region for good; a person at another one says so."""
+    """Destroy all machines of a region permanently, and declare it lost from another region."""
     machines = _machines(world, fault)
     for machine in machines:
         machine.kill()
@@ -84,7 +85,10 @@ def lose_region(world: "World", fault: PlannedFault, random: Random) -> str:
 
 
 def give_up_region(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Cut the regions apart until one is given up that lives; with an amount, both are."""
+    """Isolate the regions from each other, and declare one of them lost while it still runs.
+
+    If the fault's ``amount`` is not zero, both sides declare each other lost.
+    """
     machines = _machines(world, fault)
     if not machines:
         return ""
@@ -95,7 +99,7 @@ def give_up_region(world: "World", fault: PlannedFault, random: Random) -> str:
 
 
 def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]" = ()) -> str:
-    """Have the region of some machines given up by another one."""
+    """Have another region declare the region of these machines lost."""
     if not machines:
         return ""
     region = machines[0].region
@@ -105,7 +109,7 @@ def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]
 
 
 def move_home(world: "World", fault: PlannedFault, random: Random) -> str:
-    """Have the region of a member become home; atomic tables move there."""
+    """Promote a member's region to be the primary region, which runs the atomic tables."""
     members = world.ring.topology.members
     region = next((one.region for one in members if one.id == world.pick(fault.node).member), "")
     name = region_name(region)

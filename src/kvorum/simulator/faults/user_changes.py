@@ -1,11 +1,11 @@
-"""Users and rights that change while other faults happen, and visitors who try them.
+"""Changes users and permissions during other faults, and sends requests that test them.
 
-Where a plan has users, its nodes belong to a secure cluster, and its clients are the owner's.
-Administrators change users at any node. Visitors read at every node, on connections that stand,
-with all logins there ever were, and with one that never was. Impostors want to be taken for a
-member. ``checks/users.py`` judges what they are told.
+If a plan has users, the cluster requires authentication, and the ordinary clients log in as its
+owner. Administrators change users through any node. Test clients ("visitors") read from every node
+over long-lived connections, with every key that was ever issued and one that was not. Impostors try
+to pass as cluster members. ``checks/users.py`` checks the responses.
 
-TLS itself is not simulated: the network knows who opens a connection.
+TLS itself is not simulated. Instead, the simulated network knows which host opened a connection.
 """
 
 from typing import TYPE_CHECKING, Any, Final
@@ -24,18 +24,18 @@ from kvorum.wire.messages.users import UserAnswer
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-FIRST_VISITOR: Final = 7001  # host of the first of these clients
+FIRST_VISITOR: Final = 7001  # Host number of the first client that this module creates.
 USERS: Final = ("shop", "till", "clerk", "guest")
 STRANGER: Final = Login("eve", 1, None)
-CHANGES: Final = 10  # of each user
+CHANGES: Final = 10  # Number of changes per user.
 VISITS: Final = 50
 IMPOSTORS: Final = 3
-# What is done with a user, by its share.
+# The actions on an existing user, with their relative weights.
 ACTIONS: Final = {"set": 10, "key": 3, "end": 2, "remove": 2}
 
 
 class Impostor(SimulatedClient):
-    """A client that says ``Hello`` as a member would."""
+    """A client without a member's certificate that sends a member's ``Hello`` message."""
 
     def __init__(self, world: "World", host: int, target: int, role: str) -> None:
         super().__init__(world, host, True, target)
@@ -44,7 +44,8 @@ class Impostor(SimulatedClient):
         self._greeted: dict[int, None] = {}
 
     def send(self, channel: int, frame: bytes) -> None:
-        if channel in self._greeted:  # It has been taken for what it says, and goes on.
+        # A second frame on the connection means that the node accepted the handshake.
+        if channel in self._greeted:
             self.world.fail(f"impostor: a stranger has a member's role, {self._role}")
             return
         self._greeted[channel] = None
@@ -56,7 +57,7 @@ class Impostor(SimulatedClient):
 
 
 class Users:
-    """The users of a world, and who changes and tries them."""
+    """Runs the administrators, visitors and impostors of one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -64,12 +65,12 @@ class Users:
         self._names = USERS[: world.plan.users]
         self._logins: list[Login] = [STRANGER]
         self.checks = UserChecks(world)
-        # By user and key, and by the one member that the client uses.
+        # The clients, by key name and by the only member that each connects to.
         self._clients: dict[tuple[str, int], SimulatedClient] = {}
         self._hosts = FIRST_VISITOR
 
     def begin(self, duration: int) -> None:
-        """Plan all changes and visits from now on."""
+        """Schedule all changes and test requests within the next ``duration`` microseconds."""
         schedule, random = self._world.schedule, self._random
         for name in self._names:
             schedule.after(random.randrange(duration // 8), self._change, name, "add")
@@ -85,7 +86,7 @@ class Users:
         self.checks.judge_end(self._logins)
 
     def _client(self, user: str, key: str, member: int) -> SimulatedClient:
-        """Return the client with this login at a member, whose connection stands if it can."""
+        """Return the client that uses these credentials at a member, reusing it if it exists."""
         client = self._clients.get((user, member))
         if client is None:
             client = SimulatedClient(self._world, self._new_host(), True, member)
@@ -99,15 +100,15 @@ class Users:
         return self._hosts
 
     def _any_member(self) -> int:
-        """Return a member that clients can know of: one that has joined may be too new."""
+        """Pick a random member that is in the topology, so that clients can know its address."""
         ring = self._world.ring
         known = [member for member in self._world.machines if ring.member(member) is not None]
         return self._random.choice(known)
 
-    # Changes.
+    # Changing users.
 
     def _change_any(self) -> None:
-        """Change a user; what makes no sense is refused."""
+        """Make a random change to a random user. The cluster refuses changes that are invalid."""
         name = self._random.choice(self._names)
         made = [each for each in self.checks.changes if each.user == name and not each.refused]
         if any(each.what in ("add", "remove") for each in made):
@@ -143,7 +144,8 @@ class Users:
             change.known_to = tuple(
                 member for member in world.everybody if member not in answer.unreached
             )
-            if answer.key and answer.users:  # It may be removed already.
+            # The response has no user if a concurrent change has already removed it.
+            if answer.key and answer.users:
                 change.serial = answer.users[0].last
                 self._logins.append(Login(change.user, change.serial, change))
         world.count(f"user changes {'made' if answer is not None else 'that failed'}")
@@ -152,7 +154,7 @@ class Users:
             f"{change.serial} at {change.maker}: {ask.error or change.known_to}"
         )
 
-    # Visits.
+    # Testing access.
 
     def _visit(self) -> None:
         world = self._world
@@ -174,7 +176,8 @@ class Users:
         refused = isinstance(request.error, NotAllowed)
         world.schedule.tell(f"{login.name} at {member}: {request.error or 'served'}")
         if any(contact.barred for contact in client.session.routes.given):
-            # It does not try again by itself, and the login may come to hold.
+            # A rejected client does not reconnect, but its key may become valid later, so discard
+            # the client.
             if self._clients.get((login.name, member)) is client:
                 del self._clients[login.name, member]
             client.call_session(lambda session: session.close())

@@ -1,7 +1,8 @@
-"""Draws the plan of a seed.
+"""Generates a random plan from a seed.
 
-Which faults exist, and how large everything is, is drawn first. That finds more errors than having
-everything at once: some need a quiet corner (swarm testing, Groce et al. 2012).
+Each plan first selects a subset of the fault kinds, and the sizes of the cluster and workload. This
+finds more bugs than enabling everything at once, because some bugs appear only when other faults
+are absent (swarm testing, Groce et al. 2012).
 """
 
 from dataclasses import replace
@@ -16,7 +17,8 @@ from kvorum.fault_points import POINTS
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
-# Faults that break no promise, and those that may.
+# The cluster must keep all guarantees under the ``INSIDE`` faults. The ``OUTSIDE`` faults go beyond
+# the fault model, and may lose data.
 INSIDE: Final = (
     "kill", "kill_in_turn", "kill_all", "power_loss", "power_loss_of_all", "pause", "cut_one_way",
     "cut_pair", "isolate", "split", "cut_client", "slow_paths", "slow_disk", "reset",
@@ -25,18 +27,20 @@ INSIDE: Final = (
 )  # fmt: skip
 OUTSIDE: Final = ("wiped_disk", "rolled_back_disk", "rot", "flipped_bit", "clock_far_off")
 
-LIVE_SHARE: Final = 0.25  # of all fault points, live in each seed
+LIVE_SHARE: Final = 0.25  # Share of the fault points that are enabled in each plan.
 MEMBERS: Final = (3, 3, 3, 3, 3, 4, 5, 5, 6, 7, 8, 9, 1, 2)
-MOVING_SHARE: Final = 0.25  # of the seeds in which members come and go
-DISTANT_SHARE: Final = 0.1  # of the seeds in which they are in zones, which are far apart
+MOVING_SHARE: Final = 0.25  # Share of the plans in which members join and leave.
+DISTANT_SHARE: Final = 0.1  # Share of the plans whose members are in distant zones.
 ZONES: Final = ("north", "south", "west")
-CROWDED_SHARE: Final = 0.05  # of the seeds with so many members that some are not connected
-ONLY_GIVEN_SHARE: Final = 0.25  # of the seeds in which clients use only their given nodes
-STARTED_BY_HAND_SHARE: Final = 0.5  # of the seeds; see ``Plan.started_by_hand``
+# Share of the plans with so many members that they do not form a full mesh.
+CROWDED_SHARE: Final = 0.05
+# Share of the plans in which clients connect only to the addresses that they were given.
+ONLY_GIVEN_SHARE: Final = 0.25
+STARTED_BY_HAND_SHARE: Final = 0.5  # Share of the plans that set ``Plan.started_by_hand``.
 CROWDS: Final = (11, 13, 16)
 DICE: Final = 1 << 32
 MILLISECOND: Final = 1_000
-LONGEST: Final = 3 * SECOND  # that a fault lasts; a cut may last a little longer
+LONGEST: Final = 3 * SECOND  # The longest duration of a fault. Network partitions may last longer.
 LONGEST_CUT: Final = 5 * SECOND
 CUTS: Final = (
     "cut_one_way", "cut_pair", "isolate", "split", "cut_client", "halves", "ring_of_paths",
@@ -44,7 +48,7 @@ CUTS: Final = (
 )  # fmt: skip
 HOURS_OFF: Final = 7_200 * SECOND
 
-# The operations of clients, and their shares in percent.
+# The kinds of client operations, and their shares in percent.
 MIX: Final = {
     "get": 30, "put": 25, "update": 20, "blind": 8, "delete": 7, "remove": 5, "reread": 5,
 }  # fmt: skip
@@ -53,6 +57,7 @@ SHARES: Final = tuple(MIX.values())
 
 
 def draw_plan(seed: int) -> Plan:
+    """Generate the plan for a seed. The same seed always gives the same plan."""
     random = Random(f"{seed}/plan")
     members = random.choice(MEMBERS)
     crowd = Random(f"{seed}/crowd")
@@ -108,7 +113,7 @@ def draw_plan(seed: int) -> Plan:
 
 
 def draw_distances(plan: Plan, random: Random) -> None:
-    """Put members and clients into two or three zones, each pair of them its distance apart."""
+    """Spread members and clients over two or three zones, with a random delay between each pair."""
     plan.zones = ZONES[: random.choice((2, 3))]
     plan.distances = tuple(
         Distance(zone, other, random.choice((500, 5_000, 20_000, 40_000)))
@@ -117,7 +122,7 @@ def draw_distances(plan: Plan, random: Random) -> None:
 
 
 def _draw_moves(plan: Plan, random: Random) -> None:
-    """Let members join and leave, and others take the place of dead ones."""
+    """Add joins and leaves to the plan, and choose how soon dead members are replaced."""
     moves = [
         PlannedFault(
             random.randrange(plan.duration),
@@ -170,12 +175,13 @@ def _draw_config(random: Random) -> NodeConfig:
         exchange_interval_ms=random.choice((300, 2_000, 5_000)),
         scrub_interval_s=random.choice((5, 60, 7 * 24 * 3600)),
         background_latency_limit_ms=random.choice((1, 20)),
-        replace_after_s=0,  # Only where members come and go does the cluster decide anything.
+        # Dead members are replaced automatically only in plans with membership changes.
+        replace_after_s=0,
     )
 
 
 def _draw_hint_room(plan: Plan, random: Random) -> NodeConfig:
-    """Draw how many bytes of hints a node keeps: mostly enough for all, else few or none."""
+    """Choose the space for hints: usually the default, sometimes very little or none."""
     room = random.choice((None, None, None, 0, 300, 600, 600, 1_500))
     if room is None:
         return plan.config
@@ -184,7 +190,7 @@ def _draw_hint_room(plan: Plan, random: Random) -> NodeConfig:
 
 
 def _draw_work(plan: Plan, random: Random) -> tuple[PlannedWork, ...]:
-    """Draw the operations: bursts of several at one moment, on few keys."""
+    """Generate the client operations, as bursts of simultaneous requests on few keys."""
     left = random.randrange(160, 260)
     longest = random.choice((1, 2, 4, 8))
     work: list[PlannedWork] = []
@@ -220,7 +226,7 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
     node = random.randint(1, plan.members)
     other = (node + random.randint(1, max(plan.members - 1, 1)) - 1) % plan.members + 1
     duration = a_while(random, LONGEST_CUT if kind in (*CUTS, "cut_regions") else LONGEST)
-    # Two clocks that are off the other way still differ by what is allowed.
+    # Two clocks that are skewed in opposite directions must still be within the allowed skew.
     allowed = plan.config.max_clock_skew_ms * MILLISECOND * 2 // 5
     amounts: dict[str, tuple[int, ...]] = {
         "kill_in_turn": (1, 2, 3),
@@ -231,8 +237,9 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
         "clock_step": (random.randint(-allowed, allowed),),
         "clock_far_off": (random.randint(-HOURS_OFF, HOURS_OFF),),
         "reset": (1, 2, 3, 4),
-        # Not the image of a clean stop, which stories bring: if all who have met the later starts
-        # of the node have lost their disks, too, nothing can tell it from the present disk.
+        # Never restore the image of a cleanly stopped node; only scripted tests do that. If every
+        # node that saw the later starts has also lost its disk, the image cannot be distinguished
+        # from the current disk.
         "rolled_back_disk": (0, 0, 0),
         "rot": (1, 2, 3),
         "stalls": (2, 5, 10),
@@ -244,7 +251,7 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
 
 
 def a_while(random: Random, longest: int) -> int:
-    """Draw a duration, mostly short and sometimes long."""
+    """Return a random duration that is usually short and sometimes long."""
     return random.choice((20 * MILLISECOND, 200 * MILLISECOND, longest // 3, longest)) + (
         random.randrange(100 * MILLISECOND)
     )

@@ -1,9 +1,9 @@
-"""Draws the plan of a seed for a cluster with two regions, which are far apart.
+"""Generates a random plan for a cluster with two distant regions.
 
-It has what ``draw_plan`` draws for the seed, on both sides of a sea. Beside the faults there, whole
-regions are cut off, for a moment or for most of the run, lose their power or their disks, come and
-go. Some plans have an atomic table, which is in use while the second region is added or becomes the
-primary region.
+The plan extends the one that ``draw_plan`` generates for the same seed. In addition to its faults,
+entire regions are isolated briefly or for most of the run, lose power or all their disks, join and
+leave. Some plans have an atomic table, which is in use while the second region is added or becomes
+the primary region.
 """
 
 from dataclasses import replace
@@ -18,31 +18,34 @@ from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, Ta
 from kvorum.simulator.workloads.atomic_table import TABLE
 
 REGIONS: Final = ("eu", "us")
-FOUNDED: Final = ("", "us")  # The first one has had no name while it was alone.
-SEA: Final = (40, 80, 150)  # milliseconds, one way
-SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)  # members of each region
-CROWD: Final = 8  # the same in the seeds in which ``draw_plan`` has a crowd
-FOUNDING_SHARE: Final = 0.25  # of the seeds in which the second region comes while clients work
-LONG_SHARE: Final = 0.2  # of the seeds in which the regions are cut off from each other for long
-LEAVING_SHARE: Final = 0.1  # of the seeds in which one of them is told to leave
-GIVEN_UP_SHARE: Final = 0.15  # of the seeds in which one is given up as lost
-AWAY: Final = (3 * SECOND, 10 * SECOND)  # that a region is cut off which is given up
+# Region names if the second region is added later. The first region has no explicit name then.
+FOUNDED: Final = ("", "us")
+SEA: Final = (40, 80, 150)  # One-way delays between the regions, in milliseconds.
+SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)  # Possible numbers of members per region.
+CROWD: Final = 8  # Members per region if ``draw_plan`` generated a large cluster.
+FOUNDING_SHARE: Final = 0.25  # Share of the plans in which the second region is added under load.
+LONG_SHARE: Final = 0.2  # Share of the plans with a long network partition between the regions.
+LEAVING_SHARE: Final = 0.1  # Share of the plans in which a region is decommissioned.
+GIVEN_UP_SHARE: Final = 0.15  # Share of the plans in which a region is declared lost.
+# Possible durations of the network partition during which a region is declared lost.
+AWAY: Final = (3 * SECOND, 10 * SECOND)
 DISK_LOSSES: Final = ("wiped_disk", "wiped_region", "rolled_back_disk", "flipped_bit")
 INSIDE: Final = ("cut_regions", "cut_regions", "cut_regions", "power_loss_of_region")
 
 # The shares of seeds with an atomic table: if the second region is added later, and otherwise.
 ATOMIC_SHARE_ADDED: Final = 0.8
 ATOMIC_SHARE: Final = 0.15
-# These may lose the Raft logs, after which the history of an atomic table is not linearizable.
+# These faults may lose the Raft logs, after which an atomic table's history is not linearizable.
 LOG_LOSSES: Final = ("wiped_region", "leave_region", "lose_region", "give_up_region")
 
 
 def draw_regions(seed: int) -> Plan:
-    """Draw a plan of two regions that are 80 to 300 ms apart, there and back."""
+    """Generate a plan with two regions whose round-trip time is 80 to 300 ms."""
     plan = draw_plan(seed)
     random = Random(f"{seed}/regions")
     size = random.choice(SIZES)
-    if plan.members in CROWDS:  # Here, too, some members are not connected.
+    # Keep the cluster large enough that its members do not form a full mesh.
+    if plan.members in CROWDS:
         size, plan.partitions, plan.n = CROWD, 2, min(plan.n, 3)
     plan.founds_region = random.random() < FOUNDING_SHARE
     plan.regions = FOUNDED if plan.founds_region else REGIONS
@@ -69,7 +72,8 @@ def draw_regions(seed: int) -> Plan:
         faults.append(draw_fault(plan, random, "leave_region"))
     if random.random() < GIVEN_UP_SHARE:
         plan.inside = False
-        # If one disk alone knew of it, a person would have to say it again.
+        # Leave out disk losses if a single disk may hold the declaration, because the operator
+        # would have to repeat it after that disk is lost.
         if plan.n == 1 or plan.founds_region:
             faults = [each for each in faults if each.kind not in DISK_LOSSES]
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))
@@ -96,7 +100,7 @@ def _add_atomic_table(plan: Plan, random: Random) -> None:
 
 
 def _stay_away(plan: Plan, random: Random) -> PlannedFault:
-    """Make the run longer, and cut the regions off from each other for most of it."""
+    """Lengthen the run, and return a fault that isolates the regions for most of it."""
     factor = random.choice((3, 6))
     plan.duration *= factor
     plan.work = tuple(replace(each, at=each.at * factor) for each in plan.work)

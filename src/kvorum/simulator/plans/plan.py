@@ -1,10 +1,12 @@
-"""The plan of a run: cluster, settings, faults and operations, all fixed before it begins.
+"""The plan of a run: its cluster, settings, faults and operations, all fixed in advance.
 
-Each fault and operation is an entry of its own, with its time, parameters and random seed. So one
-can be left out without changing another, which lets a failing plan shrink (``shrink.py``). What is
-drawn during the run, mostly delays, comes from generators that the plan's seed names.
+Each fault and operation is a separate entry with its own time, parameters and random seed. An entry
+can therefore be removed without changing the others, which allows a failing plan to be shrunk
+(``shrink.py``). Random choices during the run, mostly delays, come from generators that are derived
+from the plan's seed.
 
-``generate.py`` draws plans; ``plan_file.py`` reads and writes them.
+All times and durations are in microseconds, and the field names are the keys of plan files.
+``generate.py`` generates plans, and ``plan_file.py`` reads and writes them.
 """
 
 from dataclasses import dataclass, field
@@ -14,7 +16,8 @@ from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
 
 SECOND: Final = 1_000_000
-FIRST_CLIENT: Final = 1001  # host of the first client; those of members are their ids
+# Host number of the first client. A member's host number is its member id.
+FIRST_CLIENT: Final = 1001
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,64 +30,68 @@ class TablePlan:
     durability: Durability
     lww: bool = False
     ttl_seconds: int = 0
-    doomed: bool = False  # it is dropped half-way
+    doomed: bool = False  # Whether the table is dropped halfway through the run.
     sloppy: bool = True
     atomic: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Distance:
-    """Two zones or regions, and the delay that messages between them have in addition."""
+    """The additional network delay between two zones or regions."""
 
     zone: str
     other: str
-    delay: int  # microseconds, one way
+    delay: int  # The one-way delay in microseconds.
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedFault:
-    """One fault. Its kind decides which parameters matter, and how."""
+    """A fault to inject. The meaning of the parameters depends on its ``kind``."""
 
-    at: int  # microseconds after the clients begin
+    at: int  # Microseconds after the start of the workload.
     kind: str
     node: int = 0
     other: int = 0
     duration: int = 0
     amount: int = 0
-    dice: int = 0  # random seed for everything else
+    dice: int = 0  # Seed for the fault's own random choices.
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedWork:
-    """One operation of one client."""
+    """An operation that a client performs."""
 
-    at: int  # microseconds after the clients begin
-    client: int  # from 1 on
+    at: int  # Microseconds after the start of the workload.
+    client: int  # The client's number, starting at 1.
     kind: str
     table: str
     key: int = 0
-    dice: int = 0  # random seed for everything else, such as sizes
+    dice: int = 0  # Seed for the operation's own random choices, such as the size of the value.
 
 
 @dataclass(slots=True)
 class Plan:
-    """The plan of one run."""
+    """Everything that determines one simulation run."""
 
     seed: int
     members: int
     n: int
     partitions: int
-    tables: tuple[TablePlan, ...]  # the first is the default table
-    volatile: tuple[int, ...] = ()  # members without a disk
+    tables: tuple[TablePlan, ...]  # The first table is the default table.
+    volatile: tuple[int, ...] = ()  # The members that keep their data only in memory.
     config: NodeConfig = field(default_factory=NodeConfig)
     freeze_bytes: int = 1 << 20
     limit_bytes: int = 4 << 20
-    delay: int = 1_000  # smallest of the network
+    delay: int = 1_000  # The minimum network delay.
     jitter: int = 0
-    zones: tuple[str, ...] = ()  # in which members and clients are, in turn; empty: in none
-    distances: tuple[Distance, ...] = ()  # between them; other zones are as near as one's own
-    regions: tuple[str, ...] = ()  # in which members and clients are, in turn; empty: there is one
-    founds_region: bool = False  # the last of them has no members until some have joined
+    # Members and clients are assigned to these zones round-robin. Empty if there are no zones.
+    zones: tuple[str, ...] = ()
+    # Additional delays between zones or regions. Pairs that are not listed have none.
+    distances: tuple[Distance, ...] = ()
+    # Members and clients are assigned to these regions round-robin. Empty for a single region.
+    regions: tuple[str, ...] = ()
+    # Whether the last region starts without members, and is created when nodes join it.
+    founds_region: bool = False
     # The nodes start as with ``kvorum init`` and ``kvorum serve``: one after another, and without
     # knowing that the cluster is new. Otherwise they start together and know it (``kvorum up``).
     started_by_hand: bool = False
@@ -92,27 +99,40 @@ class Plan:
     clients: int = 0
     keys: int = 1
     value_bytes: int = 0
-    duration: int = 0  # microseconds in which clients work and faults happen
+    duration: int = 0  # How long the workload runs and faults are injected.
     client_timeout: int = 20 * SECOND
-    timer_slack: int = 0  # by which timers fire late, as on a busy machine
-    gather: int = 50  # between a process's waking and its turn, which takes all that has arrived
-    message_cost: int = 0  # time that a process needs for one message
-    unit_cost: int = 0  # and for one unit of background work (``protocol/background_scheduler.py``)
-    steady: bool = False  # all delays are equal, and no chunk is split: for golden scripts
-    inside: bool = True  # only faults that break no promise
-    users: int = 0  # whose rights change (``simulator/faults/user_changes.py``); 0: the cluster is not secure
-    prompt: bool = False  # entitled operations must end soon (``simulator/checks/liveness.py``)
-    only_given: bool = False  # working clients use only their given nodes, which must forward
-    points: tuple[str, ...] = ()  # fault points that are live
+    timer_slack: int = 0  # How late timers fire, as they would on a busy machine.
+    # Delay between a process waking up and its event loop iteration, which handles all input that
+    # has arrived by then.
+    gather: int = 50
+    message_cost: int = 0  # CPU time that a process needs for one message.
+    # CPU time for one unit of background work (see ``protocol/background_scheduler.py``).
+    unit_cost: int = 0
+    # Whether all delays are constant and data is never split in transit, as golden scripts need.
+    steady: bool = False
+    inside: bool = True  # Whether the plan has only faults under which all guarantees must hold.
+    # Number of users whose permissions change (``faults/user_changes.py``). With 0, the cluster has
+    # no authentication.
+    users: int = 0
+    # Whether operations must complete promptly if enough nodes are reachable
+    # (``checks/liveness.py``).
+    prompt: bool = False
+    # Whether clients connect only to the addresses that they were given, so that nodes must forward
+    # requests.
+    only_given: bool = False
+    points: tuple[str, ...] = ()  # The names of the enabled fault points.
     faults: tuple[PlannedFault, ...] = ()
     work: tuple[PlannedWork, ...] = ()
 
     def zone_of(self, host: int) -> str:
-        """Return the zone of a member, or of a client's host; empty if there are none."""
+        """Return the zone of a member or client host, or an empty string if there are no zones."""
         return self.zones[(host - 1) % len(self.zones)] if self.zones else ""
 
     def region_of(self, host: int) -> str:
-        """Return the region of a member, or of a client's host. Whoever joins is in the last."""
+        """Return the region of a member or client host.
+
+        Nodes that join later are in the last region.
+        """
         if not self.regions:
             return ""
         if self.members < host < FIRST_CLIENT:
@@ -121,7 +141,7 @@ class Plan:
         return there[(host - 1) % len(there)]
 
     def distance(self, host: int, target: int) -> int:
-        """Return what the way between two hosts adds to each delay."""
+        """Return the additional one-way delay between two hosts in different zones or regions."""
         zones = {self.zone_of(host), self.zone_of(target)}
         regions = {self.region_of(host), self.region_of(target)}
         return sum(
@@ -134,7 +154,7 @@ class Plan:
 
     @property
     def patient(self) -> bool:
-        """Whether no request can time out without a fault, whatever delays are drawn."""
+        """Whether the timeouts are so long that only a fault can make a request time out."""
         slowest = 60 * (2 * self.delay + self.jitter + self.gather) + 20 * self.disk_delay
         slowest += 12 * max((each.delay for each in self.distances), default=0)
         least = min(self.config.request_timeout_ms * 1_000, self.client_timeout)

@@ -1,7 +1,6 @@
-"""Reads and writes plans as TOML files, which people can read, change and replay.
+"""Reads and writes plans as TOML files, which can be edited and replayed.
 
-Fields with default values are left out. Each fault and operation is one line. An invalid file is
-refused with a reason.
+Fields with default values are omitted, and each fault and operation takes one line.
 """
 
 import tomllib
@@ -38,7 +37,7 @@ class PlanInvalid(SettingsInvalid):
 
 
 def write_plan(plan: Plan, comments: list[str]) -> str:
-    """Return a plan as TOML, below some comments."""
+    """Return a plan as TOML, with ``comments`` at the top."""
     lines = [f"# {comment}" for comment in comments]
     for name, value in _differing(plan):
         if isinstance(value, tuple) and value and not isinstance(value[0], int | str):
@@ -91,7 +90,7 @@ def _inline(thing: Any) -> str:
 
 
 def read_plan(text: str) -> Plan:
-    """Return the plan in a file. Raises ``PlanInvalid``."""
+    """Parse and validate the text of a plan file. Raises ``PlanInvalid`` if it is not valid."""
     try:
         document = tomllib.loads(text)
         _check_names(document, Plan)
@@ -122,7 +121,7 @@ def _check_names(document: dict[str, Any], kind: type[Any]) -> None:
 
 
 def _check(plan: Plan) -> None:
-    """Raise ``PlanInvalid`` for values that the types allow and the simulator does not."""
+    """Raise ``PlanInvalid`` for values that have the right type but cannot be simulated."""
     names = [table.name for table in plan.tables]
     if not names or names[0] != "default" or len(dict.fromkeys(names)) < len(names):
         raise PlanInvalid("the first table must be the default one, and no two may have one name")

@@ -1,12 +1,13 @@
-"""Makes a failing plan as small as possible while it still fails in the same way.
+"""Shrinks a failing plan to the smallest one that still fails in the same way.
 
-First it removes what comes after the failure. Then it reduces nodes, tables, clients, keys, values,
-settings and time, which makes later trials cheaper. Then it removes faults, operations and live
-fault points, in halves, quarters and so on down to single ones (delta debugging, Zeller and
-Hildebrandt 2002). It repeats all this until nothing more can be removed.
+The shrinker first removes everything that comes after the failure. It then reduces the nodes,
+tables, clients, keys, values, settings and duration, which makes later trials cheaper. Finally it
+removes faults, operations and enabled fault points: half of them at a time, then a quarter, and so
+on down to single entries (delta debugging, Zeller and Hildebrandt 2002). These steps are repeated
+until nothing more can be removed.
 
-Two failures are of the same kind if the same checker has found them. Other failures that a smaller
-plan may show are not followed.
+Two failures count as the same if the same checker reports them. Other failures that a smaller plan
+may cause are ignored.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,25 +20,26 @@ from kvorum.simulator.run import MEETING, Result, run_plan
 from kvorum.simulator.simulation import checker_of
 
 ENTRIES: Final = ("faults", "work", "points")
-ROUNDS_MAX: Final = 8  # two or three are usual
+ROUNDS_MAX: Final = 8  # Shrinking usually finishes after two or three rounds.
 SHORTEST: Final = SECOND // 10
 EXCEPTION: Final = "exception"
 
 
 def kind_of(failure: str) -> str:
-    """Return the checker of a failure; for an exception, also its type."""
+    """Return the name of a failure's checker, followed by the exception type if there is one."""
     checker = checker_of(failure)
     if checker != EXCEPTION:
         return checker
-    raised = failure.splitlines()[-2]  # The time stands on the next line.
+    # The last line is the time of the failure, so the exception is on the line before it.
+    raised = failure.splitlines()[-2]
     return f"{EXCEPTION} {raised.partition(':')[0]}"
 
 
 class Shrinker:
-    """Shrinks one plan."""
+    """Searches for a smaller plan that fails in the same way as the given plan."""
 
     def __init__(self, plan: Plan, result: Result, tell: Callable[[str], None]) -> None:
-        """``result`` is that of the plan, with one failure at least."""
+        """``result`` must be a failed run of ``plan``. ``tell`` receives progress messages."""
         self.plan = plan
         self.kind = kind_of(result.failures[0])
         self.trials = 0
@@ -45,7 +47,7 @@ class Shrinker:
         self._tell = tell
 
     def shrink(self) -> None:
-        """Leave the smallest plan found in ``plan``."""
+        """Shrink the plan, and leave the smallest failing version in ``self.plan``."""
         for _ in range(ROUNDS_MAX):
             before = self.plan
             self._drop_late()
@@ -61,7 +63,7 @@ class Shrinker:
                 return
 
     def _try(self, candidate: Plan) -> bool:
-        """Keep a smaller plan if it fails in the same way; return whether it does."""
+        """Run a smaller plan, keep it if it fails in the same way, and return whether it did."""
         self.trials += 1
         result = run_plan(candidate, until=self.kind)
         if not any(kind_of(failure) == self.kind for failure in result.failures):
@@ -71,7 +73,7 @@ class Shrinker:
         return True
 
     def _drop_late(self) -> None:
-        """Remove what had not begun at the time of the failure."""
+        """Remove the operations and faults that had not begun at the time of the failure."""
         plan, last = self.plan, self._failed_at - MEETING
         work = tuple(work for work in plan.work if work.at <= last)
         faults = tuple(fault for fault in plan.faults if fault.at <= last)
@@ -93,12 +95,12 @@ class Shrinker:
     def _turn(self, smaller: Callable[[Plan], Iterator[Plan]]) -> None:
         """Set one field to the smallest value with which the plan still fails."""
         for candidate in smaller(self.plan):
-            # The values that follow are not smaller than the present one.
+            # Stop at the current value, because the remaining candidates are not smaller.
             if candidate == self.plan or self._try(candidate):
                 return
 
 
-# Each yields plans with one field reduced, the smallest first.
+# Each of the following functions yields plans with one aspect reduced, the smallest first.
 
 
 def _tables(plan: Plan) -> Iterator[Plan]:
@@ -139,7 +141,7 @@ def _volatile(plan: Plan) -> Iterator[Plan]:
 
 
 def _duration(plan: Plan) -> Iterator[Plan]:
-    """Yield the shortest duration in which everything planned can begin and end."""
+    """Yield plans with shorter durations that still include all operations and faults."""
     moments = [work.at for work in plan.work] + [fault.at for fault in plan.faults]
     begins = max(moments, default=0)
     for tail in (SHORTEST, SECOND):

@@ -1,4 +1,4 @@
-"""The network side of a simulated client: a session of the real client library on virtual time."""
+"""The I/O adapter that runs a session of the real client library on the simulated network."""
 
 from collections.abc import Callable
 from functools import partial
@@ -15,7 +15,8 @@ from kvorum.simulator.runtime.network import Attempt, End, Receiver
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-SHELL_START: Final = 1_000_000_000  # a client's steady clock when its world begins
+# The reading of a client's monotonic clock when the simulation begins.
+SHELL_START: Final = 1_000_000_000
 
 
 class Channel(Receiver):
@@ -47,7 +48,7 @@ class Channel(Receiver):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SimulatedShell(Shell):
-    """One client's session, and its connections from a host of its own."""
+    """Drives one client session, and opens its connections from the client's own host."""
 
     def __init__(
         self,
@@ -66,11 +67,11 @@ class SimulatedShell(Shell):
         self.session = Session(self, addresses, client_id, software, timeout)
 
     def ask(self, request: Request[Any], then: Callable[[], None]) -> None:
-        """Submit a request; when it is done, ``then`` is called behind the session."""
+        """Submit a request. When it completes, ``then`` is called as a separate event."""
         request.on_done = partial(self.world.schedule.after, 0, then)
         self.call_session(lambda session: session.submit(request))
 
-    # For the session.
+    # Methods called by the session.
 
     def open(self, channel: int, address: Address, turn: int) -> None:
         target = self.world.member_at(address)
@@ -91,7 +92,7 @@ class SimulatedShell(Shell):
                 found.end.close()
 
     def call_session(self, job: Any) -> None:
-        """Call the session, and see to it that it is called again when something falls due."""
+        """Run ``job`` on the session, and schedule a wakeup for the session's next deadline."""
         self.now = SHELL_START + self.world.schedule.now
         job(self.session)
         deadline = self.session.next_deadline()

@@ -1,7 +1,8 @@
-"""The connections of a simulated node: it takes bytes in its next turn, and sends when a turn ends.
+"""The connections of a simulated node.
 
-The sessions are those that the server runs, and so is what keeps connections to other members
-(``protocol/connections``).
+Incoming bytes are handled in the node's next event loop iteration, and output is sent when an
+iteration ends. The protocol sessions, and the code that maintains connections to peers, are the
+same as in the real server (``protocol/connections``).
 """
 
 from typing import TYPE_CHECKING
@@ -19,9 +20,10 @@ if TYPE_CHECKING:
 
 
 def messages_in(payload: bytes) -> int:
-    """Return how many messages a frame holds: each request and answer in a batch counts."""
+    """Return the number of messages in a frame, counting each request or response of a batch."""
     if payload[0] in (BATCH, ANSWERS):
-        return int.from_bytes(payload[2:4], "little")  # The head of both counts the entries.
+        # The header of both frame types contains the number of entries.
+        return int.from_bytes(payload[2:4], "little")
     return 1
 
 
@@ -37,9 +39,10 @@ class Connection(SessionConnection, Receiver):
         self.process = process
         self.socket: End | None = None
         self.output: list[bytes] = []
-        self.gone = False  # nothing is sent any more, not even queued frames
+        # Once this is set, nothing more is sent, not even frames that are already queued.
+        self.gone = False
 
-    # From the network, between turns.
+    # Methods called by the network, between event loop iterations.
 
     def on_connected(self, end: End) -> None:
         self.socket = end
@@ -54,7 +57,7 @@ class Connection(SessionConnection, Receiver):
     def on_end(self, cause: str) -> None:
         self.process.arrived(self, self.finish, b"")
 
-    # Within a turn.
+    # Methods called during an event loop iteration.
 
     def begin(self, data: bytes) -> None:
         self.session.begin()
@@ -70,11 +73,11 @@ class Connection(SessionConnection, Receiver):
             session.on_invalid(str(error), data)
 
     def note(self, payload: bytes) -> None:
-        """Count the cost of a frame that has arrived."""
+        """Count the messages in a received frame, from which its CPU time is computed."""
         self.process.messages += messages_in(payload)
 
     def finish(self, data: bytes) -> None:
-        """Act on the end of the connection, or on a refusal."""
+        """Handle a connection that was closed or refused."""
         self.gone = True
         self.output = []
         self.closed = True
@@ -83,7 +86,7 @@ class Connection(SessionConnection, Receiver):
     def on_closed(self) -> None:
         self.session.on_closed()
 
-    # For the session and the node.
+    # Methods called by the session and the node.
 
     def send(self, frame: bytes) -> None:
         if not self.dirty:
@@ -99,11 +102,11 @@ class Connection(SessionConnection, Receiver):
 
     @property
     def unsent(self) -> int:
-        """0: this network takes everything at once."""
+        """Always 0, because the simulated network accepts all output immediately."""
         return 0
 
     def pause_reading(self) -> None:
-        """Do nothing: the session holds what arrives meanwhile."""
+        """Do nothing, because the session buffers the input that arrives while it is paused."""
 
     def resume_reading(self) -> None: ...
 
@@ -111,10 +114,12 @@ class Connection(SessionConnection, Receiver):
         self.process.put_off[self] = None
 
     def go_on(self) -> None:
-        """Have the session take what it holds: all that arrived before is taken."""
+        """Hook that resumes deferred input after all new input of the iteration has
+        been handled.
+        """
 
     def flush(self) -> None:
-        """Send the output of this turn."""
+        """Send the output of the current event loop iteration."""
         self.dirty = False
         self.large_output = 0
         output, self.output = self.output, []
@@ -206,7 +211,7 @@ class SimulatedPeers(PeerConnections):
 class Accepted(Connection):
     """A connection that a member or client has opened to this process.
 
-    ``puts`` has the put id of each request number, so that answers can be judged when they leave.
+    ``puts`` maps request numbers to put ids, so that the observer can check the responses.
     """
 
     __slots__ = ("accepted", "puts")
@@ -229,7 +234,7 @@ class Accepted(Connection):
             self.process.world.witness.on_put_comes(self, payload)
 
     def proven_name(self) -> str | None:
-        """Return what a certificate would say of the host at the other end."""
+        """Return the member name that the peer's certificate would have if TLS were simulated."""
         if self.process.accepted.access is None or self.socket is None:
             return None
         caller = self.process.world.everybody.get(self.socket.other.host)

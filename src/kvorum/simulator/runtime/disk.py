@@ -1,13 +1,14 @@
-"""The disk of a simulated machine: files in memory that lose unsynced bytes in a power loss.
+"""The disk of a simulated machine: in-memory files that lose unsynced data on power loss.
 
-After a power loss a file has what was synced, and an arbitrary part of what was appended later,
-perhaps with zeros at its end or in the middle. The folder has the state of the last
-``sync_folder``, and an arbitrary number of the later changes, in their order.
-``kvorum.storage.filesystem`` promises no more.
+After a power loss, a file has its synced bytes and an arbitrary prefix of the bytes appended since,
+possibly with zeros at the end or in the middle. The directory has its state at the last
+``sync_folder``, plus an arbitrary prefix of the later changes. This is all that
+``kvorum.storage.filesystem`` guarantees.
 
-A sync takes time, and covers what had been written when it began: its caller takes a ``Moment``
-first, and runs it ``as_of`` that. Bytes whose sync has failed can still be read, but never become
-durable, as the kernel treats pages that it could not write.
+A sync takes time, and covers only the data that had been written when it began. To model this, the
+caller takes a ``Moment`` at the start, and later runs the sync ``as_of`` that moment. Bytes whose
+sync has failed can still be read but never become durable, which is how the kernel treats pages
+that it could not write.
 """
 
 import errno
@@ -17,23 +18,28 @@ from typing import Final, NamedTuple
 
 from kvorum.storage.filesystem import FileSystem, LogFile
 
-LOST_BYTES_MAX: Final = 500  # in the middle of a file
+# The largest run of zeros that a power loss leaves in the middle of a file.
+LOST_BYTES_MAX: Final = 500
 
 
 class _Content:
-    """The content of one file, under whatever name."""
+    """The content of a file, independent of its name, like an inode."""
 
     __slots__ = ("before", "bytes", "doomed", "number", "synced")
 
     def __init__(self, number: int, content: bytes = b"") -> None:
         self.number = number
         self.bytes = bytearray(content)
-        self.synced = len(content)  # bytes on disk
-        self.before: bytes | None = None  # still on disk, though the file was truncated
-        self.doomed = -1  # offset from which on no byte can become durable; -1: none
+        self.synced = len(content)  # The number of bytes that are durable.
+        # The durable content from before a truncation that has not been synced yet.
+        self.before: bytes | None = None
+        # After a failed sync, the offset from which no byte can become durable. Otherwise -1.
+        self.doomed = -1
 
     def settle(self, size: int) -> None:
-        """Note that the first ``size`` bytes, as far as they still exist, are on disk."""
+        """Mark the first ``size`` bytes as durable, unless they were truncated or
+        failed to sync.
+        """
         size = min(size, len(self.bytes))
         if self.doomed >= 0:
             size = min(size, self.doomed)
@@ -51,10 +57,10 @@ class _Content:
 
 
 class Moment(NamedTuple):
-    """The state of a disk at one time."""
+    """The state of a disk when a sync begins, which determines what the sync covers."""
 
-    changes: int  # of its folder
-    sizes: dict[int, int]  # of its files
+    changes: int  # The number of directory changes so far.
+    sizes: dict[int, int]  # The size of each file, by inode number.
 
 
 class DiskFile(LogFile):
@@ -92,7 +98,7 @@ class DiskFile(LogFile):
 
 
 class Disk(FileSystem):
-    """One folder. ``free_bytes`` and the ``fail_*`` switches simulate errors."""
+    """A simulated directory. Set ``free_bytes`` or the ``fail_*`` flags to inject errors."""
 
     def __init__(self, free_bytes: int = 1 << 40) -> None:
         self.free_bytes = free_bytes
@@ -102,8 +108,10 @@ class Disk(FileSystem):
         self.folder_number = 1
         self._next_number = 2
         self._names: dict[str, _Content] = {}
-        self._history: list[dict[str, _Content]] = [{}]  # the synced state, then one per change
-        self._forgotten = 0  # changes before the first of the history
+        # The last synced state of the directory, followed by its state after each later change.
+        self._history: list[dict[str, _Content]] = [{}]
+        # The number of directory changes before the first state in ``_history``.
+        self._forgotten = 0
         self._as_of: Moment | None = None
 
     def take_space(self, wanted: int) -> int:
@@ -174,7 +182,7 @@ class Disk(FileSystem):
     # Syncs that take time.
 
     def moment(self) -> Moment:
-        """Return what a sync that begins now will cover."""
+        """Return the state that a sync covers if it begins now."""
         sizes = {content.number: len(content.bytes) for content in self._names.values()}
         return Moment(self._forgotten + len(self._history) - 1, sizes)
 
@@ -186,10 +194,10 @@ class Disk(FileSystem):
         finally:
             self._as_of = None
 
-    # For tests and faults.
+    # Methods for tests and fault injection.
 
     def write(self, name: str, content: bytes) -> None:
-        """Create a file that is synced already."""
+        """Create a file whose content is already durable."""
         known = self._names.get(name)
         self._names[name] = fresh = self._new_content(content)
         if known is not None:
@@ -198,7 +206,7 @@ class Disk(FileSystem):
         self._forget_history()
 
     def flip(self, name: str, random: Random) -> int:
-        """Flip one bit of a file; return the offset of its byte."""
+        """Flip one bit of a file, and return the offset of the changed byte."""
         content = self._find(name).bytes
         at = random.randrange(len(content))
         content[at] ^= 1 << random.randrange(8)
@@ -209,7 +217,7 @@ class Disk(FileSystem):
         self._history = [dict(self._names)]
 
     def crash(self, random: Random, garble: bool = True) -> None:
-        """Lose power: keep what was synced and an arbitrary part of the rest."""
+        """Simulate a power loss, which keeps the synced data and an arbitrary part of the rest."""
         kept = self._history[random.randrange(len(self._history))]
         self._names = dict(kept)
         self._forget_history()
@@ -224,7 +232,9 @@ class Disk(FileSystem):
                 if garble and size > content.synced and random.random() < 0.3:
                     at = random.randrange(content.synced, size)
                     end = size
-                    if content.synced and at % 2:  # Later bytes may be there all the same.
+                    # Pages can be written out of order, so the bytes after the gap may have
+                    # survived.
+                    if content.synced and at % 2:
                         end = min(size, at + 1 + at % LOST_BYTES_MAX)
                     torn = torn[:at] + bytes(end - at) + torn[end:]
                 content.bytes = bytearray(torn)
@@ -234,9 +244,9 @@ class Disk(FileSystem):
         self.fail_sync = self.fail_truncate = False
 
     def copied(self, image: bool = False) -> "Disk":
-        """Return a copy as ``cp -a`` makes it: equal bytes, other inodes.
+        """Return a copy with the same content but different inode numbers, as ``cp -a`` makes it.
 
-        That of an ``image``, of the whole disk, has the same inodes.
+        If ``image`` is true, the copy is an image of the whole disk, and keeps the inode numbers.
         """
         distance = 0 if image else 1_000_000
         twin = Disk(self.free_bytes)

@@ -1,9 +1,10 @@
-"""Fault points in a simulated world: which are live, when they are hit, and what follows.
+"""Triggers the fault points in the node's code during a simulation.
 
-``kvorum.fault_points`` names them all; the plan draws the live ones. While clients work, each visit to a
-live point hits it with a probability of one in four. Each point and machine has a generator of its
-own, so another live point changes nothing else. A node that dies at a point is started again after
-a while; so is one that must be restarted.
+``kvorum.fault_points`` lists all fault points, and the plan enables some of them. While the
+workload runs, an enabled point triggers with a probability of one in four each time it is reached.
+Each pair of a point and a machine has its own random generator, so enabling one point does not
+change the choices of another. A node that crashes at a fault point, or needs a restart after it, is
+restarted after a pause.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
 HIT_SHARE: Final = 0.25
-PAUSES: Final = (20_000, 200_000, 1_000_000)  # before the node is restarted
-# Few enough that the machine runs most of the time.
+PAUSES: Final = (20_000, 200_000, 1_000_000)  # Possible pauses before the node is restarted.
+# Limits on how often disruptive points trigger, so that the node runs most of the time.
 HITS_MAX: Final = {
     "log.sync_fails": 3, "log.write_refused": 30, "put.before_replicate": 3,
     "reap.before_commit": 3, "reap.before_state": 3,
@@ -27,7 +28,7 @@ NEEDS_RESTART: Final = ("log.sync_fails",)
 
 
 class SimulatedFaults(Faults):
-    """The fault points of one machine, for all its processes."""
+    """The fault points of one machine, shared by its successive processes."""
 
     __slots__ = ("_left", "_live", "_machine")
 

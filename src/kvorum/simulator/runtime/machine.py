@@ -1,8 +1,8 @@
-"""The computer of one member: its disk, its clock, and the faults that can happen to them.
+"""The simulated computer of one member, with its disk, its clock and their faults.
 
-Disk and engine outlive the processes; a power loss destroys what was not synced. The wall clock can
-be wrong and can jump. A process that dies is started again by the fault that ended it, or at the
-end of the run.
+The disk and the engine outlive the machine's processes, but a power loss destroys unsynced data.
+The wall clock can be skewed and can jump. A process that dies is restarted when the fault that
+killed it is healed, or at the end of the run.
 """
 
 from collections.abc import Callable
@@ -27,13 +27,14 @@ if TYPE_CHECKING:
     from kvorum.simulator.checks.key_history import Copy
     from kvorum.simulator.simulation import World
 
-EPOCH: Final = 1_767_225_600_000_000  # wall time when a world begins: 2026-01-01
-START_RETRY: Final = 300_000  # before a failed start is repeated
+# The wall clock time at which every simulation begins: 2026-01-01.
+EPOCH: Final = 1_767_225_600_000_000
+START_RETRY: Final = 300_000  # Delay before a failed start is retried.
 PLENTY: Final = 1 << 40
 
 
 class SimulatedEngine(DurableMemoryEngine):
-    """An engine whose contents survive a crash, and that can be out of space or away."""
+    """An engine whose contents survive a crash, and that can be full or briefly unavailable."""
 
     __slots__ = ("_machine", "full")
 
@@ -67,19 +68,19 @@ class SimulatedEngine(DurableMemoryEngine):
 
 
 class Snapshot(NamedTuple):
-    """The state of a machine's disk at one moment, as a backup that can be restored."""
+    """A backup of a machine's disk, which can be restored later."""
 
     disk: Disk
     records: dict[bytes, bytes]
     taken_at: int
-    losses: list[tuple[int, int]]  # that the disk had suffered by then
+    losses: list[tuple[int, int]]  # The disk's ``Machine.losses`` at the time of the backup.
 
 
 class Machine:
-    """One computer; ``process`` is the node that runs on it."""
+    """A simulated computer. ``process`` is the node that runs on it, or None if it is down."""
 
     def __init__(self, world: "World", member: int, volatile: bool, topology: Topology) -> None:
-        """``topology`` is what its node is started with; the one in its store may be newer."""
+        """The node is started with ``topology``, but uses the one in its store if that is newer."""
         self.world = world
         self.member = member
         self.topology = topology
@@ -91,30 +92,37 @@ class Machine:
         self.engine: MemoryEngine = SimulatedEngine(self)
         self.faults = SimulatedFaults(self)
         self.process: Process | None = None
-        self.founding = False  # neither this disk nor another one of it has been in use
-        self.wanted = True  # it shall run; after a death somebody starts it again
-        self.has_left = False  # the cluster does not need it any more
-        self.is_given_up = False  # its region counts as lost
+        # Whether the next start is the member's first, in a cluster that is known to be new.
+        self.founding = False
+        self.wanted = True  # Whether the node is meant to run, and so is restarted after it dies.
+        self.has_left = False  # Whether the member has been decommissioned.
+        self.is_given_up = False  # Whether the member's region has been declared lost.
         self.paused = False
         self.when_resumed: list[Callable[[], None]] = []
-        self.skew = 0  # of the wall clock, in microseconds
-        self.slowness = 1  # of the disk
+        self.skew = 0  # The error of the wall clock, in microseconds.
+        self.slowness = 1  # The factor by which disk syncs are slowed down.
         self.copies: list[Copy] = []
-        self.took: dict[int, int] = {}  # by partition: when it last became a taker
-        self._followed: list[tuple[int, Topology]] = []  # when each was put in force here
-        self.let_go: dict[int, int] = {}  # by partition: the epoch in which it last held nothing
-        self.touched_at = -1  # when its last process ended
+        # By partition: when the member last became, or ceased to be, one of its write replicas.
+        self.took: dict[int, int] = {}
+        # The topologies that this node has applied, each with the time.
+        self._followed: list[tuple[int, Topology]] = []
+        # By partition: the epoch in which the member was last removed from all of its roles.
+        self.let_go: dict[int, int] = {}
+        self.touched_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1
-        self.log_damaged = False  # a bit of the log was flipped
-        self.losses: list[tuple[int, int]] = []  # moments: written after, lost at
-        self.destroyed_at = -1  # when the disk last lost synced data
+        self.log_damaged = False  # Whether a bit in the write-ahead log has been flipped.
+        # The time intervals (start, end) whose writes this disk has lost.
+        self.losses: list[tuple[int, int]] = []
+        self.destroyed_at = -1  # When the disk last lost synced data, or -1.
 
     def put_in_force(self, topology: Topology) -> None:
-        """Note the topology that its node follows from now on."""
+        """Record that the node has applied a topology."""
         self._followed.append((self.world.schedule.now, topology))
 
     def fewest_owners(self, key: bytes, since: int) -> int:
-        """Return how many owners of a key its node has known at least since a moment."""
+        """Return the smallest number of owners that a key had in the node's topologies since a
+        time.
+        """
         rings = [Ring(topology, self.member) for at, topology in self._followed if at >= since]
         before = [topology for at, topology in self._followed if at < since]
         rings.append(Ring(before[-1] if before else self.topology, self.member))
@@ -139,17 +147,18 @@ class Machine:
         return delay * self.slowness
 
     def stored(self, key: bytes) -> bytes | None:
-        """Return the entry of a key in the node's store, None if there is none or it is down."""
+        """Return a key's stored value, or None if the key is absent or the node is down."""
         return self.process.stored(key) if self.process is not None else None
 
-    # Starts and stops.
+    # Starting and stopping.
 
     def start(self) -> None:
-        """Start the node unless it runs; try again later if the start fails."""
+        """Start the node unless it is running. If the start fails, retry it later."""
         if not self.wanted:
             return
         if self.process is not None and self.process.stopping is not None:
-            self.stop_clean()  # No pending start is needed any more.
+            # Finish a shutdown that is still in progress, so that the node can start now.
+            self.stop_clean()
         if self.process is not None:
             return
         world = self.world
@@ -203,7 +212,7 @@ class Machine:
         process.begin()
 
     def kill(self) -> None:
-        """Kill the process; its files stay as they are."""
+        """Kill the process. Everything that it has written to its files is kept."""
         self._end(power=False)
 
     def restart_if_failed(self) -> None:
@@ -213,7 +222,7 @@ class Machine:
         self.start()
 
     def lose_power(self) -> None:
-        """Stop the machine; some or all of what was not synced is lost."""
+        """Cut the machine's power, which loses some or all of its unsynced data."""
         self._end(power=True)
         self.disk.crash(self.random)
         self.world.network.power_off(self.member)
@@ -234,12 +243,12 @@ class Machine:
         self.process = None
 
     def stop(self) -> None:
-        """Stop the node as an operator does; open requests are answered first."""
+        """Shut the node down gracefully, so that it first responds to its open requests."""
         if self.process is not None and not self.paused:
             self.process.stop()
 
     def stop_clean(self) -> bool:
-        """Stop the node cleanly at once; return False if it could not write the marker."""
+        """Stop the node cleanly and immediately. Return whether it wrote its clean-stop marker."""
         process = self.process
         if process is None or self.paused:
             return False
@@ -256,7 +265,7 @@ class Machine:
         self.paused = True
 
     def resume(self) -> None:
-        """Resume a paused process, unless the machine is meant to stay away."""
+        """Resume a paused process, unless the machine is meant to remain unavailable."""
         if self.wanted and self.paused:
             self.paused = False
             jobs, self.when_resumed = self.when_resumed, []
@@ -265,10 +274,10 @@ class Machine:
             for job in jobs:
                 job()
 
-    # Faults of the disk.
+    # Disk faults.
 
     def wipe(self) -> None:
-        """Replace the disk by an empty one; no process may run."""
+        """Replace the disk with an empty one. The node must be down."""
         assert self.process is None
         self.disk = Disk()
         self.log_damaged = False
@@ -276,9 +285,9 @@ class Machine:
         self._destroyed()
 
     def snapshot(self, image: bool = False) -> Snapshot:
-        """Return the disk's present state, without writes that are not in the log.
+        """Return a backup of the disk, which lacks the writes that have not reached the log.
 
-        ``image`` is as in ``Disk.copied``.
+        See ``Disk.copied`` for the meaning of ``image``.
         """
         moment = self.world.schedule.now
         process = self.process
@@ -287,19 +296,20 @@ class Machine:
         return Snapshot(self.disk.copied(image), dict(self.engine.records), moment, self.losses[:])
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the disk's state by an older one, as a restored backup does."""
+        """Roll the disk back to a snapshot, as restoring a backup would."""
         assert self.process is None
         self.disk = snapshot.disk
         self.log_damaged = False
         self.disk.free_bytes = PLENTY
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))
-        self.losses = snapshot.losses[:]  # The backup may have what was lost later.
+        # The backup may contain data that the disk lost after the backup was taken.
+        self.losses = snapshot.losses[:]
         self._destroyed(snapshot.taken_at)
         self.world.renewal.end(self.region, snapshot.taken_at)
 
     def flip_log_bit(self, random: Random) -> str:
-        """Flip a bit in the log of a node that is down; return where."""
+        """Flip a bit in the write-ahead log of a stopped node, and describe its location."""
         assert self.process is None
         names = [name for name in self.disk.names() if segment_number(name) >= 0]
         if not names:
@@ -311,24 +321,26 @@ class Machine:
         return f"{name} at {at}"
 
     def _destroyed(self, since: int = -1) -> None:
-        """Note that the disk has lost everything written after a moment."""
+        """Record that the disk has lost everything that was written after ``since``."""
         now = self.world.schedule.now
         self.destroyed_at = now
         self.losses.append((since, now))
         self.world.witness.on_destroyed(self, since=since)
 
     def has_lost(self, moment: int) -> bool:
-        """Return whether the disk has lost what was written at this moment."""
+        """Return whether the disk has lost the data that was written at ``moment``."""
         return any(since < moment <= until for since, until in self.losses)
 
     def has_forgotten(self, moment: int) -> bool:
-        """Return whether what was written at this moment is lost, from disk or memory."""
+        """Return whether the data written at ``moment`` has been lost, from the disk or from
+        memory.
+        """
         return self.has_lost(moment) or (self.volatile and self.touched_at >= moment)
 
     def took_over(self, key: bytes, since: int) -> bool:
-        """Return whether it has become a taker of the key since then, or is none any more.
+        """Return whether the member became, or ceased to be, a write replica of a key since a time.
 
-        What it had before is in a hint, or gone to others, until it has caught up.
+        Until it has caught up, its earlier data for the key may be in a hint or on other nodes.
         """
         return self.took.get(self.world.ring.partition_of_engine_key(key), -1) >= since
 

@@ -1,14 +1,15 @@
-"""A simulated network: connections deliver bytes in order, late, in pieces, or not at all.
+"""A simulated TCP network, whose connections deliver bytes late, in pieces, or not at all.
 
-Hosts are numbers: members have their ids, clients higher ones. Between two hosts there are two
-``Path``s, one in each direction, with delays of their own, which are longer between zones that are
-far apart; each can be cut alone. A connection has two ``End``s. Bytes arrive in order, but not in
-the chunks in which they were sent. What a cut has held up is repeated after ever longer pauses, as
-TCP does: after a long cut that takes a while, and a new connection is faster.
+Hosts are numbers: a member's host is its id, and clients have higher numbers. Two hosts are linked
+by one ``Path`` in each direction. Each path has its own delay, which is longer between distant
+zones, and can be cut independently. A connection has two ``End`` objects. Bytes arrive in order,
+but not necessarily in the chunks in which they were sent. Data that a cut path has blocked is
+retransmitted with exponential backoff, as in TCP. After a long network partition, a new connection
+is therefore faster than an old one.
 
-A reset connection loses the last part of what is on its way, often from the middle of a frame. When
-a process is killed its connections end after what it had sent. When a machine loses power nothing
-more is sent. The other side notices only the silence, or a reset once the machine is back.
+A connection reset loses the tail of the data in flight, often in the middle of a frame. When a
+process is killed, its connections close after the data that it had sent. When a machine loses
+power, it sends nothing more, and the peer sees only silence, or a reset once the machine is back.
 """
 
 from abc import ABC, abstractmethod
@@ -24,16 +25,16 @@ from mypy_extensions import trait
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.runtime.scheduler import Schedule
 
-SYN_RETRY: Final = 500_000  # between two attempts of the kernel to connect
-FIRST_REPEAT: Final = 200_000  # after which the kernel repeats what has not arrived
-SPLIT_PERMILLE: Final = 60  # of all deliveries come in two pieces
-TAIL_PERMILLE: Final = 10  # of all deliveries take ten times as long
-CLOSED: Final = b""  # queued when the sender closes
+SYN_RETRY: Final = 500_000  # Interval at which the kernel retransmits a connection request.
+FIRST_REPEAT: Final = 200_000  # The initial retransmission timeout.
+SPLIT_PERMILLE: Final = 60  # Share of deliveries, in thousandths, that arrive in two pieces.
+TAIL_PERMILLE: Final = 10  # Share of deliveries, in thousandths, that take ten times as long.
+CLOSED: Final = b""  # The marker that is queued when the sender closes the connection.
 
 
 @trait
 class Receiver(ABC):
-    """The owner of one end of a connection, or of an attempt to connect."""
+    """Receives the events of one end of a connection, or of a connection attempt."""
 
     __slots__ = ()
 
@@ -42,28 +43,29 @@ class Receiver(ABC):
 
     @abstractmethod
     def on_refused(self, cause: str) -> None:
-        """Note that the host refuses connections."""
+        """Called when the connection attempt is refused."""
 
     @abstractmethod
     def on_data(self, data: bytes) -> None: ...
 
     @abstractmethod
     def on_end(self, cause: str) -> None:
-        """Note that the other side has closed the connection, or that it was reset."""
+        """Called when the peer has closed the connection, or the connection was reset."""
 
 
 @dataclass(slots=True, eq=False)
 class Path:
-    """One direction between two hosts."""
+    """The network path in one direction between two hosts."""
 
     random: Random
     base: int
     jitter: int
     steady: bool
-    distance: int = 0  # added to every delay
+    distance: int = 0  # Additional delay between zones or regions.
     slowness: int = 1
-    cuts: int = 0  # faults that cut it now
-    waiting: "list[tuple[End, int]]" = field(default_factory=list)  # whose bytes a cut holds back
+    cuts: int = 0  # The number of faults that currently cut this path.
+    # The connection ends whose data is blocked by a cut, each with the time since when.
+    waiting: "list[tuple[End, int]]" = field(default_factory=list)
 
     def delay(self) -> int:
         if self.steady:
@@ -77,7 +79,7 @@ class Path:
 
 @dataclass(slots=True, eq=False)
 class End:
-    """One side of a connection; it queues what it sends until that arrives."""
+    """One side of a connection. It queues the data that it sends until the arrival time."""
 
     network: "Network"
     number: int
@@ -85,10 +87,11 @@ class End:
     path: Path
     other: "End" = field(init=False)
     owner: Receiver | None = None
-    closed: bool = False  # this side sends no more
-    held_up: bool = False  # a cut has, and what it sends has yet to be repeated
+    closed: bool = False  # Whether this side has stopped sending.
+    # Whether a cut has blocked this side's data, which has not been retransmitted yet.
+    held_up: bool = False
     scheduled: bool = False
-    last: int = 0  # when the last of the queue arrives
+    last: int = 0  # The arrival time of the last data in the queue.
     queue: deque[tuple[int, bytes]] = field(default_factory=deque)
 
     def send(self, data: bytes) -> None:
@@ -96,7 +99,7 @@ class End:
             self._queue(data)
 
     def close(self) -> None:
-        """Close after sending what is queued; receive nothing more."""
+        """Close the connection after the queued data has been sent, and stop receiving."""
         self.owner = None
         if not self.closed:
             self.closed = True
@@ -114,10 +117,10 @@ class End:
             schedule.at(self.last, self.deliver)
 
     def deliver(self) -> None:
-        """Deliver what has arrived, unless the path is cut."""
+        """Deliver the queued data whose arrival time has come, unless the path is cut."""
         path = self.path
         if path.cuts:
-            # It stays scheduled: the heal goes on from here.
+            # ``scheduled`` stays set, because ``Network.heal`` schedules the next delivery.
             path.waiting.append((self, self.network.schedule.now))
             self.held_up = True
             return
@@ -151,7 +154,7 @@ class End:
             self._hand_over_end("closed by the other side")
 
     def go_on(self) -> None:
-        """Deliver now what a cut has held up, and all that was sent behind it."""
+        """Deliver all queued data now, without waiting for the next retransmission."""
         self.held_up = False
         self.last = self.network.schedule.now
         self.queue = deque((self.last, data) for _, data in self.queue)
@@ -179,7 +182,7 @@ class End:
             owner.on_end(cause)
 
     def vanish(self) -> None:
-        """Lose part of what is on its way: the machine has lost power."""
+        """Simulate a power loss of the sender, which drops part of the data in flight."""
         self.owner = None
         self.closed = True
         kept = self.path.random.randint(0, len(self.queue))
@@ -187,7 +190,7 @@ class End:
             self.queue.pop()
 
     def lose_tail(self) -> None:
-        """Deliver part of what is on its way, then end: the connection was reset."""
+        """Simulate a reset: deliver a prefix of the data in flight, and then end the connection."""
         waiting = b"".join(data for _, data in self.queue)
         self.queue.clear()
         if not self.path.cuts and waiting:
@@ -199,26 +202,27 @@ class End:
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One attempt to connect, until it succeeds, is refused or is abandoned."""
+    """A connection attempt, which lasts until it succeeds, is refused or is abandoned."""
 
     host: int
     target: int
     caller: Receiver
-    retry: int  # microseconds from one try to the next while a path is cut
+    retry: int  # Microseconds between retries while the target is unreachable.
     given_up: bool = False
 
 
 class Network:
-    """All hosts, paths and connections of a world."""
+    """All hosts, paths and connections of a simulation."""
 
     def __init__(self, schedule: Schedule, plan: Plan) -> None:
         self.schedule = schedule
         self._plan = plan
         self._paths: dict[tuple[int, int], Path] = {}
-        self._listeners: dict[int, Callable[[End], None]] = {}  # by host: who takes connections
-        self._down: dict[int, None] = {}  # hosts without power
+        # The function that accepts connections on each host.
+        self._listeners: dict[int, Callable[[End], None]] = {}
+        self._down: dict[int, None] = {}  # The hosts that have no power.
         self._number = 0
-        self.sent_bytes = 0  # by everybody
+        self.sent_bytes = 0  # The total that all hosts have sent.
         self.connections: dict[int, tuple[End, End]] = {}
 
     def path(self, host: int, target: int) -> Path:
@@ -235,7 +239,7 @@ class Network:
     # Hosts.
 
     def listen(self, host: int, listener: Callable[[End], None] | None) -> None:
-        """Have connections to ``host`` given to a function; with None, refuse them."""
+        """Pass new connections to ``host`` to ``listener``, or refuse them if it is None."""
         if listener is None:
             self._listeners.pop(host, None)
         else:
@@ -249,7 +253,9 @@ class Network:
         self._listeners.pop(host, None)
 
     def power_on(self, host: int) -> None:
-        """Start the host again; connections from before are reset when the other side sends."""
+        """Power a host on. Its connections from before the power loss are reset
+        shortly afterward.
+        """
         self._down.pop(host, None)
         for ends in list(self.connections.values()):
             for end in ends:
@@ -310,13 +316,13 @@ class Network:
             attempt.caller.on_connected(end)
 
     def forget(self, end: End) -> None:
-        """Note the end of one direction; forget the connection after the second."""
+        """Remove a connection from the network once both of its directions are closed."""
         if end.closed and end.other.closed:
             self.connections.pop(end.number, None)
 
     @property
     def all_arrived_at(self) -> int:
-        """Return when everything now on its way will have arrived, also on paths that were slow."""
+        """The time by which all data now in flight will have arrived, even on slow paths."""
         latest = self.schedule.now
         for ends in self.connections.values():
             for end in ends:
@@ -334,7 +340,7 @@ class Network:
         for end in ends:
             end.lose_tail()
 
-    # Cuts.
+    # Network partitions.
 
     def cut(self, pairs: list[tuple[int, int]]) -> None:
         for host, target in pairs:
@@ -352,7 +358,7 @@ class Network:
                     self.schedule.at(arrival, end.deliver)
 
     def _next_repeat(self, since: int) -> int:
-        """Return when the kernel next repeats what was first lost at ``since``."""
+        """Return the time of the next retransmission of data that was first lost at ``since``."""
         if self._plan.steady:
             return self.schedule.now
         pause = FIRST_REPEAT

@@ -1,13 +1,14 @@
-"""One run of a simulated node: the real node, store and links, driven in turns.
+"""A simulated process, which drives the real node, store and links with an event loop.
 
-A turn sets the clocks, takes what has arrived, fires the timers that are due, and ends with one log
-write and each connection's output. Syncs take virtual time, and end in a turn of their own that
-sends durability marks. Frozen overlays move into the engine between turns. A process can be killed
-at any point, also while a turn ends.
+Each event loop iteration (a "turn") sets the clocks, handles the input that has arrived and fires
+the timers that are due. It ends with one write to the log, followed by the output of each
+connection. A sync takes virtual time, and completes in a separate iteration that sends the
+durability notifications. Frozen memtables are flushed to the engine between iterations. A process
+can be killed at any point, even while an iteration is ending.
 
-A turn takes no virtual time unless the plan gives work a cost. Then messages and background work
-delay the turn's end: until then nothing of it is in the log or sent, and whatever arrives waits for
-the next turn.
+An iteration takes no virtual time unless the plan assigns a cost to messages or background work. In
+that case its log write and output are delayed by that cost, and input that arrives in the meantime
+waits for the next iteration.
 """
 
 from collections.abc import Callable
@@ -38,10 +39,11 @@ from kvorum.storage.wal import SyncTicket
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
-MOVE_DELAY: Final = 200  # between two slices on their way into the engine
+MOVE_DELAY: Final = 200  # Delay between two slices of a memtable flush.
 FULL_PAUSE: Final = 100_000
 
-NEVER: Final = ("bad_frames", "client_cut_off")  # reports that no fault explains
+# Events that no injected fault can explain, and that therefore fail the run.
+NEVER: Final = ("bad_frames", "client_cut_off")
 ALIVE: Final = 0
 DIES_BEFORE_LOG: Final = 1
 DIES_AFTER_LOG: Final = 2
@@ -49,7 +51,7 @@ DIES_HALF_FLUSHED: Final = 3
 
 
 class ProcessDied(Exception):
-    """Raised within a turn when the process is killed there."""
+    """Raised to unwind an event loop iteration in which the process is killed."""
 
 
 class SimulatedEnvironment(Environment):
@@ -99,7 +101,7 @@ class SimulatedEnvironment(Environment):
 
 
 class Process:
-    """One run of a node, from the opening of its store to its death or clean stop."""
+    """The lifetime of a node's process, from opening its store to its death or clean stop."""
 
     def __init__(self, machine: "Machine", store: Store, config: NodeConfig) -> None:
         self.machine = machine
@@ -109,24 +111,30 @@ class Process:
         self.store = store
         self.alive = True
         self.stopping: CleanShutdown | None = None
-        self.held: dict[bytes, int] = {}  # dot -> log position at which it came in
-        self.hints_shed = 0  # evictions counted when a hint was last removed
-        self.judged = False  # a judge reads its store, which no fault may disturb
-        self.dies = ALIVE  # where in its next turn it will be killed
-        self.peers: SimulatedPeers  # from ``begin`` on
+        # The write-ahead log position at which this process stored each dot.
+        self.held: dict[bytes, int] = {}
+        self.hints_shed = 0  # The value of the eviction counter when a hint was last removed.
+        # Whether a checker is reading the store, during which no fault point may trigger.
+        self.judged = False
+        # The point in the next event loop iteration at which the process will be killed, if any.
+        self.dies = ALIVE
+        self.peers: SimulatedPeers  # Assigned by ``begin``.
         self.unsent: list[Connection] = []
-        self.put_off: dict[Connection, None] = {}  # until all that has arrived is taken in
+        # Connections whose remaining input is deferred until all new input has been handled.
+        self.put_off: dict[Connection, None] = {}
         self.close_after_turn: list[Connection] = []
         self._inbox: list[tuple[Connection, Callable[[bytes], None], bytes]] = []
         self._turn_at = -1
         self._syncing: SyncTicket | None = None
-        self._sync_is_slow = False  # the sync under way began on a slow disk
+        self._sync_is_slow = False  # Whether the sync in progress began while the disk was slow.
         self._moving = False
         self._refused_writes = RefusedWrites()
-        self.logged_at = self.schedule.now  # when the log last took every write
-        self.messages = 0  # taken in so far
-        self._in_turn = False  # the time that the turn's work takes is not over
-        self._after_turn: list[Callable[[], None]] = []  # events that wait for that
+        self.logged_at = self.schedule.now  # The last time at which all writes had reached the log.
+        self.messages = 0  # The number of messages received so far.
+        # Whether the simulated CPU time of the current iteration is still passing.
+        self._in_turn = False
+        # Jobs that wait for the end of the current iteration.
+        self._after_turn: list[Callable[[], None]] = []
         self._timer_slack = machine.world.plan.timer_slack
         self._gather = machine.world.plan.gather
         self.began_at = self.schedule.now
@@ -148,7 +156,7 @@ class Process:
             self.accepted.access = Access(self.node, (SECRET,), True)
 
     def stored(self, key: bytes) -> bytes | None:
-        """Return the entry of a key in the store, for a judge."""
+        """Read a key from the store on behalf of a checker, without triggering fault points."""
         self.judged = True
         entry = self.store.get(key)
         self.judged = False
@@ -158,19 +166,20 @@ class Process:
         return self.schedule.now - self._started_at
 
     def moment_of(self, steady: int) -> int:
-        """Return the world's time at which this process's clock showed ``steady``."""
+        """Convert a reading of this process's monotonic clock to simulation time."""
         return steady + self._started_at
 
     def complain(self, text: str) -> None:
-        """Fail the world: the node has reported what no fault explains."""
+        """Report a failure because the node did something that no injected fault explains."""
         self.world.fail(f"{self.machine.name}: {text}")
 
     def begin(self) -> None:
-        """Accept connections, and open those to other members."""
+        """Start accepting connections, and connect to the other members."""
         self.world.network.listen(self.machine.member, self._on_accepted)
         self.env.peers = self.peers = SimulatedPeers(self)
         topology = self.node.ring.topology
-        if topology.epoch > self.world.ring.epoch:  # The last process died with it on its disk.
+        # The previous process stored this topology, but died before it could report it.
+        if topology.epoch > self.world.ring.epoch:
             self.world.on_topology(self.machine, topology)
         self.wake(self.schedule.now)
 
@@ -180,12 +189,14 @@ class Process:
         Accepted(self, end).session.begin()
 
     def arrived(self, connection: Connection, job: Callable[[bytes], None], data: bytes) -> None:
-        """Queue something for the next turn, unless its connection is closed by then."""
+        """Queue input for the next iteration, which skips it if the connection has
+        closed by then.
+        """
         if self.alive:
             self._inbox.append((connection, job, data))
             self.wake(self.schedule.now + self._gather)
 
-    # Turns.
+    # The event loop.
 
     def wake(self, time: int) -> None:
         if self.alive and (self._turn_at < 0 or time < self._turn_at):
@@ -203,7 +214,7 @@ class Process:
         self.run_turn(None)
 
     def run_turn(self, result: Callable[[], None] | None) -> None:
-        """Run a turn; ``result`` is that of a finished sync."""
+        """Run one event loop iteration. If ``result`` is given, it is called before any input."""
         env = self.env
         env.now = self.steady()
         env.wall = self.machine.wall()
@@ -237,7 +248,7 @@ class Process:
             self._finish_turn()
 
     def _after(self, delay: int, job: Callable[..., object], *arguments: Any) -> None:
-        """Have a job done between two turns, after ``delay`` or as soon as the process can."""
+        """Run a job between two iterations, after ``delay`` or as soon afterward as possible."""
         self.schedule.after(delay, self._act, job, *arguments)
 
     def _act(self, job: Callable[..., object], *arguments: Any) -> None:
@@ -310,10 +321,10 @@ class Process:
         self.machine.kill()
         raise ProcessDied
 
-    # The disk.
+    # Disk activity.
 
     def keep_disk_busy(self) -> None:
-        """Begin a sync and a move into the engine, if there is anything to do."""
+        """Start a log sync and a memtable flush, if they are needed."""
         buffer = self.store.buffer
         if buffer.wants_freeze:
             buffer.freeze()
@@ -331,7 +342,7 @@ class Process:
 
     @property
     def syncs_slowly(self) -> bool:
-        """Whether a sync is under way that began on a slow disk."""
+        """Whether a sync is in progress that began while the disk was slow."""
         return self._syncing is not None and self._sync_is_slow
 
     def _sync_ends(self, ticket: SyncTicket, moment: Moment) -> None:
@@ -368,17 +379,17 @@ class Process:
         self.world.count("overlays moved into the engine")
         self.keep_disk_busy()
 
-    # The end.
+    # Shutdown.
 
     def stop(self) -> None:
-        """Stop as on a signal: answer open requests first."""
+        """Shut down gracefully, as on SIGTERM, after responding to the open requests."""
         if self.stopping is None:
             self.world.network.listen(self.machine.member, None)
             self.stopping = CleanShutdown(self.accepted, self.config.stop_timeout_ms * 1000)
             self._act(self._stop_on)
 
     def _stop_on(self) -> None:
-        """Run the next step of a clean stop, in a turn of its own."""
+        """Run the next step of a graceful shutdown in its own event loop iteration."""
         self.run_turn(self._take_stop_step)
 
     def _take_stop_step(self) -> None:
@@ -390,7 +401,7 @@ class Process:
             self._after(pause, self._stop_on)
 
     def stop_clean(self) -> bool:
-        """Stop at once, with everything on disk and the marker of a clean stop."""
+        """Stop immediately, after syncing all data and writing the clean-stop marker."""
         if self._in_turn and not self.dies:
             self._finish_turn()
         ticket = self._syncing
@@ -415,7 +426,7 @@ class Process:
         return clean
 
     def leave(self, power: bool) -> None:
-        """End the process and its connections, after its death or its machine's."""
+        """End the process and its connections. ``power`` is true if the machine lost power."""
         self.alive = False
         self.world.network.listen(self.machine.member, None)
         open_here = [session.connection for session in self.accepted.open]

@@ -1,8 +1,8 @@
-"""Virtual time: one heap of all future events, in an order that no machine changes.
+"""Virtual time: a heap of all future events, whose order is the same on every computer.
 
-Entries are (time, sequence, job, arguments); the sequence breaks ties, so that objects are never
-compared. Each random generator has a name: what one link or disk draws does not change what another
-one does.
+Each entry is (time, sequence, job, arguments). The sequence number breaks ties, so that jobs are
+never compared. Random generators are independent and identified by name, so that the random choices
+of one link or disk do not affect those of another.
 """
 
 from collections.abc import Callable
@@ -16,21 +16,23 @@ Job = Callable[..., None]
 
 
 class Schedule:
-    """The clock of a world, and its future events."""
+    """The virtual clock of a simulation, and its queue of future events."""
 
     __slots__ = ("_generators", "_heap", "_sequence", "events", "now", "seed", "trace")
 
     def __init__(self, seed: int, trace: Trace) -> None:
         self.seed = seed
         self.trace = trace
-        self.now = 0  # microseconds since the world began
+        self.now = 0  # Microseconds since the simulation began.
         self.events = 0
         self._heap: list[tuple[int, int, Job, tuple[Any, ...]]] = []
         self._sequence = 0
         self._generators: dict[str, Random] = {}
 
     def random_for(self, name: str) -> Random:
-        """Return the generator of this name; equal seeds and names draw equal numbers."""
+        """Return the random generator with this name, which depends only on the
+        seed and the name.
+        """
         generator = self._generators.get(name)
         if generator is None:
             generator = self._generators[name] = Random(f"{self.seed}/{name}")
@@ -51,7 +53,7 @@ class Schedule:
         self.trace.add(self.now, text)
 
     def run_until(self, time: int, enough: Callable[[], bool] | None = None) -> None:
-        """Run the events before ``time``; stop at the first after which ``enough`` is true."""
+        """Run the events up to ``time``, or stop early as soon as ``enough`` returns true."""
         heap = self._heap
         events = 0
         while heap and heap[0][0] <= time:

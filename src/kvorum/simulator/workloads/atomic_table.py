@@ -1,9 +1,10 @@
-"""The clients of an atomic table, and the judge of what they are told.
+"""The workload for an atomic table, and the checks of its responses.
 
-Each key has a history, which must be linearizable (``checks/linearizable.py``). And whatever the
-owners apply for one row must be the same record everywhere.
+The history of each key must be linearizable (``checks/linearizable.py``), and all owners must apply
+the same record for each Raft log index.
 
-Values of the keys k... are all different. Those of n... are numbers, to which clients add.
+Keys that begin with ``k`` hold unique values. Keys that begin with ``n`` hold numbers, which the
+clients increment.
 """
 
 from dataclasses import dataclass
@@ -42,10 +43,11 @@ if TYPE_CHECKING:
 
 TABLE: Final = "seats"
 TABLE_ID: Final = b"seats\0\0\0"
-OPTIONS: Final = PutOptions(retry=True), PutOptions()  # of puts, by turns
-READ_TRIES: Final = 16  # two at each node: over a sea, connecting may take all the time of one
+OPTIONS: Final = PutOptions(retry=True), PutOptions()  # Puts alternate between these options.
+# Two attempts per node, because connecting to a remote region may use up the first one.
+READ_TRIES: Final = 16
 PATIENCE: Final = 60 * SECOND
-# What an operation of the plan becomes here.
+# The operation on the atomic table that each kind of planned operation stands for.
 KINDS: Final = {
     "get": "read", "reread": "read", "put": "swap", "update": "read and swap", "blind": "put",
     "delete": "remove", "remove": "claim",
@@ -53,25 +55,26 @@ KINDS: Final = {
 
 
 def held_in(found: "Found[Any]") -> Held:
-    """Return what a get has shown."""
+    """Return the state of the key that a get returned."""
     return (found.put_ids[0], found.data[0]) if found.data else None
 
 
 def written_by(record: bytes) -> tuple[bytes, Held]:
-    """Return the id of the put that wrote a record, and what the key holds since."""
+    """Return the id of the put that wrote a record, and the resulting state of the key."""
     value = Value(split_values(record)[0])
     return value.put_id, None if value.tombstone else (value.put_id, value.data)
 
 
 @dataclass(slots=True, eq=False)
 class Asked:
-    """One request of a client, and its part in the key's history."""
+    """A client's request, and its operation in the history of the key."""
 
     client: "SimulatedClient"
     key: str
     operation: Operation
     request: Request[Any]
-    swaps: bool  # a put with the context of what is read follows
+    # Whether this read is followed by a conditional put with the context that it returns.
+    swaps: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,32 +83,34 @@ class AcknowledgedWrite:
 
     put_id: bytes
     text: str
-    key: bytes  # the engine key
+    key: bytes  # The engine key.
     index: int
-    leader: "Machine"  # the first to apply it
+    leader: "Machine"  # The first machine that applied the write.
     sent_at: int
     acked_at: int
 
 
 class Atomic:
-    """The atomic table of one world, and what is done to it."""
+    """Runs and checks the operations on the atomic table of one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        self._histories: dict[str, list[Operation]] = {}  # by key
-        self._keys: dict[str, bytes] = {}  # key -> its engine key
-        self._contexts: dict[tuple[str, str], tuple[bytes, Held]] = {}  # client and key -> known
-        self._applied: dict[tuple[bytes, int], tuple[bytes, str]] = {}  # key, row -> record, where
+        self._histories: dict[str, list[Operation]] = {}  # The operations on each key.
+        self._keys: dict[str, bytes] = {}  # The engine key of each key name.
+        # By client and key: the context and the state that the client saw last.
+        self._contexts: dict[tuple[str, str], tuple[bytes, Held]] = {}
+        # By engine key and log index: the applied record, and the first node that applied it.
+        self._applied: dict[tuple[bytes, int], tuple[bytes, str]] = {}
         self._open: dict[Asked, None] = {}
         self._values = 0
         # By put id: the index of its record, and the first machine to apply it.
         self._first_applied: dict[bytes, tuple[int, Machine]] = {}
         self.acknowledged: list[AcknowledgedWrite] = []
-        self.reaped: dict[bytes, int] = {}  # by engine key: the highest index that was reaped
+        self.reaped: dict[bytes, int] = {}  # The highest log index that was reaped, by engine key.
         self._feed: Feed | None = None
 
     def create(self, table: TablePlan) -> None:
-        """Create the table at all nodes, on their disks."""
+        """Create the table directly on all nodes, and sync it to their disks."""
         settings = TableSettings(
             table.name,
             TABLE_ID,
@@ -121,10 +126,10 @@ class Atomic:
             process.store.end_turn()
             sync_now(process.store.buffer)
 
-    # Clients.
+    # Client operations.
 
     def work(self, client: "SimulatedClient", work: PlannedWork) -> None:
-        """Begin an operation of the plan."""
+        """Start a planned operation."""
         if self._feed is None:
             self._feed = Feed(self._world, client, TABLE)
         random = Random(work.dice)
@@ -168,7 +173,10 @@ class Atomic:
         known: tuple[bytes, Held] | None = None,
         target: int = 0,
     ) -> None:
-        """Put a value, or delete it (None): on a condition if a context is given."""
+        """Put a value, or delete the key if ``value`` is None.
+
+        ``known`` makes the write conditional.
+        """
         context = None if known is None else known[0]
         options = OPTIONS[self._world.operations % 2]
         request: Put[Any]
@@ -235,7 +243,8 @@ class Atomic:
                 )
         else:
             if not isinstance(error, OutcomeUnknown) and operation.kind != READ:
-                operation.refused = True  # It never ends, and must not be among the writes.
+                # The write was definitely refused, so it must not be among the applied writes.
+                operation.refused = True
             world.checks.judge_error(name, error, self._keys.get(key, b""), operation.began)
         world.count(f"atomic {operation.kind} {type(error).__name__ if error else 'ok'}")
         world.schedule.tell(f"{name} {operation.value!r}: {error or operation.seen or 'ok'}")
@@ -264,14 +273,14 @@ class Atomic:
         if asked.swaps:
             self.put(client, asked.key, self._value(client), known)
 
-    # Owners.
+    # Observing the owners.
 
     def owns(self, key: bytes) -> bool:
-        """Return whether an engine key is of the atomic table."""
+        """Return whether an engine key belongs to the atomic table."""
         return key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == TABLE_ID
 
     def on_record(self, process: "Process", key: bytes, stored: bytes) -> None:
-        """Check a record that an owner has written: each row has one result."""
+        """Check that an owner has stored the same record for a log index as the other owners."""
         record, name = record_of(stored), process.machine.name
         row = order_of(record)[0]
         known = self._applied.setdefault((key, row), (record, name))
@@ -285,7 +294,7 @@ class Atomic:
             self.reaped[key] = max(self.reaped.get(key, -1), order_of(record_of(stored))[0])
 
     def unequal(self) -> list[str]:
-        """Return what differs between the owners of a key."""
+        """Describe the keys whose owners have different records."""
         found: list[str] = []
         world = self._world
         for name, key in sorted(self._keys.items()):
@@ -306,9 +315,10 @@ class Atomic:
 
     @property
     def is_excused(self) -> bool:
-        """Whether disks have forgotten so much that a decided row may be on too few.
+        """Whether so many disks have lost data that a committed Raft entry may be lost.
 
-        The image of a running node passes for its disk, so nobody knows what that has forgotten.
+        A rolled-back disk always counts, because a node cannot detect that it was restored from an
+        image taken while it was running.
         """
         world = self._world
         if "rolled_back_disk" in world.faults:
@@ -316,10 +326,10 @@ class Atomic:
         lost = sum(each.destroyed_at >= 0 or each.volatile for each in world.everybody.values())
         return lost > world.plan.n // 2
 
-    # The end.
+    # Final checks.
 
     def judge_end(self, reader: "SimulatedClient") -> None:
-        """Read all keys through several nodes, and judge the histories."""
+        """Read all keys through several nodes, and check that their histories are linearizable."""
         world = self._world
         for asked in self._open:
             world.fail(f"endless: {asked.client.name} waits for {asked.operation.kind} {asked.key}")
@@ -336,7 +346,7 @@ class Atomic:
                 if isinstance(asked.request.error, UnknownTable) and world.may_forget_tables:
                     return
                 if "rot" in world.faults and self.is_excused:
-                    continue  # There may be no good copy left.
+                    continue  # Bit rot may have corrupted every replica of the key.
                 world.fail(f"unavailable: {name} of the atomic table cannot be read")
         world.schedule.run_until(world.schedule.now + PATIENCE, lambda: not self._busy)
         if self._busy:

@@ -1,6 +1,6 @@
-"""A program that follows the atomic table of a world, and the judge of what it is told.
+"""A consumer of the atomic table's change feed, and the checks of what it receives.
 
-Every decided change must reach it, those of one key in their order, and nothing else.
+The consumer must receive exactly the committed changes, in order for each key.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -16,21 +16,24 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
     from kvorum.simulator.workloads.key_value import SimulatedClient
 
-PAUSE: Final = SECOND // 10  # after a failure
+PAUSE: Final = SECOND // 10  # Pause before a failed request is retried.
 PATIENCE: Final = 60 * SECOND
-LOSSES: Final = ("join", "leave", "replace")  # faults after which no owner may have old rows
+# Faults after which the current owners may no longer have the old log entries.
+LOSSES: Final = ("join", "leave", "replace")
 
 
 class Feed:
-    """The changes of one table, from the first row of each log on."""
+    """Consumes the changes of one table from the beginning of each partition's log."""
 
     def __init__(self, world: "World", client: "SimulatedClient", table: str) -> None:
         self._world = world
         self._client = client
         self._table = table
-        self._told: dict[bytes, list[tuple[int, bytes]]] = {}  # by key: rows and records
-        self._quiet = 0  # answers without a change, one after another
-        self._over: KvorumError | None = None  # no owner has the next rows any more
+        # The received log indexes and records, by engine key.
+        self._told: dict[bytes, list[tuple[int, bytes]]] = {}
+        self._quiet = 0  # The number of consecutive responses without changes.
+        # The error that ended the feed because no owner has the next log entries any more.
+        self._over: KvorumError | None = None
         self._ask([0] * world.ring.partitions)
 
     def _ask(self, position: list[int]) -> None:
@@ -57,9 +60,10 @@ class Feed:
         applied: dict[bytes, list[tuple[int, bytes]]],
         names: list[tuple[str, bytes]],
     ) -> None:
-        """Compare what the program was told with the rows that the owners have applied.
+        """Compare the changes that the consumer received with those that the owners applied.
 
-        It goes on as ``client``. ``names`` are the keys, each with its engine key.
+        The consumer continues through ``client``. ``names`` lists each key name with its engine
+        key.
         """
         world = self._world
         self._client = client

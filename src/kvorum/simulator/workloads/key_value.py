@@ -1,10 +1,10 @@
-"""The clients of a simulated cluster: sessions of the real client library on virtual time.
+"""The clients of a simulated cluster, which run the real client library on virtual time.
 
-Each client follows the plan. It often starts several operations at once on few keys, keeps contexts
-for long, and uses them. It reads, writes with the context of an old read or of its last put,
-replaces what the node reads, merges what it reads, writes without a context, deletes with and
-without one, overrides ``r``, ``w`` and durability, and lets some puts be repeated
-at other nodes. The checkers get every outcome.
+Each client follows the plan. It often starts several operations at once on a few keys, and reuses
+old contexts. The operations are gets, puts with the context of an earlier get or put, puts that
+replace the current value, read-modify-write updates, blind puts, and deletes with and without a
+context. Some override ``r``, ``w`` or the durability level, and some puts may be retried on other
+nodes. Every outcome is passed to the checkers.
 """
 
 from functools import partial
@@ -42,16 +42,17 @@ from kvorum.wire.messages.ranges import RangeAnswer
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-SECRET: Final = b"of the simulated cluster"  # from which the keys of its users are computed
+# The cluster secret, from which the keys of its users are derived.
+SECRET: Final = b"of the simulated cluster"
 
 
 def key_name(number: int, keys: int) -> str:
-    """Return the name of a key. If there are many, three share a partition key."""
+    """Return the name of a key. With eight or more keys, groups of three share a partition key."""
     return f"k{number}" if keys < 8 else f"k{number // 3}/s{number % 3}"
 
 
 class Operation:
-    """One operation of a client, in one or two requests."""
+    """A client operation, which consists of one or two requests."""
 
     def __init__(
         self, client: "SimulatedClient", kind: str, table: TablePlan, key: str, dice: int = 0
@@ -69,7 +70,7 @@ class Operation:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SimulatedClient(SimulatedShell):
-    """One client of the cluster, which works as the plan says."""
+    """A client that performs the plan's operations and reports their outcomes to the checkers."""
 
     def __init__(
         self,
@@ -79,12 +80,13 @@ class SimulatedClient(SimulatedShell):
         only: int = 0,
         region: str | None = None,
     ) -> None:
-        """``only`` is the one member that the client uses; 0 for any."""
+        """``only`` is the only member that the client connects to, or 0 for any member."""
         self.only = only
         self.name = f"client{host - FIRST_CLIENT + 1}"
         self.random = world.schedule.random_for(f"client/{host}")
         self.pending: dict[Operation, None] = {}
-        self.held: dict[str, bytes] = {}  # by key
+        # The latest context that the client has received, by key name.
+        self.held: dict[str, bytes] = {}
         self._written = 0
         topology = world.ring.topology
         self.home = world.plan.region_of(host) if region is None else region
@@ -112,11 +114,11 @@ class SimulatedClient(SimulatedShell):
 
     @property
     def may_move_home(self) -> bool:
-        """Whether it uses another region than its user's own, which has come by now."""
+        """Whether the client uses a remote region although its own region has been added by now."""
         return self.region != self.home and self.home in self.world.ring.topology.regions
 
     def work(self, work: PlannedWork) -> None:
-        """Start an operation of the plan."""
+        """Start a planned operation."""
         plan = self.world.plan
         table = next(table for table in plan.tables if table.name == work.table)
         if work.kind == "drop":
@@ -146,7 +148,7 @@ class SimulatedClient(SimulatedShell):
         if operation.kind == "reread" and operation.random.random() < 0.5:
             r = operation.random.randint(1, self.world.plan.n)
         key, _, sort_key = operation.key.partition("/")
-        # Final reads ask the owners themselves.
+        # The final reads must reach the owners, not fallback nodes.
         sloppy = False if operation.kind == "final" else None
         request: Get | AskAfter
         if after:
@@ -157,7 +159,7 @@ class SimulatedClient(SimulatedShell):
         self._submit(operation, request)
 
     def get_after(self, operation: Operation) -> None:
-        """Get what some client knows of, perhaps from another node."""
+        """Get a key with ``after=`` set to a context that any of the clients has received."""
         random, clients = operation.random, self.world.clients
         known = [one.held[operation.name] for one in clients if operation.name in one.held]
         self.get(operation, random.choice((None, 1)), after=random.choice([*known] or [b""]))
@@ -180,7 +182,7 @@ class SimulatedClient(SimulatedShell):
         self.session.submit(request)
         write = operation.write
         if isinstance(request, Put) and write is not None:
-            # The session has given it an id, and has sent nothing yet.
+            # The session has assigned the put id, but has not sent the request yet.
             write.put_id = request.put_id
             write.text = f"{self.name} {operation.kind} {request.counter} of {operation.name}"
             self.world.history.sent(write)
@@ -213,7 +215,7 @@ class SimulatedClient(SimulatedShell):
         retry: bool,
         target: int = 0,
     ) -> None:
-        """Put or delete: with a context, without one, or over what the node reads."""
+        """Send a put or delete: with a context, without one, or replacing the current value."""
         table = operation.table
         kind = operation.kind
         deletes = kind in ("delete", "remove")
@@ -246,7 +248,7 @@ class SimulatedClient(SimulatedShell):
         self._submit(operation, put)
 
     def put_plainly(self, operation: Operation, context: bytes | None, random: Random) -> None:
-        """Put with the table's settings."""
+        """Put a new value with the table's default quorum and durability level."""
         self._written += 1
         value = self._value(random)
         self.call_session(lambda session: self.write(operation, context, value, None, None, False))
@@ -259,7 +261,7 @@ class SimulatedClient(SimulatedShell):
         self.ask(drop, lambda: self._on_dropped(table.name, drop, began))
 
     def _on_dropped(self, table: str, drop: Ask[TableAnswer], began: int) -> None:
-        """Tell the checkers if every node has confirmed the drop."""
+        """Handle the response to a drop, and tell the checkers if every node has confirmed it."""
         world = self.world
         world.checks.judge_moment(f"the drop of {table}", began)
         world.count("table drops" if drop.error is None else "table drops that failed")
@@ -312,13 +314,13 @@ class SimulatedClient(SimulatedShell):
             self.call_session(lambda session: self._put(operation, found.context, value))
 
     def _is_judged(self, coordinator: int) -> bool:
-        """Return whether an answer counts: not that of a region that was given up."""
+        """Return whether to check a response, which is skipped if its region was declared lost."""
         return not self.world.everybody[coordinator].is_given_up
 
     def _judge_range(
         self, operation: Operation, request: Ask[RangeAnswer], answer: RangeAnswer
     ) -> None:
-        """Have each row judged as a get, and each key that was left out."""
+        """Check each row of a range like a get, and check that the omitted keys were deleted."""
         world = self.world
         table = operation.table
         partition_key = operation.key.partition("/")[0]
@@ -333,7 +335,8 @@ class SimulatedClient(SimulatedShell):
                 world.checks.judge_get(prefix + sort_key, table, name, operation.started_at, found)
             self.held[name] = found.context
         world.schedule.tell(f"{self.name} range {operation.name}: {len(shown)} rows")
-        # What is left out does not say who was asked: perhaps former owners, who knew no better.
+        # An omitted key does not show which replicas were read. Unless all nodes agreed on the
+        # topology, they may have been former owners with outdated data.
         ring = self._ring_that_answered(request)
         agreed = world.agrees_since(operation.started_at)
         if ring is None or not agreed:
