@@ -204,7 +204,9 @@ class World:
         known, holders = self._topologies.get(topology.epoch, (document, {}))
         if known != document:
             if any(not each.has_forgotten(at) for each, at in holders.items()):
-                self.fail(f"forked: two topologies are in force under epoch {topology.epoch}")
+                self.fail(
+                    f"forked: two different topologies have been applied for epoch {topology.epoch}"
+                )
             else:
                 self._begin_anew(topology)
             holders = {}

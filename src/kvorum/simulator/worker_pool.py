@@ -95,10 +95,13 @@ class _Worker(Generic[Outcome]):
     def _death(self) -> CommandFailed:
         self._process.join()
         code = self._process.exitcode or 0
-        how = f"was ended by signal {-code}" if code < 0 else f"has ended with code {code}"
+        how = f"was ended by signal {-code}" if code < 0 else f"exited with code {code}"
         error = CommandFailed(f"the process for {self._what.format(self._task)} {how}")
         if code == -signal.SIGKILL:
-            error.add_note("The kernel does that when memory runs out: free some, or ask for less.")
+            error.add_note(
+                "The kernel kills processes when it runs out of memory. Free some memory, or "
+                "run fewer processes or a smaller simulation."
+            )
         return error
 
     def end(self) -> None:

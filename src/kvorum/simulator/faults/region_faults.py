@@ -105,7 +105,7 @@ def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]
     region = machines[0].region
     by = next(each.region for each in world.machines.values() if each.region != region)
     give_up(world, region_name(by), [region_name(region)], lost)
-    return f"{region_name(region)} is given up by {region_name(by)}"
+    return f"{region_name(region)} is declared lost by {region_name(by)}"
 
 
 def move_home(world: "World", fault: PlannedFault, random: Random) -> str:

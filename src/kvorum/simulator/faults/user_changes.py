@@ -46,7 +46,10 @@ class Impostor(SimulatedClient):
     def send(self, channel: int, frame: bytes) -> None:
         # A second frame on the connection means that the node accepted the handshake.
         if channel in self._greeted:
-            self.world.fail(f"impostor: a stranger has a member's role, {self._role}")
+            self.world.fail(
+                "impostor: a caller without a member's certificate was granted the role "
+                f"{self._role}"
+            )
             return
         self._greeted[channel] = None
         for process in self.world.running:

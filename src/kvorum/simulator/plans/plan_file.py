@@ -106,7 +106,7 @@ def read_plan(text: str) -> Plan:
         plan = msgspec.convert(document, Plan)
         check_config(plan.config)
     except KeyError as error:
-        raise PlanInvalid(f"what is {error}?") from error
+        raise PlanInvalid(f"missing key or unknown value: {error}") from error
     except (tomllib.TOMLDecodeError, msgspec.ValidationError, SettingsInvalid) as error:
         raise PlanInvalid(str(error)) from error
     _check(plan)
@@ -117,21 +117,21 @@ def _check_names(document: dict[str, Any], kind: type[Any]) -> None:
     known = [field.name for field in fields(kind)]
     for name in document:
         if name not in known:
-            raise PlanInvalid(f"nothing is called {name!r} there; there are {', '.join(known)}")
+            raise PlanInvalid(f"unknown key {name!r}; the valid keys are {', '.join(known)}")
 
 
 def _check(plan: Plan) -> None:
     """Raise ``PlanInvalid`` for values that have the right type but cannot be simulated."""
     names = [table.name for table in plan.tables]
     if not names or names[0] != "default" or len(dict.fromkeys(names)) < len(names):
-        raise PlanInvalid("the first table must be the default one, and no two may have one name")
+        raise PlanInvalid("the first table must be named default, and table names must be unique")
     if not 1 <= plan.n <= plan.members <= 26:
-        raise PlanInvalid("n must be between 1 and the members, and these at most 26")
+        raise PlanInvalid("n must be between 1 and the number of members, which must be at most 26")
     for table in plan.tables:
         if not (1 <= table.r <= plan.n and 1 <= table.w <= plan.n):
             raise PlanInvalid(f"r and w of {table.name} must be between 1 and n")
     if plan.work and plan.clients < 1:
-        raise PlanInvalid("somebody must do the work: clients is 0")
+        raise PlanInvalid("clients must be at least 1, because the plan has operations")
     for name in ABOVE_0:
         if getattr(plan, name) < 1:
             raise PlanInvalid(f"{name} must be above 0")
@@ -139,22 +139,27 @@ def _check(plan: Plan) -> None:
         if getattr(plan, name) < 0:
             raise PlanInvalid(f"{name} must not be below 0")
     if not all(ZONE_NAME.fullmatch(zone) for zone in plan.zones):
-        raise PlanInvalid(f"zones are not named so: {', '.join(plan.zones)}")
+        raise PlanInvalid(f"one of the zone names is invalid: {', '.join(plan.zones)}")
     if not all(MEMBER_NAME.fullmatch(region) for region in plan.regions if region):
-        raise PlanInvalid(f"regions are not named so: {', '.join(plan.regions)}")
+        raise PlanInvalid(f"one of the region names is invalid: {', '.join(plan.regions)}")
     for distance in plan.distances:
         if not {distance.zone, distance.other} <= {*plan.zones, *plan.regions}:
-            raise PlanInvalid(f"nobody is in one of {distance.zone} and {distance.other}")
+            raise PlanInvalid(
+                f"a distance names {distance.zone} and {distance.other}, but not both are "
+                "zones or regions of the plan"
+            )
         if distance.delay < 0:
             raise PlanInvalid("the delay of a distance must not be below 0")
     for work in plan.work:
         if work.kind not in (*KINDS, DROP) or work.table not in names:
-            raise PlanInvalid(f"no client can {work.kind} in {work.table}")
+            raise PlanInvalid(f"unknown operation kind or table: {work.kind} in {work.table}")
     for fault in plan.faults:
         if fault.kind not in FAULTS:
-            raise PlanInvalid(f"no fault is called {fault.kind}; there are {', '.join(FAULTS)}")
+            raise PlanInvalid(
+                f"unknown fault kind {fault.kind}; the valid kinds are {', '.join(FAULTS)}"
+            )
         if min(fault.at, fault.duration) < 0:
             raise PlanInvalid(f"at and duration of {fault.kind} must not be below 0")
     for point in plan.points:
         if point not in POINTS:
-            raise PlanInvalid(f"no fault point is called {point}")
+            raise PlanInvalid(f"unknown fault point {point}")

@@ -63,7 +63,7 @@ class SimulatedEngine(DurableMemoryEngine):
 
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         if self.full:
-            raise EngineFull("the engine has no room")
+            raise EngineFull("the engine is out of space")
         super().commit(drops, deletes, puts)
 
 
@@ -253,7 +253,7 @@ class Machine:
         if process is None or self.paused:
             return False
         clean = process.stop_clean()
-        self.tell("stops cleanly" if clean else "stops, without a marker")
+        self.tell("stops cleanly" if clean else "stops without a clean-stop marker")
         self.touched_at = self.world.schedule.now
         self.world.witness.on_death(self, False)
         self.process = None

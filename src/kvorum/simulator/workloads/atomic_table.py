@@ -286,7 +286,9 @@ class Atomic:
         known = self._applied.setdefault((key, row), (record, name))
         self._first_applied.setdefault(written_by(record)[0], (row, process.machine))
         if known[0] != record and not self.is_excused:
-            self._world.fail(f"split log: {name} has another record in row {row} than {known[1]}")
+            self._world.fail(
+                f"split log: {name} applied a different record at log index {row} than {known[1]}"
+            )
 
     def on_delete(self, key: bytes, stored: bytes | None) -> None:
         """Note a record that an owner removes. A tombstone is reaped once all regions have it."""

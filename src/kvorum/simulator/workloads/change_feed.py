@@ -78,4 +78,7 @@ class Feed:
             told, rows = self._told.get(key, []), applied.get(key, [])
             if told != rows:
                 missing = [row for row, _ in rows if row not in dict(told)]
-                world.fail(f"feed: of {name} rows {missing} are missing, or others were told")
+                world.fail(
+                    f"feed: the changes received for {name} differ from the applied ones; "
+                    f"missing log indexes: {missing}"
+                )

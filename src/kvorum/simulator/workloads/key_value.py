@@ -385,6 +385,9 @@ class SimulatedClient(SimulatedShell):
             world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
             write.outcome = REFUSED
             if write.mints:
-                world.fail(f"refused appears: {write.text} was written, and refused: {error}")
+                world.fail(
+                    f"refused appears: {write.text} was stored, but its client saw it "
+                    f"refused: {error}"
+                )
         world.count(f"put {write.outcome}")
         world.schedule.tell(f"{self.name} {write.text}: {write.outcome} {error or ''}")
