@@ -159,7 +159,9 @@ class World:
     @property
     def running(self) -> "list[Process]":
         """The processes of all running members."""
-        return [each.process for each in self.machines.values() if each.process is not None]
+        return [
+            machine.process for machine in self.machines.values() if machine.process is not None
+        ]
 
     def process(self, member: int) -> "Process":
         """Return the process of a member, which must be running."""
@@ -171,7 +173,9 @@ class World:
         """Return a member's name, even if it has joined but not started yet."""
         if member in self.everybody:
             return self.everybody[member].name
-        return next(each.name for each in self.ring.topology.members if each.id == member)
+        return next(
+            candidate.name for candidate in self.ring.topology.members if candidate.id == member
+        )
 
     # Membership and topology.
 
@@ -186,8 +190,10 @@ class World:
 
     def member_at(self, address: Address) -> int:
         """Return the id of the current or former member at an address, or 0 if there is none."""
-        there = [each for each in self.everybody.values() if HOSTS[each.name] == address.host]
-        return there[0].member if there else 0
+        matches = [
+            machine for machine in self.everybody.values() if HOSTS[machine.name] == address.host
+        ]
+        return matches[0].member if matches else 0
 
     def on_topology(self, machine: Machine, topology: Topology) -> None:
         """Record that a node has applied a topology, and track the newest topology.
@@ -203,7 +209,7 @@ class World:
         document = topology_hash(topology)
         known, holders = self._topologies.get(topology.epoch, (document, {}))
         if known != document:
-            if any(not each.has_forgotten(at) for each, at in holders.items()):
+            if any(not holder.has_forgotten(at) for holder, at in holders.items()):
                 self.fail(
                     f"forked: two different topologies have been applied for epoch {topology.epoch}"
                 )
@@ -241,16 +247,16 @@ class World:
         previous ring.
         """
         # A member that never learned that its join succeeded has no machine.
-        there, now = self.everybody, self.schedule.now
-        takers = () if last is None else last.takers(number)
-        for member in sorted({*entry.owners, *entry.others} ^ {*takers}):
-            if member in there:
-                there[member].took[number] = now
-        kept = (*entry.owners, *entry.others, *(entry.fallbacks or ()), *entry.keepers)
+        machines, now = self.everybody, self.schedule.now
+        write_replicas = () if last is None else last.takers(number)
+        for member in sorted({*entry.owners, *entry.others} ^ {*write_replicas}):
+            if member in machines:
+                machines[member].took[number] = now
+        assigned = (*entry.owners, *entry.others, *(entry.fallbacks or ()), *entry.keepers)
         for member in () if last is None else last.holders(number):
-            if member in there and member not in kept:
-                there[member].let_go[number] = epoch
-        if all(owner in there and there[owner].volatile for owner in entry.owners):
+            if member in machines and member not in assigned:
+                machines[member].let_go[number] = epoch
+        if all(owner in machines and machines[owner].volatile for owner in entry.owners):
             self.without_disk[number] = now, entry.owners
         if entry.others:
             filled_from, _ = self.moved_at.get(number, (0, 0))
@@ -259,15 +265,17 @@ class World:
     def _make_far_rings(self) -> list[Ring]:
         topology = self.ring.topology
         return [
-            Ring(topology, next(each.id for each in topology.staying if each.region == region))
+            Ring(
+                topology, next(member.id for member in topology.staying if member.region == region)
+            )
             for region in topology.regions
             if region != self.ring.region
         ]
 
     def ring_near(self, member: int) -> Ring:
         """Return the ring of the region to which a current or former member belongs."""
-        there = self.ring.member(member)
-        region = there.region if there is not None else self.plan.region_of(member)
+        current = self.ring.member(member)
+        region = current.region if current is not None else self.plan.region_of(member)
         return next((ring for ring in self.far_rings if ring.region == region), self.ring)
 
     def owners_of(self, engine_key: bytes) -> tuple[int, ...]:
@@ -299,7 +307,11 @@ class World:
 
     def _take_strangers_away(self) -> None:
         names = {member.id: member.name for member in self.ring.topology.members}
-        strangers = [each for each in self.machines.values() if names.get(each.member) != each.name]
+        strangers = [
+            candidate
+            for candidate in self.machines.values()
+            if names.get(candidate.member) != candidate.name
+        ]
         for machine in strangers:
             self.depart(machine)
             machine.wanted = False
@@ -312,15 +324,15 @@ class World:
         # The epoch is compared too, because a node without a disk restarts with the initial
         # topology.
         return all(
-            each.node.ring.epoch == self.ring.epoch and holders.get(each.machine, 0) <= at
-            for each in self.running
+            process.node.ring.epoch == self.ring.epoch and holders.get(process.machine, 0) <= at
+            for process in self.running
         )
 
     @property
     def has_lost_topology(self) -> bool:
         """Whether every node that had the newest topology has lost it."""
         _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
-        return all(each.has_forgotten(at) for each, at in holders.items())
+        return all(machine.has_forgotten(at) for machine, at in holders.items())
 
     @property
     def has_lost_removals(self) -> bool:
@@ -413,14 +425,14 @@ class World:
     def may_forget_tables(self) -> bool:
         """Whether lost disks or regions may have had the only copies of some table settings."""
         return self.given_up.may_have_tables or any(
-            one.destroyed_at >= 0 or one.volatile for one in self.everybody.values()
+            machine.destroyed_at >= 0 or machine.volatile for machine in self.everybody.values()
         )
 
     def read_behind(self, found: Found) -> list[Machine]:
         """Return the replicas that served a get if it may have missed writes, or else an empty
         list.
         """
-        return [self.everybody[each] for each in found.replicas if found.may_miss_acknowledged]
+        return [self.everybody[member] for member in found.replicas if found.may_miss_acknowledged]
 
     @property
     def may_lie_about_disks(self) -> bool:
@@ -432,7 +444,7 @@ class World:
         """Whether a write buffer has been full, or a running node has refused a request as
         overload.
         """
-        return self.crowded or any(each.env.counters.overloads for each in self.running)
+        return self.crowded or any(process.env.counters.overloads for process in self.running)
 
     @property
     def writable(self) -> bool:

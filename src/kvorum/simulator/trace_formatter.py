@@ -325,14 +325,14 @@ class Story:
 
     def _found(self, found: Found) -> str:
         shown = sorted(
-            f"{(one.value or b'deleted')[:VALUE_CHARACTERS].decode('ascii', 'replace')} "
-            f"{self.dot(one.dot)}"
-            for one in found.siblings
+            f"{(sibling.value or b'deleted')[:VALUE_CHARACTERS].decode('ascii', 'replace')} "
+            f"{self.dot(sibling.dot)}"
+            for sibling in found.siblings
         )
         read = ", ".join(self.host(member) for member in found.replicas)
-        beyond = ", a fallback among them" if found.fallback_read else ""
-        beyond += ", may miss acknowledged writes" if found.may_miss_acknowledged else ""
-        return f"{' | '.join(shown) or 'nothing'}  (read at {read}{beyond})"
+        caveats = ", a fallback among them" if found.fallback_read else ""
+        caveats += ", may miss acknowledged writes" if found.may_miss_acknowledged else ""
+        return f"{' | '.join(shown) or 'nothing'}  (read at {read}{caveats})"
 
     def _answer(self, payload: bytes) -> str:
         kind = payload[0]
@@ -416,8 +416,8 @@ def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
 
 
 def _brings_news(news: News, target: Members) -> bool:
-    held = target.of(news.own.member)
-    return bool(news.beliefs or news.tables) or (held is not None and is_news(held, news.own))
+    current = target.of(news.own.member)
+    return bool(news.beliefs or news.tables) or (current is not None and is_news(current, news.own))
 
 
 def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
@@ -430,10 +430,10 @@ def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
 
 
 def _news(what: str, news: News, host: Host) -> str:
-    told = [_belief(belief, host) for belief in news.beliefs]
-    told += [f"table {settings.name}" for settings in news.tables]
+    updates = [_belief(belief, host) for belief in news.beliefs]
+    updates += [f"table {settings.name}" for settings in news.tables]
     own = f"I am {news.own.state.name.lower()} in {news.own.incarnation}"
-    return f"{what}: {'; '.join([own, *told])}"
+    return f"{what}: {'; '.join([own, *updates])}"
 
 
 def _belief(belief: Belief, host: Host) -> str:
@@ -461,7 +461,7 @@ def _slice_question(body: bytes) -> str:
 def _slice_answer(payload: bytes, record: Callable[[bytes], str]) -> str:
     """Describe a replica's response with a slice of a range."""
     answer = decode_slice_answer(payload)
-    parts = [f"{_text(sort_key)} = {record(each)}" for sort_key, each in answer.rows]
+    parts = [f"{_text(sort_key)} = {record(encoded)}" for sort_key, encoded in answer.rows]
     if answer.lacking:
         parts.append(f"unknown: {len(answer.lacking)}")
     return ", ".join(parts) + (", behind" if answer.behind else "")
@@ -492,8 +492,8 @@ def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
             text = "written down, on disk"
         case ReapDrop(reaped=reaped):
             text = "drop " + ", ".join(
-                f"{len(each.retired)} actors of {key(each.key)}" if each.retired else key(each.key)
-                for each in reaped
+                f"{len(item.retired)} actors of {key(item.key)}" if item.retired else key(item.key)
+                for item in reaped
             )
         case _:
             return ""

@@ -85,12 +85,12 @@ class _Worker(Generic[Outcome]):
 
     def outcome(self) -> Outcome:
         try:
-            found: Outcome | Exception = self.pipe.recv()
+            result: Outcome | Exception = self.pipe.recv()
         except (EOFError, OSError):
             raise self._death() from None
-        if isinstance(found, Exception):
-            raise found
-        return found
+        if isinstance(result, Exception):
+            raise result
+        return result
 
     def _death(self) -> CommandFailed:
         self._process.join()
@@ -116,7 +116,7 @@ def _outcomes(
     try:
         while busy:
             ready = wait([worker.pipe for worker in busy])
-            for worker in [each for each in busy if each.pipe in ready]:
+            for worker in [candidate for candidate in busy if candidate.pipe in ready]:
                 outcome = worker.outcome()
                 task = next(left, None)
                 if task is None:

@@ -28,8 +28,8 @@ def _machines(world: "World", fault: PlannedFault) -> "list[Machine]":
     if len(world.ring.topology.regions) == 1:
         return []  # The plan may have had a second region, which has left or is leaving.
     region = world.pick(fault.node).region
-    there = [machine for machine in world.machines.values() if machine.region == region]
-    return there if len(there) < len(world.machines) else []
+    machines = [machine for machine in world.machines.values() if machine.region == region]
+    return machines if len(machines) < len(world.machines) else []
 
 
 def _names(machines: "Iterable[Machine]") -> str:
@@ -103,7 +103,7 @@ def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]
     if not machines:
         return ""
     region = machines[0].region
-    by = next(each.region for each in world.machines.values() if each.region != region)
+    by = next(machine.region for machine in world.machines.values() if machine.region != region)
     give_up(world, region_name(by), [region_name(region)], lost)
     return f"{region_name(region)} is declared lost by {region_name(by)}"
 
@@ -111,7 +111,9 @@ def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]
 def move_home(world: "World", fault: PlannedFault, random: Random) -> str:
     """Promote a member's region to be the primary region, which runs the atomic tables."""
     members = world.ring.topology.members
-    region = next((one.region for one in members if one.id == world.pick(fault.node).member), "")
+    region = next(
+        (member.region for member in members if member.id == world.pick(fault.node).member), ""
+    )
     name = region_name(region)
 
     def ask() -> Ask[MemberChanged]:

@@ -77,8 +77,8 @@ class Users:
         schedule, random = self._world.schedule, self._random
         for name in self._names:
             schedule.after(random.randrange(duration // 8), self._change, name, "add")
-        for what, job in ((CHANGES, self._change_any), (VISITS, self._visit)):
-            for _ in range(what * len(self._names)):
+        for count, job in ((CHANGES, self._change_any), (VISITS, self._visit)):
+            for _ in range(count * len(self._names)):
                 schedule.after(random.randrange(duration), job)
         for _ in range(IMPOSTORS):
             schedule.after(random.randrange(duration), self._send_impostor)
@@ -113,9 +113,11 @@ class Users:
     def _change_any(self) -> None:
         """Make a random change to a random user. The cluster refuses changes that are invalid."""
         name = self._random.choice(self._names)
-        made = [each for each in self.checks.changes if each.user == name and not each.refused]
-        if any(each.what in ("add", "remove") for each in made):
-            last = [each.what for each in made if each.what in ("add", "remove")][-1]
+        changes = [
+            change for change in self.checks.changes if change.user == name and not change.refused
+        ]
+        if any(change.what in ("add", "remove") for change in changes):
+            last = [change.what for change in changes if change.what in ("add", "remove")][-1]
             if last == "add":
                 (what,) = self._random.choices(tuple(ACTIONS), tuple(ACTIONS.values()))
                 self._change(name, what)

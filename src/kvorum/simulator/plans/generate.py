@@ -132,9 +132,9 @@ def _draw_moves(plan: Plan, random: Random) -> None:
         )
         for _ in range(random.randint(1, 4))
     ]
-    plan.faults = tuple(sorted([*plan.faults, *moves], key=lambda one: one.at))
-    patience = random.choice((0, 1, 2, 600))
-    plan.config = structs.replace(plan.config, replace_after_s=patience)
+    plan.faults = tuple(sorted([*plan.faults, *moves], key=lambda fault: fault.at))
+    replace_after_s = random.choice((0, 1, 2, 600))
+    plan.config = structs.replace(plan.config, replace_after_s=replace_after_s)
 
 
 def _draw_tables(random: Random, n: int, inside: bool) -> tuple[TablePlan, ...]:
@@ -182,21 +182,23 @@ def _draw_config(random: Random) -> NodeConfig:
 
 def _draw_hint_room(plan: Plan, random: Random) -> NodeConfig:
     """Choose the space for hints: usually the default, sometimes very little or none."""
-    room = random.choice((None, None, None, 0, 300, 600, 600, 1_500))
-    if room is None:
+    hint_bytes = random.choice((None, None, None, 0, 300, 600, 600, 1_500))
+    if hint_bytes is None:
         return plan.config
-    room += 2 * plan.value_bytes if room else 0
-    return structs.replace(plan.config, hint_bytes_max=room, hint_bytes_per_peer_max=room * 2 // 3)
+    hint_bytes += 2 * plan.value_bytes if hint_bytes else 0
+    return structs.replace(
+        plan.config, hint_bytes_max=hint_bytes, hint_bytes_per_peer_max=hint_bytes * 2 // 3
+    )
 
 
 def _draw_work(plan: Plan, random: Random) -> tuple[PlannedWork, ...]:
     """Generate the client operations, as bursts of simultaneous requests on few keys."""
-    left = random.randrange(160, 260)
+    remaining = random.randrange(160, 260)
     longest = random.choice((1, 2, 4, 8))
     work: list[PlannedWork] = []
-    while left > 0:
-        size = min(random.randint(1, longest), left)
-        left -= size
+    while remaining > 0:
+        size = min(random.randint(1, longest), remaining)
+        remaining -= size
         at = random.randrange(plan.duration)
         client = random.randint(1, plan.clients)
         for _ in range(size):
@@ -204,10 +206,10 @@ def _draw_work(plan: Plan, random: Random) -> tuple[PlannedWork, ...]:
             table = random.choice(plan.tables).name
             key = random.randrange(plan.keys)
             work.append(PlannedWork(at, client, kind, table, key, random.randrange(DICE)))
-    for each in plan.tables:
-        if each.doomed:
-            work.append(PlannedWork(plan.duration // 2, 1, "drop", each.name))
-    return tuple(sorted(work, key=lambda one: one.at))
+    for table_plan in plan.tables:
+        if table_plan.doomed:
+            work.append(PlannedWork(plan.duration // 2, 1, "drop", table_plan.name))
+    return tuple(sorted(work, key=lambda operation: operation.at))
 
 
 def _draw_faults(plan: Plan, random: Random) -> tuple[PlannedFault, ...]:
@@ -218,7 +220,7 @@ def _draw_faults(plan: Plan, random: Random) -> tuple[PlannedFault, ...]:
     faults = [
         draw_fault(plan, random, random.choice(kinds)) for _ in range(random.randrange(3, 15))
     ]
-    return tuple(sorted(faults, key=lambda one: one.at))
+    return tuple(sorted(faults, key=lambda fault: fault.at))
 
 
 def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:

@@ -54,10 +54,10 @@ def draw_regions(seed: int) -> Plan:
     plan.members = size if plan.founds_region else 2 * size
     plan.n = min(plan.n, size)
     plan.tables = tuple(
-        replace(each, r=min(each.r, plan.n), w=min(each.w, plan.n)) for each in plan.tables
+        replace(item, r=min(item.r, plan.n), w=min(item.w, plan.n)) for item in plan.tables
     )
-    patience = random.choice((0, 1, 2, 600))
-    plan.config = structs.replace(plan.config, replace_after_s=patience)
+    replace_after_s = random.choice((0, 1, 2, 600))
+    plan.config = structs.replace(plan.config, replace_after_s=replace_after_s)
     faults = list(plan.faults)
     if random.random() < LONG_SHARE:
         faults.append(_stay_away(plan, random))
@@ -75,7 +75,7 @@ def draw_regions(seed: int) -> Plan:
         # Leave out disk losses if a single disk may hold the declaration, because the operator
         # would have to repeat it after that disk is lost.
         if plan.n == 1 or plan.founds_region:
-            faults = [each for each in faults if each.kind not in DISK_LOSSES]
+            faults = [item for item in faults if item.kind not in DISK_LOSSES]
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))
         faults.append(replace(draw_fault(plan, random, kind), duration=random.choice(AWAY)))
     atomic = Random(f"{seed}/regions/atomic")
@@ -103,6 +103,6 @@ def _stay_away(plan: Plan, random: Random) -> PlannedFault:
     """Lengthen the run, and return a fault that isolates the regions for most of it."""
     factor = random.choice((3, 6))
     plan.duration *= factor
-    plan.work = tuple(replace(each, at=each.at * factor) for each in plan.work)
+    plan.work = tuple(replace(work, at=work.at * factor) for work in plan.work)
     at = random.randrange(2 * SECOND)
     return PlannedFault(at, "cut_regions", duration=plan.duration - at - random.randrange(SECOND))

@@ -137,15 +137,19 @@ class Plan:
             return ""
         if self.members < host < FIRST_CLIENT:
             return self.regions[-1]
-        there = self.regions[:-1] if self.founds_region and host < FIRST_CLIENT else self.regions
-        return there[(host - 1) % len(there)]
+        candidates = (
+            self.regions[:-1] if self.founds_region and host < FIRST_CLIENT else self.regions
+        )
+        return candidates[(host - 1) % len(candidates)]
 
     def distance(self, host: int, target: int) -> int:
         """Return the additional one-way delay between two hosts in different zones or regions."""
         zones = {self.zone_of(host), self.zone_of(target)}
         regions = {self.region_of(host), self.region_of(target)}
         return sum(
-            each.delay for each in self.distances if {each.zone, each.other} in (zones, regions)
+            distance.delay
+            for distance in self.distances
+            if {distance.zone, distance.other} in (zones, regions)
         )
 
     @property

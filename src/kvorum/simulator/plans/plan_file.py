@@ -42,7 +42,7 @@ def write_plan(plan: Plan, comments: list[str]) -> str:
     for name, value in _differing(plan):
         if isinstance(value, tuple) and value and not isinstance(value[0], int | str):
             lines.append(f"{name} = [")
-            lines += [f"  {_inline(one)}," for one in value]
+            lines += [f"  {_inline(entry)}," for entry in value]
             lines.append("]")
         else:
             lines.append(f"{name} = {_scalar(value)}")
@@ -52,17 +52,21 @@ def write_plan(plan: Plan, comments: list[str]) -> str:
 def _differing(thing: Any) -> list[tuple[str, Any]]:
     """Return the fields of a plan, an entry or the settings that differ from their defaults."""
     if isinstance(thing, NodeConfig):
-        usual = msgspec.structs.asdict(NodeConfig())
-        return [each for each in msgspec.structs.asdict(thing).items() if each[1] != usual[each[0]]]
-    found = []
+        defaults = msgspec.structs.asdict(NodeConfig())
+        return [
+            setting
+            for setting in msgspec.structs.asdict(thing).items()
+            if setting[1] != defaults[setting[0]]
+        ]
+    changed = []
     for field in fields(thing):
         default = field.default
         if field.default_factory is not MISSING:
             default = field.default_factory()
         value = getattr(thing, field.name)
         if value != default:
-            found.append((field.name, value))
-    return found
+            changed.append((field.name, value))
+    return changed
 
 
 def _scalar(value: Any) -> str:

@@ -105,10 +105,10 @@ class Shrinker:
 
 def _tables(plan: Plan) -> Iterator[Plan]:
     used = {work.table for work in plan.work}
-    kept = tuple(
+    tables = tuple(
         table for index, table in enumerate(plan.tables) if not index or table.name in used
     )
-    yield replace(plan, tables=kept)
+    yield replace(plan, tables=tables)
 
 
 def _members(plan: Plan) -> Iterator[Plan]:

@@ -78,18 +78,18 @@ class SimulatedShell(Shell):
         self.channels[channel] = Channel(self, channel, target)
 
     def send(self, channel: int, frame: bytes) -> None:
-        found = self.channels.get(channel)
-        if found is not None and found.end is not None:
+        connection = self.channels.get(channel)
+        if connection is not None and connection.end is not None:
             if self.world.story is not None:
-                self.world.story.sent(found.end, frame)
-            found.end.send(frame)
+                self.world.story.sent(connection.end, frame)
+            connection.end.send(frame)
 
     def close(self, channel: int) -> None:
-        found = self.channels.pop(channel, None)
-        if found is not None:
-            found.attempt.given_up = True
-            if found.end is not None:
-                found.end.close()
+        connection = self.channels.pop(channel, None)
+        if connection is not None:
+            connection.attempt.given_up = True
+            if connection.end is not None:
+                connection.end.close()
 
     def call_session(self, job: Any) -> None:
         """Run ``job`` on the session, and schedule a wakeup for the session's next deadline."""

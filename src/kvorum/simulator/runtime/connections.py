@@ -202,7 +202,7 @@ class SimulatedPeers(PeerConnections):
         super().__init__(process.node)
         self._process = process
         me = process.machine.member
-        self.keep([each for each in process.node.ring.topology.members if each.id != me])
+        self.keep([member for member in process.node.ring.topology.members if member.id != me])
 
     def dial(self, connector: Connector) -> SessionConnection:
         return Outgoing(self._process, connector)

@@ -218,8 +218,8 @@ class Disk(FileSystem):
 
     def crash(self, random: Random, garble: bool = True) -> None:
         """Simulate a power loss, which keeps the synced data and an arbitrary part of the rest."""
-        kept = self._history[random.randrange(len(self._history))]
-        self._names = dict(kept)
+        surviving_names = self._history[random.randrange(len(self._history))]
+        self._names = dict(surviving_names)
         self._forget_history()
         for name in sorted(self._names):
             content = self._names[name]
@@ -248,12 +248,12 @@ class Disk(FileSystem):
 
         If ``image`` is true, the copy is an image of the whole disk, and keeps the inode numbers.
         """
-        distance = 0 if image else 1_000_000
-        twin = Disk(self.free_bytes)
-        twin.folder_number = self.folder_number + distance
-        twin._next_number = self._next_number + distance
+        inode_offset = 0 if image else 1_000_000
+        clone = Disk(self.free_bytes)
+        clone.folder_number = self.folder_number + inode_offset
+        clone._next_number = self._next_number + inode_offset
         for name in self.names():
-            twin.write(name, self.read(name))
+            clone.write(name, self.read(name))
             if image:
-                twin._names[name].number = self.inode(name)
-        return twin
+                clone._names[name].number = self.inode(name)
+        return clone

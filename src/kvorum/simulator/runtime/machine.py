@@ -84,7 +84,7 @@ class Machine:
         self.world = world
         self.member = member
         self.topology = topology
-        own = next(each for each in topology.members if each.id == member)
+        own = next(candidate for candidate in topology.members if candidate.id == member)
         self.name, self.region = own.name, own.region
         self.volatile = volatile
         self.random = world.schedule.random_for(f"machine/{member}")
@@ -197,7 +197,7 @@ class Machine:
         if self.founding:
             mark_first_store(store, Ring(topology))
             self.founding = False
-        if all(each.id != self.member for each in topology.members):
+        if all(candidate.id != self.member for candidate in topology.members):
             self.tell("does not start: it has left the cluster")
             self.wanted = False
             self.has_left = True

@@ -185,8 +185,8 @@ class End:
         """Simulate a power loss of the sender, which drops part of the data in flight."""
         self.owner = None
         self.closed = True
-        kept = self.path.random.randint(0, len(self.queue))
-        while len(self.queue) > kept:
+        surviving_chunks = self.path.random.randint(0, len(self.queue))
+        while len(self.queue) > surviving_chunks:
             self.queue.pop()
 
     def lose_tail(self) -> None:
@@ -194,9 +194,9 @@ class End:
         waiting = b"".join(data for _, data in self.queue)
         self.queue.clear()
         if not self.path.cuts and waiting:
-            kept = waiting[: self.path.random.randint(0, len(waiting))]
-            if kept:
-                self._hand_over(kept)
+            delivered = waiting[: self.path.random.randint(0, len(waiting))]
+            if delivered:
+                self._hand_over(delivered)
         self._hand_over_end("reset")
 
 
@@ -226,15 +226,15 @@ class Network:
         self.connections: dict[int, tuple[End, End]] = {}
 
     def path(self, host: int, target: int) -> Path:
-        found = self._paths.get((host, target))
-        if found is None:
+        path = self._paths.get((host, target))
+        if path is None:
             random = self.schedule.random_for(f"path/{host}/{target}")
             plan = self._plan
             base = plan.delay if plan.steady else plan.delay + random.randrange(plan.delay)
-            found = self._paths[host, target] = Path(
+            path = self._paths[host, target] = Path(
                 random, base, plan.jitter, plan.steady, plan.distance(host, target)
             )
-        return found
+        return path
 
     # Hosts.
 
@@ -286,21 +286,21 @@ class Network:
         if attempt.given_up:
             return
         host, target = attempt.host, attempt.target
-        there, back = self.path(host, target), self.path(target, host)
-        if there.cuts or back.cuts or target in self._down or host in self._down:
+        outbound, inbound = self.path(host, target), self.path(target, host)
+        if outbound.cuts or inbound.cuts or target in self._down or host in self._down:
             self.schedule.after(attempt.retry, self._knock, attempt)
             return
         listener = self._listeners.get(target)
         if listener is None:
-            self.schedule.after(back.delay(), self._refused, attempt)
+            self.schedule.after(inbound.delay(), self._refused, attempt)
             return
         self._number += 1
-        ours = End(self, self._number, host, there)
-        theirs = End(self, self._number, target, back)
+        ours = End(self, self._number, host, outbound)
+        theirs = End(self, self._number, target, inbound)
         ours.other, theirs.other = theirs, ours
         self.connections[self._number] = (ours, theirs)
         listener(theirs)
-        self.schedule.after(back.delay(), self._established, attempt, ours)
+        self.schedule.after(inbound.delay(), self._established, attempt, ours)
 
     def _refused(self, attempt: Attempt) -> None:
         if not attempt.given_up:

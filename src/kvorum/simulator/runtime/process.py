@@ -65,9 +65,9 @@ class SimulatedEnvironment(Environment):
         self.wall = machine.wall()
         self.random = machine.random
         self.faults = machine.faults
-        others = [each for each in process.topology.members if each.id != machine.member]
-        most = process.config.mesh_members_max
-        self.on_topology(others, members_on_call(process.topology, machine.member, most))
+        others = [member for member in process.topology.members if member.id != machine.member]
+        mesh_limit = process.config.mesh_members_max
+        self.on_topology(others, members_on_call(process.topology, machine.member, mesh_limit))
 
     def random_of(self, part: str) -> Random:
         machine = self._process.machine
@@ -308,8 +308,8 @@ class Process:
         unsent, self.unsent[:] = list(self.unsent), []
         if self.dies == DIES_HALF_FLUSHED:
             del unsent[len(unsent) // 2 :]
-        for speaker in unsent:
-            speaker.flush()
+        for connection in unsent:
+            connection.flush()
         if self.dies:
             self._die()
         for finished in self.close_after_turn:

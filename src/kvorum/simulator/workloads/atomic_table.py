@@ -282,12 +282,12 @@ class Atomic:
     def on_record(self, process: "Process", key: bytes, stored: bytes) -> None:
         """Check that an owner has stored the same record for a log index as the other owners."""
         record, name = record_of(stored), process.machine.name
-        row = order_of(record)[0]
-        known = self._applied.setdefault((key, row), (record, name))
-        self._first_applied.setdefault(written_by(record)[0], (row, process.machine))
+        index = order_of(record)[0]
+        known = self._applied.setdefault((key, index), (record, name))
+        self._first_applied.setdefault(written_by(record)[0], (index, process.machine))
         if known[0] != record and not self.is_excused:
             self._world.fail(
-                f"split log: {name} applied a different record at log index {row} than {known[1]}"
+                f"split log: {name} applied a different record at log index {index} than {known[1]}"
             )
 
     def on_delete(self, key: bytes, stored: bytes | None) -> None:
@@ -297,22 +297,22 @@ class Atomic:
 
     def unequal(self) -> list[str]:
         """Describe the keys whose owners have different records."""
-        found: list[str] = []
+        problems: list[str] = []
         world = self._world
         for name, key in sorted(self._keys.items()):
             machines = [world.everybody[each] for each in world.ring.owners_of_engine_key(key)]
-            held = [each.stored(key) for each in machines]
-            if len(set(held)) > 1:
-                found.append(f"{name} of the atomic table differs between its owners")
-        return found
+            records = [each.stored(key) for each in machines]
+            if len(set(records)) > 1:
+                problems.append(f"{name} of the atomic table differs between its owners")
+        return problems
 
     @property
     def _busy(self) -> list[str]:
         """The nodes that have open requests for the table."""
         return [
-            each.machine.name
-            for each in self._world.running
-            if each.node.feature(AtomicTables).requests.in_flight
+            process.machine.name
+            for process in self._world.running
+            if process.node.feature(AtomicTables).requests.in_flight
         ]
 
     @property
@@ -325,7 +325,9 @@ class Atomic:
         world = self._world
         if "rolled_back_disk" in world.faults:
             return True
-        lost = sum(each.destroyed_at >= 0 or each.volatile for each in world.everybody.values())
+        lost = sum(
+            machine.destroyed_at >= 0 or machine.volatile for machine in world.everybody.values()
+        )
         return lost > world.plan.n // 2
 
     # Final checks.
@@ -337,8 +339,8 @@ class Atomic:
             world.fail(f"endless: {asked.client.name} waits for {asked.operation.kind} {asked.key}")
         members = list(world.machines)
         for name in sorted(self._histories):
-            for turn in range(READ_TRIES):
-                asked = self.read(reader, name, members[turn // 2 % len(members)])
+            for attempt in range(READ_TRIES):
+                asked = self.read(reader, name, members[attempt // 2 % len(members)])
                 limit = world.schedule.now + PATIENCE
                 world.schedule.run_until(limit, lambda: not self._open)
                 if asked.request.error is None:
@@ -356,8 +358,8 @@ class Atomic:
         if self.is_excused:
             return
         written: dict[bytes, list[tuple[int, bytes]]] = {}
-        for (key, row), (record, _) in sorted(self._applied.items()):
-            written.setdefault(key, []).append((row, record))
+        for (key, index), (record, _) in sorted(self._applied.items()):
+            written.setdefault(key, []).append((index, record))
         if self._feed is not None:
             self._feed.judge_end(reader, written, sorted(self._keys.items()))
         for name, history in sorted(self._histories.items()):

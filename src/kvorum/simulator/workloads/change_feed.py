@@ -49,8 +49,8 @@ class Feed:
                 self._world.schedule.after(PAUSE, self._ask, position)
             return
         answer = read.outcome()
-        for _, row, _, _, key, copy in answer.changes:
-            self._told.setdefault(key, []).append((row, record_of(copy)))
+        for _, index, _, _, key, stored in answer.changes:
+            self._told.setdefault(key, []).append((index, record_of(stored)))
         self._quiet = 0 if answer.changes else self._quiet + 1
         self._ask(answer.position)
 
@@ -71,13 +71,13 @@ class Feed:
         limit = world.schedule.now + PATIENCE
         world.schedule.run_until(limit, lambda: self._quiet > 1 or self._over is not None)
         if self._over is not None:
-            if not world.may_forget_tables and not any(each in world.faults for each in LOSSES):
+            if not world.may_forget_tables and not any(fault in world.faults for fault in LOSSES):
                 world.fail(f"feed: {self._over}")
             return
         for name, key in names:
-            told, rows = self._told.get(key, []), applied.get(key, [])
-            if told != rows:
-                missing = [row for row, _ in rows if row not in dict(told)]
+            received, rows = self._told.get(key, []), applied.get(key, [])
+            if received != rows:
+                missing = [index for index, _ in rows if index not in dict(received)]
                 world.fail(
                     f"feed: the changes received for {name} differ from the applied ones; "
                     f"missing log indexes: {missing}"

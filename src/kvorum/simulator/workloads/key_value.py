@@ -161,7 +161,7 @@ class SimulatedClient(SimulatedShell):
     def get_after(self, operation: Operation) -> None:
         """Get a key with ``after=`` set to a context that any of the clients has received."""
         random, clients = operation.random, self.world.clients
-        known = [one.held[operation.name] for one in clients if operation.name in one.held]
+        known = [client.held[operation.name] for client in clients if operation.name in client.held]
         self.get(operation, random.choice((None, 1)), after=random.choice([*known] or [b""]))
 
     def read_range(
@@ -301,7 +301,7 @@ class SimulatedClient(SimulatedShell):
         elif isinstance(request, Ask):
             self._judge_range(operation, request, found)
             return
-        shown = b", ".join(one.value or b"-" for one in found.siblings)[:80].decode()
+        shown = b", ".join(sibling.value or b"-" for sibling in found.siblings)[:80].decode()
         self.world.schedule.tell(f"{self.name} {operation.kind} {operation.name}: [{shown}]")
         if self._is_judged(found.coordinator):
             self.world.checks.judge_get(
