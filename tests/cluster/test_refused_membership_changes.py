@@ -26,7 +26,7 @@ def test_a_node_that_could_not_run_is_not_let_in(
 ) -> None:
     here = f"127.0.0.1:{free_ports(1)[0]}"
     for words, expected in (
-        (["--name", "b", "--listen", here], "there is a member b already"),
+        (["--name", "b", "--listen", here], "there is already a member b"),
         (["--listen", cluster.processes["a"].address], "is in use by another program"),
         (["--listen", "192.0.2.1:7401"], "use --allow-insecure-network"),
         (["--listen", here, "--engine", "lmdb"], "needs a data directory"),

@@ -18,5 +18,13 @@ from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.protocol.node import FeatureType
 
 FEATURES: Final[tuple[FeatureType, ...]] = (
-    TombstoneReaper, RangeReads, KeyWatches, ReadYourWrites, Tracer, KeyListing, BackupReader, AtomicTables, Rebalancing,
-)  # fmt: skip
+    TombstoneReaper,
+    RangeReads,
+    KeyWatches,
+    ReadYourWrites,
+    Tracer,
+    KeyListing,
+    BackupReader,
+    AtomicTables,
+    Rebalancing,
+)

@@ -242,10 +242,10 @@ def test_only_so_many_are_traced_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("query", "text"),
     [
-        (TraceQuery(1, b"short", b"alice"), "a table id has 8 bytes"),
+        (TraceQuery(1, b"short", b"alice"), "a table id must have 8 bytes"),
         (TraceQuery(1, DEFAULT_TABLE_ID, b"a", b"", True, b"v", b"", 0, b"x"), "a client id of 8"),
-        (TraceQuery(1, DEFAULT_TABLE_ID, b"a", quorum=256), "a quorum lies between"),
-        (TraceQuery(1, DEFAULT_TABLE_ID, b"a" * 70_000), "longer than its field"),
+        (TraceQuery(1, DEFAULT_TABLE_ID, b"a", quorum=256), "the quorum must be between"),
+        (TraceQuery(1, DEFAULT_TABLE_ID, b"a" * 70_000), "longer than 65,535 bytes"),
     ],
 )
 def test_a_question_that_cannot_be_is_refused(query: TraceQuery, text: str) -> None:

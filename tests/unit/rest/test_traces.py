@@ -22,7 +22,7 @@ def test_a_traced_request_is_answered_as_ever_and_tells_its_steps(
     steps = reply.headers["x-kvorum-trace"].split(", ")
     taken, *own, answered = steps
     assert (taken, answered) == ('a;at_us=0;what="taken"', 'a;at_us=0;what="answered"')
-    read = 'a;at_us=0;what="read";detail="its own copy"'
+    read = 'a;at_us=0;what="read";detail="from its local replica"'
     written = 'a;at_us=0;what="written";detail="to memory"'
     assert own == {"GET": [read], "HEAD": [read], "PUT": [written]}.get(method, [written])
     assert reply.status == {"GET": 200, "HEAD": 200}.get(method, 204)

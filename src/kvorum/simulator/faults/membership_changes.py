@@ -205,7 +205,7 @@ class GivingUp(Wish):
         Right after a network partition or a crash, stale connections can make a region appear
         reachable for a moment, and the request must then be retried.
         """
-        if "keeps what they have" not in str(error):
+        if "so the region is not lost" not in str(error):
             return super()._is_meant(error)
         running_regions = [region_name(process.machine.region) for process in self._world.running]
         return self._world.healed and any(region in running_regions for region in self._regions)

@@ -77,7 +77,7 @@ def test_only_the_leaves_asked_for_are_read() -> None:
 
 @pytest.mark.parametrize("leaves", [[], [5, 4], [LEAVES], [-1]])
 def test_leaves_that_cannot_be_are_refused(leaves: list[int]) -> None:
-    assert refusal(filled(1), CopyQuery(5, leaves), BAD_REQUEST).startswith("leaves")
+    assert refusal(filled(1), CopyQuery(5, leaves), BAD_REQUEST).startswith("the list of leaves")
 
 
 def test_a_copy_that_is_good_for_nothing_is_not_backed_up() -> None:
@@ -90,7 +90,7 @@ def test_a_copy_that_is_good_for_nothing_is_not_backed_up() -> None:
     assert told.partitions == [owned[0], *owned[2:]]
     assert told.behind == [owned[0]]
     text = refusal(one, CopyQuery(5, [foreign << one.ring.shift]))
-    assert text == f"partition {foreign} is not served here"
+    assert text == f"partition {foreign} does not serve partition"
 
 
 def test_an_engine_that_fails_ends_the_page(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -197,7 +197,7 @@ def test_without_most_voters_nothing_is_decided_until_a_person_says_that_they_ar
     asked.question(MemberChange(1, "d", "set", zone="west"))
     live(cluster, lambda: bool(asked.client.payloads))
     refused = asked.client.message(ControlRefused)
-    assert "the voters a, b, c have not decided it in time" in refused.text
+    assert "the voters (a, b, c) did not agree on the change in time" in refused.text
     assert topology_at(cluster, 3).epoch == before
     asked.question(RecoverQuery(2, ["a", "b"]))
     live(cluster, lambda: bool(asked.client.payloads))
@@ -215,7 +215,7 @@ def test_a_change_that_needs_the_vote_of_a_node_that_is_away_is_refused_at_once(
     refused = cluster[1].answer_to(
         MemberChange(1, "c", "set", host="127.0.0.1", port=7409), ControlRefused
     )
-    assert "change it in every copy of the topology file" in refused.text
+    assert "edit the address in every copy of the topology file" in refused.text
 
 
 @pytest.mark.parametrize("decided", [True, False])
@@ -245,7 +245,7 @@ def test_while_enough_voters_are_there_nothing_can_be_recovered(asked: int, deci
     one.question(RecoverQuery(2, []))
     live(cluster, lambda: bool(one.client.payloads))
     refused = one.client.message(ControlRefused)
-    assert "most voters are there (a, b, c)" in refused.text
+    assert "a majority of the voters is available (a, b, c)" in refused.text
 
 
 def refusal_of(one: OneNode, question: JoinQuery | MemberChange) -> str:

@@ -96,22 +96,30 @@ def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> 
     ("edit", "topology", "told"),
     [
         (join("a"), THREE, "Choose another name"),
-        (join("z", port=7401), THREE, "member a has the address .* give z another one"),
-        (join("d", port=7404), made(change("d", "leave"), FOUR), "wait until it is gone"),
-        (change("z", "leave"), THREE, "no member 'z'; there are a, b, c"),
-        (change("c", "leave"), THREE, "with a, b alone .* or allow it with --fewer-copies"),
+        (join("z", port=7401), THREE, "member a already has the address .* give z another address"),
+        (join("d", port=7404), made(change("d", "leave"), FOUR), "wait until it has been removed"),
+        (change("z", "leave"), THREE, "no member 'z'; the members are a, b, c"),
+        (change("c", "leave"), THREE, "with only a, b left.* or allow it with --fewer-copies"),
         (
             change("c", "lose"),
             made(change("d", "leave"), FOUR),
-            r"with a, b alone .* as d would leave, too. Let d stay \(kvorum leave d --undo\), or",
+            r"with only a, b left.* because d would leave too. Keep d \(kvorum leave d --undo\), or",
         ),
-        (change("a", "leave", fewer_copies=True), some_topology(1), "last member: stop it instead"),
-        (change("d", "stay"), made(change("d", "lose"), FOUR), "join anew, under a new name"),
+        (
+            change("a", "leave", fewer_copies=True),
+            some_topology(1),
+            "last member of the cluster.*stop it instead",
+        ),
+        (
+            change("d", "stay"),
+            made(change("d", "lose"), FOUR),
+            "join again as a new node, under a new name",
+        ),
         (join("a b"), THREE, "a b"),
         (join("z", host="::"), THREE, "Give the address at which other nodes and clients reach"),
         (change("c", "set", host="0.0.0.0"), THREE, "0.0.0.0 stands for all addresses"),
         (recover("z"), THREE, "no member 'z'"),
-        (recover("a", "b", "c"), THREE, "nobody would be left"),
+        (recover("a", "b", "c"), THREE, "no member would be left"),
     ],
 )
 def test_what_cannot_be_done_is_refused(
@@ -145,5 +153,5 @@ def test_a_region_leaves_with_all_its_members_and_comes_back() -> None:
     assert made(of_region("us", "stay"), leaving).regions == ("", "us")
     with pytest.raises(BadRequest, match="home is the last region"):
         of_region("home", "leave").apply(leaving, 1)
-    with pytest.raises(BadRequest, match="with d, f alone there would be fewer than n=3"):
+    with pytest.raises(BadRequest, match="with only d, f left, there would be fewer than n=3"):
         change("b", "leave").apply(topology, 1)

@@ -73,8 +73,8 @@ class Decider:
         self.env: Any = SimpleNamespace(now=world.now, wall=0, send=self._send, report=self._report)
         self.when_durable = store
         self.timers = Timers()
-        self.following: Any = SimpleNamespace(epochs={}, spread=self._take)
-        self.others: list[int] = []
+        self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._take)
+        self.peer_ids: list[int] = []
         kept = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(kept) if kept else world.founding)
         self.decree = TopologyPaxos(self)
@@ -312,7 +312,7 @@ def test_voters_refuse_a_topology_that_forgets_who_may_have_records() -> None:
     world.members[1].decree.propose(forgetful)
     world.settle()
     assert 3 not in world.decided
-    assert "is in no list any more" in world.refused[0]
+    assert "is no longer assigned to it" in world.refused[0]
 
 
 def test_who_meets_another_topology_of_its_epoch_says_so_and_votes_no_more() -> None:
@@ -349,7 +349,7 @@ def test_who_has_left_stops_when_most_voters_have_that_on_their_disks(refused: b
     handshakes = SimpleNamespace(left_behind_by={})
     node = SimpleNamespace(env=env, ring=SimpleNamespace(epoch=5), handshakes=handshakes)
     words = {1: Word(5), 2: Word(4)}
-    planning: Any = SimpleNamespace(_core=node, words=words, voters=(1, 2, 3), wake=lambda: None)
+    planning: Any = SimpleNamespace(_core=node, reports=words, voters=(1, 2, 3), wake=lambda: None)
     RebalanceController._finish_leaving(planning)
     assert (left, asked) == ([], [1, 2, 3])
     if refused:  # It cannot ask a voter that takes no connection from a former member.

@@ -91,7 +91,9 @@ def test_voters_refuse_a_home_without_logs(region: str) -> None:
     copying = begun()
     voters = US if region == "us" else EU
     after = msgspec.structs.replace(successor_of(copying, 1), voters=voters)
-    assert ("has not got the logs" in transition_error(copying, after)) == (region == "us")
+    assert ("has not received the Raft logs" in transition_error(copying, after)) == (
+        region == "us"
+    )
 
 
 def test_home_stays_where_it_is_when_its_first_member_goes() -> None:

@@ -22,13 +22,13 @@ THREE = some_topology(6, partitions=1, regions=("eu", "us", "asia"))
 ONE = some_topology(3, partitions=1)
 
 REFUSED = [
-    (TWO, ["us"], (2, 3, 4, 6), "b, d and f of us answer. kvorum leave --region us keeps what"),
-    (TWO, ["us"], (3, 4), "d of us answers. kvorum leave --region us keeps what they have"),
-    (TWO, ["eu"], (), "a, which was asked, is of eu itself: ask a node of the region that"),
-    (TWO, ["asia"], (), "there is no region 'asia'; there are eu and us"),
-    (ONE, ["home"], (), "there is no region 'home'; there are home"),
+    (TWO, ["us"], (2, 3, 4, 6), "b, d and f of us still respond, so .* kvorum leave --region us"),
+    (TWO, ["us"], (3, 4), "d of us still responds, so .* kvorum leave --region us"),
+    (TWO, ["eu"], (), "went to a, which is itself in eu; use --nodes"),
+    (TWO, ["asia"], (), "there is no region 'asia'; the regions are eu and us"),
+    (ONE, ["home"], (), "there is no region 'home'; the regions are home"),
     (ONE, [""], (), "home is the last region"),
-    (THREE, ["us"], (4,), "nobody of asia answers either, .* give up us,asia, or wait"),
+    (THREE, ["us"], (4,), "no node of asia responds either, .* declare us,asia lost together"),
 ]
 
 
@@ -58,7 +58,10 @@ def test_voters_decide_it_where_they_can() -> None:
     assert transition_error(TWO, after) == ""
     assert (after.epoch, after.regions, after.removals) == (2, ("eu",), ("us",))
     assert decode_topology(encode_topology(after)) == after
-    assert transition_error(TWO, edit.apply(TWO, 1)) == "it does not follow the present epoch"
+    assert (
+        transition_error(TWO, edit.apply(TWO, 1))
+        == "the proposed topology does not follow the current epoch"
+    )
 
 
 def test_asking_twice_does_not_give_up_who_has_joined_meanwhile() -> None:

@@ -48,17 +48,21 @@ TURN = after(FILL, owners=(1, 2, 4), next_owners=(), last_owners=(1, 2, 3))
         (SETTLED, change(FILL, n=4), "another cluster"),
         (SETTLED, change(FILL, next_member=5), "id of a former member"),
         (SETTLED, after(SETTLED, owners=()), "has no owner"),
-        (SETTLED, after(SETTLED, fallbacks=(4,)), "member 5 may have records"),
-        (SETTLED, after(SETTLED, owners=(1, 2, 4), fallbacks=(3, 5)), "without a move"),
+        (SETTLED, after(SETTLED, fallbacks=(4,)), "member 5 may still have its records"),
+        (SETTLED, after(SETTLED, owners=(1, 2, 4), fallbacks=(3, 5)), "without a transfer of data"),
         (
             SETTLED,
             after(SETTLED, owners=(1, 2, 4), last_owners=(1, 2, 3), fallbacks=(5,)),
-            "not filled before",
+            "have not received its data",
         ),
-        (FILL, after(FILL, owners=(1, 2, 4), next_owners=(), keepers=(3,)), "without a move"),
-        (TURN, after(TURN, owners=(1, 2, 3), last_owners=(), keepers=(4,)), "taken back"),
+        (
+            FILL,
+            after(FILL, owners=(1, 2, 4), next_owners=(), keepers=(3,)),
+            "without a transfer of data",
+        ),
+        (TURN, after(TURN, owners=(1, 2, 3), last_owners=(), keepers=(4,)), "cannot be undone"),
         (TURN, after(TURN, last_owners=(1, 3), keepers=(2,)), "in two lists"),
-        (TURN, after(TURN, last_owners=(1, 2), keepers=(3,)), "turn cannot change"),
+        (TURN, after(TURN, last_owners=(1, 2), keepers=(3,)), "cannot change during a cutover"),
     ],
 )
 def test_a_topology_that_could_lose_writes_may_not_follow(
@@ -70,7 +74,7 @@ def test_a_topology_that_could_lose_writes_may_not_follow(
 def test_an_entry_may_not_change_under_its_old_epoch() -> None:
     (entry,) = SETTLED.partitions
     made = successor_of(SETTLED, 1, partitions=(change(entry, fallbacks=(5, 4)),))
-    assert "under an old epoch" in transition_error(SETTLED, made)
+    assert "without a new epoch" in transition_error(SETTLED, made)
 
 
 def test_a_keeper_and_a_lost_member_may_go() -> None:
