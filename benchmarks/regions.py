@@ -33,7 +33,7 @@ from kvorum.client.ops.requests import make_put
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans import plan as simulator
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, TablePlan
-from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.runtime.network import End
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
@@ -157,14 +157,14 @@ class SimulatedRegions:
         self.clients = [self._connect(region_index) for region_index in range(len(REGIONS))]
         self.spend(SECOND)
 
-    def _connect(self, region_index: int) -> SimulatedShell:
+    def _connect(self, region_index: int) -> SimulatedIoAdapter:
         addresses = [
             Address(member.host, member.port)
             for member in self.world.ring.topology.members
             if member.region == REGIONS[region_index]
         ]
         host = FIRST_CLIENT + region_index
-        client = SimulatedShell(
+        client = SimulatedIoAdapter(
             self.world, host, addresses, host.to_bytes(8, "little"), CLIENT_TIMEOUT
         )
         client.call_session(lambda session: session.start())
@@ -195,7 +195,7 @@ def measure_traffic(plan: Plan, seconds: int = 10) -> dict[str, Any]:
     idle = simulation.spend(seconds * SECOND)
     count = int(plan.writes) * seconds
 
-    def put(client: SimulatedShell, key: int) -> None:
+    def put(client: SimulatedIoAdapter, key: int) -> None:
         request = make_put(TABLE, f"key {key}", bytes(plan.value_bytes))
         client.call_session(lambda session: session.submit(request))
 

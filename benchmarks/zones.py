@@ -16,7 +16,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Get, Put, make_get, make_put
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, Plan, TablePlan
-from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 
@@ -70,7 +70,7 @@ class ZonedCluster:
             Address(member.host, member.port) for member in self.world.ring.topology.members
         ]
         self.clients = [
-            SimulatedShell(
+            SimulatedIoAdapter(
                 self.world,
                 FIRST_CLIENT + index,
                 addresses,
@@ -88,7 +88,7 @@ class ZonedCluster:
     def _pass(self, microseconds: int) -> None:
         self.world.schedule.run_until(self.world.schedule.now + microseconds)
 
-    def send(self, client: SimulatedShell, request: Get | Put) -> tuple[Any, int]:
+    def send(self, client: SimulatedIoAdapter, request: Get | Put) -> tuple[Any, int]:
         """Send a request, and return its result and its latency in microseconds."""
         schedule = self.world.schedule
         began = schedule.now
@@ -96,7 +96,7 @@ class ZonedCluster:
         schedule.run_until(began + CLIENT_TIMEOUT, lambda: request.done)
         return request.outcome(), schedule.now - began
 
-    def is_inside(self, client: SimulatedShell, result: Any) -> bool:
+    def is_inside(self, client: SimulatedIoAdapter, result: Any) -> bool:
         """Return whether only nodes in the client's zone took part in the get."""
         members = {result.coordinator, *result.replicas}
         return {self.plan.zone_of(member) for member in members} == {self.plan.zone_of(client.host)}

@@ -12,7 +12,14 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from kvorum.simulator.checks.linearizable import ADD, PUT, READ, Held, Operation, objection
+from kvorum.simulator.checks.linearizable import (
+    ADD,
+    PUT,
+    READ,
+    Held,
+    HistoryOperation,
+    linearizability_error,
+)
 from tests.drill.test_networks import cut_off, kill, mend, pause
 from tests.support.network.cluster import CLIENT, NetworkCluster, network_cluster
 from tests.support.requirements import requires
@@ -85,7 +92,7 @@ def own_verdicts(lines: list[Line]) -> list[str]:
         # Who deletes is not told the row.
         told = [line for line in lines if line["key"] == key and line.get("ended")]
         known = [operation_of(line, rows) for line in told if line["kind"] != "delete"]
-        if text := objection(writes, known):
+        if text := linearizability_error(writes, known):
             found.append(f"{key}: {text}")
     return found
 
@@ -95,9 +102,9 @@ def name_of(row: int) -> bytes:
     return row.to_bytes(8, "big")
 
 
-def operation_of(line: Line, rows: dict[int, Held]) -> Operation:
+def operation_of(line: Line, rows: dict[int, Held]) -> HistoryOperation:
     kind = {"get": READ, "add": ADD}.get(line["kind"], PUT)
-    one = Operation(kind, line["began"], b"" if line["refused"] else name_of(line["row"]))
+    one = HistoryOperation(kind, line["began"], b"" if line["refused"] else name_of(line["row"]))
     one.ended = line["ended"]
     one.value = line["given"].encode()
     one.number = 1

@@ -22,11 +22,11 @@ from kvorum.model.records.crdt_set_map import name_of
 from kvorum.model.records.record import Value, split_values
 from kvorum.protocol.replicas import version_writer
 from kvorum.protocol.requests.get import GetCoordinator
-from kvorum.simulator.checks.outcomes import OutcomeWitness
-from kvorum.simulator.faults.node_faults import strike
+from kvorum.simulator.checks.outcomes import OutcomeObserver
+from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, PlannedFault, TablePlan
-from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
@@ -97,8 +97,8 @@ class Run:
         self.random = Random(f"{seed}/changes")
         self.plan = plan_of(seed)
         self.world = World(self.plan, Trace(False), is_judged=False)
-        self.world.witness = self.outcomes = OutcomeWitness(self.world)
-        self.shells: list[SimulatedShell] = []
+        self.world.observer = self.outcomes = OutcomeObserver(self.world)
+        self.shells: list[SimulatedIoAdapter] = []
         self.changes: list[tuple[str, str, Answered]] = []  # table, key
         self.mints: dict[bytes, list[Mint]] = {}  # by put id
         self.blurred: set[bytes] = set()  # ids of puts whose reads may have missed something
@@ -112,7 +112,7 @@ class Run:
             world.schedule.run_until(SECOND)
             addresses = [world.address_of(each.name) for each in world.machines.values()]
             for number in range(CLIENTS):
-                shell = SimulatedShell(
+                shell = SimulatedIoAdapter(
                     world,
                     FIRST_CLIENT + number,
                     addresses,
@@ -129,7 +129,7 @@ class Run:
             for _ in range(CHANGES):
                 world.schedule.at(begin + self.random.randrange(self.plan.duration), self.change)
             for fault in self.plan.faults:
-                world.schedule.at(begin + fault.at, strike, world, fault)
+                world.schedule.at(begin + fault.at, inject_fault, world, fault)
             world.points_open = True
             world.schedule.run_until(begin + self.plan.duration)
             world.heal()
@@ -219,7 +219,7 @@ class Run:
         shell = self.random.choice(self.shells)
         self.changes.append(("counter", key, self.submit(request, shell)))
 
-    def submit(self, request: Request[Any], shell: SimulatedShell) -> Answered:
+    def submit(self, request: Request[Any], shell: SimulatedIoAdapter) -> Answered:
         answered = Answered(self.world, request)
         shell.call_session(lambda session: session.submit(request))
         return answered

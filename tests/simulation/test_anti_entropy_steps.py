@@ -35,7 +35,7 @@ def written_without(lacking: int, seed: int = 5) -> World:
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
     )
     world = World(plan, Trace())
-    world.struck = True  # A node is down, and some writes ask for both.
+    world.fault_injected = True  # A node is down, and some writes ask for both.
     world.start()
     client = world.add_client()
     world.schedule.run_until(2 * SECOND)
@@ -118,7 +118,7 @@ def test_what_two_regions_have_written_alone_crosses_once() -> None:
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
     )
     world = World(plan, Trace())
-    world.struck = True
+    world.fault_injected = True
     world.start()
     clients = {member: world.add_client() for member in (1, 2)}
     world.schedule.run_until(5 * SECOND)

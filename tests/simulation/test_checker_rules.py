@@ -15,7 +15,7 @@ from kvorum.model.records.merge import alive, seen_of
 from kvorum.model.records.reapable import without_actors
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import NOT_READY
-from kvorum.simulator.checks.writability import Writability
+from kvorum.simulator.checks.writability import WritabilityChecker
 from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
@@ -28,10 +28,10 @@ def test_who_is_to_stay_away_is_not_woken_by_the_end_of_an_earlier_pause() -> No
     machine = world.machines[2]
     machine.pause()
     world.until_healed(1_000_000, machine.resume)
-    machine.wanted = False
+    machine.should_run = False
     world.heal("all else")
     assert machine.paused
-    machine.wanted = True
+    machine.should_run = True
     world.heal()
     assert not machine.paused
 
@@ -46,7 +46,7 @@ def ended(value: str) -> World:
     (key,) = stage.world.history.keys
     process = stage.world.process(1)
     process.store.delete(key)
-    stage.world.checks.judge_end()
+    stage.world.checks.check_final_state()
     return stage.world
 
 
@@ -85,7 +85,7 @@ def let_go_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hint]:
 def test_a_hint_of_what_all_owners_have_let_go_of_is_owed_to_nobody(reaped: bool) -> None:
     """Where a reap has proved that the delete may go, nobody needs to hold it."""
     stage, key, fallback, hint = let_go_everywhere(reaped)
-    stage.world.history._judge_shed(fallback, key, hint)
+    stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = ["hint shed"] if not reaped else []
     assert stage.convicted == shed
 
@@ -94,7 +94,7 @@ def test_a_hint_of_a_dropped_table_is_owed_to_nobody() -> None:
     """Its owners may drop the table after they have said that they hold the record."""
     stage, key, fallback, hint = let_go_everywhere(reaped=False)
     stage.world.checks.drop_begun["default"] = None
-    stage.world.history._judge_shed(fallback, key, hint)
+    stage.world.history._check_evicted_hint(fallback, key, hint)
     assert stage.world.failures == []
 
 
@@ -109,7 +109,7 @@ def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
     entries[number] = PartitionEntry((newcomer,), epoch=2, **{now: owners})
     ring.put_in_force(structs.replace(ring.topology, format=2, epoch=2, partitions=tuple(entries)))
     hint = Hint(2, 0, 0, owners[:1], deleted)
-    stage.world.history._judge_shed(stage.world.process(newcomer), key, hint)
+    stage.world.history._check_evicted_hint(stage.world.process(newcomer), key, hint)
     assert stage.convicted == (["hint shed"] if now == "fallbacks" else [])
 
 
@@ -123,7 +123,7 @@ def test_a_volatile_owner_may_forget_after_it_was_asked(since: bool) -> None:
         process = stage.world.process(owner)
         process.machine.volatile = True
         process.began_at = stage.world.schedule.now + (1 if since else -1)
-    stage.world.history._judge_shed(fallback, key, hint)
+    stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = [] if since else ["hint shed"]
     assert stage.convicted == shed
 
@@ -137,7 +137,7 @@ def test_who_began_anew_in_memory_may_set_aside_what_it_took_in(
     stage, key, _, _ = deleted_everywhere()
     process = stage.world.process(stage.world.ring.owners_of_engine_key(key)[0])
     process.machine.volatile = volatile
-    process.machine.touched_at = 0 if ended else -1
+    process.machine.stopped_at = 0 if ended else -1
     process.node.partitions.current[stage.world.ring.partition_of_engine_key(key)] = NOT_READY
     process.store.delete(key)
     told = [] if volatile and ended else ["set aside"]
@@ -169,11 +169,11 @@ def test_a_copy_that_was_never_alive_is_as_durable_as_what_covers_it() -> None:
     stage.play("put a k=2 with first", "pass 60ms")
     process = stage.world.process(2)
     first, second = stage.world.history.keys[key].mints
-    position = process.held[second.dot]
+    position = process.dot_positions[second.dot]
     assert stage.world.history.position_of(process, second) == position
-    del process.held[first.dot]
+    del process.dot_positions[first.dot]
     assert stage.world.history.position_of(process, first) == position
-    process.held.clear()
+    process.dot_positions.clear()
     assert stage.world.history.position_of(process, first) == -1
 
 
@@ -254,7 +254,7 @@ def test_an_actor_that_one_owner_has_retired_is_not_missed() -> None:
     less = without_actors(record, retired)
     assert less != record
     process.store.put(key, copy[: -len(record)] + less)
-    stage.world.checks.judge_end()
+    stage.world.checks.check_final_state()
     assert stage.world.failures == []
 
 
@@ -267,11 +267,11 @@ def test_a_far_client_hears_that_nobody_knows_its_table_though_each_answer_is_la
     for node in "abc":
         stage.play(f"start {node}")
     world = stage.world
-    judge = Writability(world)
+    judge = WritabilityChecker(world)
     client = judge._connect()
     for member in world.machines:
         world.network.path(member, client.host).distance = 2_000_000
-    judge.judge_whole()
+    judge.check_fully_healed()
     assert world.counts["puts after a heal"]
     assert world.failures == []
 
@@ -280,21 +280,21 @@ def test_a_region_of_new_disks_need_not_take_puts_until_a_lost_one_is_given_up()
     """Only the lost one has known the reap generation, and nobody has said that it is lost."""
     stage = Stage()
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
-    judge = Writability(stage.world)
+    judge = WritabilityChecker(stage.world)
     stage.play("wipe a", "wipe c")
     assert judge._choose([]), "it learns the generation from the other one"
     for node in (2, 4):
         stage.world.machines[node].kill()
-        stage.world.machines[node].wanted = False
+        stage.world.machines[node].should_run = False
     assert not judge._choose([])
 
 
 def test_no_put_is_expected_of_a_region_whose_machines_are_destroyed() -> None:
     stage = Stage()
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
-    judge = Writability(stage.world)
+    judge = WritabilityChecker(stage.world)
     assert judge._choose([])
     for node in (1, 3):
         stage.world.machines[node].kill()
-        stage.world.machines[node].wanted = False
+        stage.world.machines[node].should_run = False
     assert not judge._choose([])

@@ -164,7 +164,9 @@ def test_a_run_of_many_seeds_requires_the_points_unless_it_is_told_otherwise(
 def test_counters_that_no_seed_raises_are_named_and_fail_a_run_of_very_many(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(simulated, "NEVER", ("bad_frames",))  # which no simulated node sends
+    monkeypatch.setattr(
+        simulated, "UNCOVERED_COUNTERS", ("bad_frames",)
+    )  # which no simulated node sends
     monkeypatch.setattr(simulate, "COUNTERS_REQUIRED_FROM", 3)
     assert run(two_seeds) == OK
     monkeypatch.setattr(simulate, "COUNTERS_REQUIRED_FROM", 2)

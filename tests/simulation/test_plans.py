@@ -8,11 +8,11 @@ import pytest
 
 from kvorum.model.quorum import Durability
 from kvorum.simulator.faults.node_faults import FAULTS
-from kvorum.simulator.plans.generate import CROWDS, INSIDE, OUTSIDE, draw_plan
+from kvorum.simulator.plans.generate import INSIDE, LARGE_CLUSTER_SIZES, OUTSIDE, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
-from kvorum.simulator.run import MEETING, Run, run_plan
+from kvorum.simulator.run import STARTUP_US, Run, run_plan
 from tests.support.plans import draw_cuts, draw_home
 
 OF_REGIONS = (
@@ -108,7 +108,7 @@ def test_a_file_that_makes_no_sense_is_refused_with_a_reason(
 
 def test_seeds_draw_every_fault_and_clusters_of_all_sizes() -> None:
     plans = [draw_plan(seed) for seed in range(400)]
-    assert {plan.members for plan in plans} == {*range(1, 10), *CROWDS}
+    assert {plan.members for plan in plans} == {*range(1, 10), *LARGE_CLUSTER_SIZES}
     cuts = {fault.kind for seed in range(20) for fault in draw_cuts(seed).faults}
     cuts |= {fault.kind for seed in range(200) for fault in draw_regions(seed).faults}
     cuts |= {fault.kind for seed in range(20) for fault in draw_home(seed).faults}
@@ -161,7 +161,7 @@ def writes_of(plan: Plan) -> dict[int, tuple[str, int, int]]:
     return {
         write.sent_at: (write.name, write.w, write.disks_of(write.w))
         for write in run.world.history.writes.values()
-        if write.sent_at < MEETING + plan.duration  # The judge's own puts come later.
+        if write.sent_at < STARTUP_US + plan.duration  # The judge's own puts come later.
     }
 
 

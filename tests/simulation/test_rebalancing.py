@@ -26,7 +26,7 @@ from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
 from kvorum.simulator.runtime.process import Process
-from kvorum.simulator.workloads.key_value import Operation
+from kvorum.simulator.workloads.key_value import WorkloadOperation
 from kvorum.wire.messages import ROLE_DATA
 from kvorum.wire.messages.gossip import TopologyTold
 from tests.simulation.mistakes.core import Break, Patch
@@ -155,7 +155,9 @@ def a_get_meets_a_turn(stage: Stage) -> None:
     mover.decide(next_owners=(3, 4), fallbacks=())
     mover.await_ready(3, 4)
     stage.play("cut a b", "cut a c", "cut d b", "cut d c", "put b k=1", "pass 60ms")
-    read = Operation(stage.client, "final", stage._tables["default"], "k")  # from owners alone
+    read = WorkloadOperation(
+        stage.client, "final", stage._tables["default"], "k"
+    )  # from owners alone
     stage.client.call_session(lambda session: stage.client.get(read, 2, 1))
     stage.play("pass 3ms")
     mover.turn()

@@ -11,7 +11,7 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.merge import encode
 from kvorum.model.records.stored_record import NO_OWN, own_dot, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.simulator.checks.invariants import Checks
+from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
@@ -56,7 +56,7 @@ def test_a_restore_ends_with_the_same_record_on_every_owner(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # It looks for the new version of each put, and these have none.
-    monkeypatch.setattr(Checks, "on_answer_leaves", lambda *_: None)
+    monkeypatch.setattr(InvariantChecker, "on_answer_leaves", lambda *_: None)
     world, client = calm_world()
     schedule = world.schedule
     left = dict(RECORDS)

@@ -26,7 +26,7 @@ from kvorum.simulator.faults.membership_changes import join
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
+from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
 RECORDS: Final = 2_000
 RATE: Final = 900
@@ -45,7 +45,7 @@ class TimedClient(SimulatedClient):
 
     tell: Callable[[int, int], None]
 
-    def _conclude(self, operation: Operation) -> None:
+    def _conclude(self, operation: WorkloadOperation) -> None:
         self.tell(operation.started_at, self.world.schedule.now - operation.started_at)
         super()._conclude(operation)
 

@@ -5,8 +5,8 @@ from random import Random
 from typing import Final
 
 from kvorum.model.quorum import Durability
-from kvorum.simulator.plans.generate import CUTS, DICE, MILLISECOND, draw_fault, draw_plan
-from kvorum.simulator.plans.generate_multi_region import REGIONS, SEA, draw_regions
+from kvorum.simulator.plans.generate import CUTS, MILLISECOND, SEED_RANGE, draw_fault, draw_plan
+from kvorum.simulator.plans.generate_multi_region import REGION_DELAYS_MS, REGIONS, draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
 WORK_INTERVAL: Final = 25 * MILLISECOND  # between two operations of a client in cuts
@@ -40,7 +40,7 @@ def draw_cuts(seed: int) -> Plan:
             random.choice(("get", "put")),
             "default",
             random.randrange(plan.keys),
-            random.randrange(DICE),
+            random.randrange(SEED_RANGE),
         )
         for at in range(0, plan.duration, WORK_INTERVAL)
         for client in range(1, plan.clients + 1)
@@ -86,7 +86,7 @@ def draw_home(seed: int) -> Plan:
     random = Random(f"{seed}/home")
     size = random.choice((1, 2, 3, 3, 3))
     plan.members, plan.n, plan.regions = 2 * size, min(plan.n, size), REGIONS
-    plan.distances = (Distance(*REGIONS, random.choice(SEA) * MILLISECOND),)
+    plan.distances = (Distance(*REGIONS, random.choice(REGION_DELAYS_MS) * MILLISECOND),)
     plan.zones, plan.volatile = (), ()
     plan.tables = tuple(
         replace(each, r=min(each.r, plan.n), w=min(each.w, plan.n)) for each in plan.tables
@@ -118,7 +118,7 @@ def draw_busy_home(seed: int) -> Plan:
             random.choice(("blind", "blind", "update")),
             "seats",
             random.randrange(6),
-            random.randrange(DICE),
+            random.randrange(SEED_RANGE),
         )
         for at in range(0, plan.duration, WORK_INTERVAL)
     )

@@ -50,10 +50,10 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.plans.plan import Plan, TablePlan
 from kvorum.simulator.run import Run
-from kvorum.simulator.runtime.machine import PLENTY, Snapshot
+from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Snapshot
 from kvorum.simulator.simulation import World, checker_of
-from kvorum.simulator.trace_formatter import Story
-from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
+from kvorum.simulator.trace_formatter import TraceFormatter
+from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
 MILLISECOND = 1_000
 BEGIN = 1_500  # microseconds in which a request reaches its node, and the node acts
@@ -141,7 +141,7 @@ class Stage:
 
     def __init__(self) -> None:
         self._lines: list[str] = []
-        self._named: dict[str, Operation] = {}
+        self._named: dict[str, WorkloadOperation] = {}
         self._cuts: list[tuple[int, int]] = []  # sender, target; once for each cut
         self._saved: dict[str, Snapshot] = {}
         self._tables: dict[str, TablePlan] = {}
@@ -221,7 +221,7 @@ class Stage:
             plan.regions, plan.founds_region = ("", options["joins"]), True
         self.run = Run(plan)
         self.world = self.run.world
-        self.world.struck = True  # Whatever fails is what the script is about.
+        self.world.fault_injected = True  # Whatever fails is what the script is about.
         for machine in self.world.machines.values():
             if machine.name not in options.get("away", ""):
                 machine.start()
@@ -232,7 +232,7 @@ class Stage:
         self.client.name = "client"
         self._pass(MEET)
         self._rest_exchange()
-        self.world.story = Story(self.world, self._tell)
+        self.world.story = TraceFormatter(self.world, self._tell)
 
     def _do_table(self, words: list[str], options: dict[str, str]) -> None:
         default = self._tables["default"]
@@ -250,9 +250,9 @@ class Stage:
 
     # Requests.
 
-    def _operation(self, kind: str, name: str) -> Operation:
+    def _operation(self, kind: str, name: str) -> WorkloadOperation:
         table, _, key = name.rpartition(":")
-        return Operation(self.client, kind, self._tables[table or "default"], key)
+        return WorkloadOperation(self.client, kind, self._tables[table or "default"], key)
 
     def _member(self, name: str) -> int:
         return NAMES.index(name) + 1
@@ -270,7 +270,7 @@ class Stage:
         assert isinstance(context, bytes)
         return context
 
-    def _begin(self, operation: Operation, words: list[str]) -> None:
+    def _begin(self, operation: WorkloadOperation, words: list[str]) -> None:
         name = self._after(words, "as")
         if name:
             self._named[name] = operation
@@ -381,7 +381,7 @@ class Stage:
         self.world.network.heal(self._cuts)
         self._cuts.clear()
         for machine in self.world.machines.values():
-            machine.disk.free_bytes = PLENTY
+            machine.disk.free_bytes = UNLIMITED_BYTES
 
     def _do_kill(self, words: list[str], options: dict[str, str]) -> None:
         self.world.machines[self._member(words[0])].kill()

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kvorum.evaluate.workload import ExperimentCluster
 from kvorum.model.cluster.member_status import State
-from kvorum.simulator.faults.membership_changes import let_go, let_in
+from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
 
@@ -56,11 +56,11 @@ def measure_propagation(cluster: ExperimentCluster) -> PropagationTimes:
     death = _until(cluster, lambda: _all_believe(cluster, dead.member))
     dead.start()
     cluster.run(1)
-    newcomer = let_in(world)
+    newcomer = add_member(world)
     join = _until_named(cluster, newcomer, True)
     _until(cluster, lambda: _has_share(world, newcomer))
     (machine,) = [candidate for candidate in world.machines.values() if candidate.name == newcomer]
-    return PropagationTimes(death, join, _until_named(cluster, let_go(world, machine), False))
+    return PropagationTimes(death, join, _until_named(cluster, decommission(world, machine), False))
 
 
 def _has_share(world: World, name: str) -> bool:
@@ -68,7 +68,7 @@ def _has_share(world: World, name: str) -> bool:
     topology = world.ring.topology
     member = topology.named(name)
     assert member is not None
-    is_still = all(ring.is_still for ring in (world.ring, *world.far_rings))
+    is_still = all(ring.is_still for ring in (world.ring, *world.remote_rings))
     return is_still and any(member.id in entry.owners for entry in topology.partitions)
 
 

@@ -28,8 +28,8 @@ from kvorum.evaluate.workload import (
     WorkloadStats,
 )
 from kvorum.operating_system import resident_memory_bytes, usable_cores
-from kvorum.simulator.runtime.client_io import SimulatedShell
-from kvorum.simulator.worker_pool import share_out
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+from kvorum.simulator.worker_pool import run_in_workers
 
 COUNTS: Final = (3, 10, 30, 100, 300, 1000)
 USUAL_MOST: Final = 100
@@ -115,7 +115,7 @@ def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size
 
 
 def _add_users(
-    cluster: ExperimentCluster, stats: WorkloadStats, clients: Sequence[SimulatedShell]
+    cluster: ExperimentCluster, stats: WorkloadStats, clients: Sequence[SimulatedIoAdapter]
 ) -> None:
     """Start simulated users on the given clients, each with its own keys."""
     for client_index, client in enumerate(clients):
@@ -144,7 +144,7 @@ def measure_sizes(
     counts = [nodes * regions for nodes in reversed(sizes_up_to(most))]
     measure = partial(measure_size, seed=seed, effort=effort, regions=regions)
     processes = min(PARALLEL_SIZES, usable_cores())
-    with closing(share_out(measure, counts, processes, "{} nodes", fresh=True)) as sizes:
+    with closing(run_in_workers(measure, counts, processes, "{} nodes", fresh=True)) as sizes:
         for size in sizes:
             on_progress(f"finished the cluster of {size.nodes} nodes")
             yield size

@@ -16,7 +16,7 @@ from kvorum.client.ops.requests import Get, Put, make_get, make_put
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, Plan, TablePlan
-from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 
@@ -68,9 +68,9 @@ class ExperimentCluster:
         self.random = self.world.schedule.random_for("crowd")
         # Client host numbers start high enough to leave room for members that join later.
         self._next_host = max(FIRST_CLIENT, 2 * nodes)
-        self._clients: list[SimulatedShell] = []
+        self._clients: list[SimulatedIoAdapter] = []
 
-    def client(self, member: int = 0) -> SimulatedShell:
+    def client(self, member: int = 0) -> SimulatedIoAdapter:
         """Return a new client. If ``member`` is given, it uses only that node, from its region."""
         world = self.world
         region_of, members = world.plan.region_of, world.ring.topology.members
@@ -81,7 +81,7 @@ class ExperimentCluster:
             local_nodes = [node for node in members if node.region == region_of(self._next_host)]
             first = self._next_host % max(1, len(local_nodes) - INITIAL_ADDRESSES + 1)
             known_nodes = local_nodes[first : first + INITIAL_ADDRESSES]
-        shell = SimulatedShell(
+        shell = SimulatedIoAdapter(
             world,
             self._next_host,
             [Address(node.host, node.port) for node in known_nodes],
@@ -114,7 +114,7 @@ class SimulatedUser:
     def __init__(
         self,
         cluster: ExperimentCluster,
-        client: SimulatedShell,
+        client: SimulatedIoAdapter,
         stats: WorkloadStats,
         keys: Sequence[str],
         pause_seconds: float,

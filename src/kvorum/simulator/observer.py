@@ -7,12 +7,12 @@ The base class ignores all events, which is what the in-process cluster of ``kvo
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.connections import SimulatedInboundConnection
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.runtime.process import Process
 
 
-class Witness:
+class SimulationObserver:
     """Receives process starts and stops, event loop iterations, and client traffic."""
 
     def watch(self, process: "Process") -> None:
@@ -21,16 +21,18 @@ class Witness:
     def on_turn(self, process: "Process", overlay_before: int) -> None:
         """Called after an event loop iteration; ``overlay_before`` is the earlier memtable size."""
 
-    def on_put_comes(self, port: "Accepted", payload: bytes) -> None:
+    def on_put_comes(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         """Called when a put arrives. Add it to ``port.puts`` to be notified of the response."""
 
-    def on_answer_leaves(self, process: "Process", port: "Accepted", frame: bytes) -> None:
+    def on_answer_leaves(
+        self, process: "Process", port: "SimulatedInboundConnection", frame: bytes
+    ) -> None:
         """Called before each frame is sent on a connection that has entries in ``port.puts``."""
 
-    def on_client_frame(self, port: "Accepted", payload: bytes) -> None:
+    def on_client_frame(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         """Called when a frame arrives from a client, as opposed to a node that forwards."""
 
-    def on_frames_leave(self, port: "Accepted", frames: list[bytes]) -> None:
+    def on_frames_leave(self, port: "SimulatedInboundConnection", frames: list[bytes]) -> None:
         """Called before an event loop iteration's output is sent on an inbound connection."""
 
     def on_start(self, machine: "Machine") -> None:

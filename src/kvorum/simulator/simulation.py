@@ -20,27 +20,27 @@ from kvorum.model.cluster.topology import (
     make_topology,
     topology_hash,
 )
-from kvorum.simulator.checks.expiry import Expiry
+from kvorum.simulator.checks.expiry import ExpiryChecker
 from kvorum.simulator.checks.history import History
-from kvorum.simulator.checks.invariants import Checks
+from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.checks.lag import LagChecker
-from kvorum.simulator.checks.liveness import Promptness
-from kvorum.simulator.checks.lost_regions import GivenUp
-from kvorum.simulator.checks.wiped_region import Renewal
-from kvorum.simulator.faults.user_changes import Users
-from kvorum.simulator.observer import Witness
+from kvorum.simulator.checks.liveness import LivenessChecker
+from kvorum.simulator.checks.lost_regions import LostRegionChecker
+from kvorum.simulator.checks.wiped_region import WipedRegionChecker
+from kvorum.simulator.faults.user_changes import UserWorkload
+from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.runtime.network import Network
 from kvorum.simulator.runtime.process import ALIVE
 from kvorum.simulator.runtime.scheduler import Schedule
 from kvorum.simulator.trace import Trace
-from kvorum.simulator.trace_formatter import Story
-from kvorum.simulator.workloads.atomic_table import Atomic
+from kvorum.simulator.trace_formatter import TraceFormatter
+from kvorum.simulator.workloads.atomic_table import AtomicWorkload
 from kvorum.simulator.workloads.key_value import SimulatedClient
 
 if TYPE_CHECKING:
-    from kvorum.simulator.faults.membership_changes import Wish
+    from kvorum.simulator.faults.membership_changes import MembershipRequest
     from kvorum.simulator.runtime.process import Process
 
 LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
@@ -57,7 +57,7 @@ def checker_of(failure: str) -> str:
     return failure.partition(":")[0]
 
 
-class Convicted(Exception):
+class InvariantViolated(Exception):
     """Raised to end a run early when the checker named by ``until`` reports a failure."""
 
 
@@ -95,7 +95,7 @@ class World:
         self.points: Counter[str] = Counter()  # How often each fault point was triggered.
         self.points_open = False  # Fault points trigger only while the workload runs.
         self.operations = 0
-        self.struck = False  # Whether any fault has been injected.
+        self.fault_injected = False  # Whether any fault has been injected.
         self.crowded = False  # Whether any node's write buffer has been full.
         # Whether the faults have been healed, after which no new faults are injected.
         self.healed = False
@@ -114,23 +114,25 @@ class World:
         # The first region's ring under the newest topology that any node has.
         self.ring = Ring(self.founding)
         # The rings of the other regions under the same topology.
-        self.far_rings = self._make_far_rings()
+        self.remote_rings = self._make_remote_rings()
         self.history = History(self)
-        self.checks = Checks(self, self.history)
-        self.witness: Witness = self.history if is_judged else Witness()
-        self.expiry = Expiry(self)
-        self.given_up = GivenUp(self)
-        self.renewal = Renewal(self)
+        self.checks = InvariantChecker(self, self.history)
+        self.observer: SimulationObserver = self.history if is_judged else SimulationObserver()
+        self.expiry = ExpiryChecker(self)
+        self.lost_regions = LostRegionChecker(self)
+        self.wiped_regions = WipedRegionChecker(self)
         self._names = plan.members
         # All machines by member id, including those that have left the cluster.
-        self.everybody: dict[int, Machine] = {}
+        self.all_machines: dict[int, Machine] = {}
         for member in members:
-            self.everybody[member.id] = Machine(
+            self.all_machines[member.id] = Machine(
                 self, member.id, member.id in plan.volatile, self.founding
             )
-            self.everybody[member.id].founding = not plan.started_by_hand
-        self.machines = dict(self.everybody)  # The machines of the current members.
-        self.wishes: list[Wish] = []  # The membership changes that have been requested.
+            self.all_machines[member.id].founding = not plan.started_by_hand
+        self.machines = dict(self.all_machines)  # The machines of the current members.
+        self.membership_requests: list[
+            MembershipRequest
+        ] = []  # The membership changes that have been requested.
         # By partition: when its latest move began, and when the new owners took over.
         self.moved_at: dict[int, tuple[int, int]] = {}
         # By partition: when it last moved to owners that all have no disk, and which owners these
@@ -138,13 +140,13 @@ class World:
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
         # By epoch: the hash of the topology, and when each machine applied it.
         self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
-        self.story: Story | None = None
+        self.story: TraceFormatter | None = None
         if trace.keep:
-            self.story = Story(self, lambda text: trace.remark(self.schedule.now, text))
+            self.story = TraceFormatter(self, lambda text: trace.remark(self.schedule.now, text))
         self.clients: list[SimulatedClient] = []
-        self.promptness = Promptness(self) if plan.prompt else None
-        self.users = Users(self) if plan.users else None
-        self.atomic = Atomic(self) if any(table.atomic for table in plan.tables) else None
+        self.liveness = LivenessChecker(self) if plan.prompt else None
+        self.users = UserWorkload(self) if plan.users else None
+        self.atomic = AtomicWorkload(self) if any(table.atomic for table in plan.tables) else None
         self.lag = LagChecker(self)
         if is_judged and plan.regions:
             self.lag.start()
@@ -165,14 +167,14 @@ class World:
 
     def process(self, member: int) -> "Process":
         """Return the process of a member, which must be running."""
-        process = self.everybody[member].process
+        process = self.all_machines[member].process
         assert process is not None
         return process
 
     def name_of(self, member: int) -> str:
         """Return a member's name, even if it has joined but not started yet."""
-        if member in self.everybody:
-            return self.everybody[member].name
+        if member in self.all_machines:
+            return self.all_machines[member].name
         return next(
             candidate.name for candidate in self.ring.topology.members if candidate.id == member
         )
@@ -191,7 +193,7 @@ class World:
     def member_at(self, address: Address) -> int:
         """Return the id of the current or former member at an address, or 0 if there is none."""
         matches = [
-            machine for machine in self.everybody.values() if HOSTS[machine.name] == address.host
+            machine for machine in self.all_machines.values() if HOSTS[machine.name] == address.host
         ]
         return matches[0].member if matches else 0
 
@@ -202,7 +204,7 @@ class World:
         initial topology, and may legitimately reuse an epoch.
         """
         machine.put_in_force(topology)
-        if machine.is_given_up:
+        if machine.is_declared_lost:
             # Topology changes in a region that was declared lost do not affect the surviving
             # cluster.
             return
@@ -214,7 +216,7 @@ class World:
                     f"forked: two different topologies have been applied for epoch {topology.epoch}"
                 )
             else:
-                self._begin_anew(topology)
+                self._replace_lost_topology(topology)
             holders = {}
         process = machine.process
         # A node whose store has failed holds the topology only in memory.
@@ -222,23 +224,23 @@ class World:
             holders[machine] = self.schedule.now
         self._topologies[topology.epoch] = document, holders
         if topology.epoch > self.ring.epoch:
-            last = {ring.region: ring for ring in (self.ring, *self.far_rings)}
+            last = {ring.region: ring for ring in (self.ring, *self.remote_rings)}
             for region in topology.regions:
                 for number, entry in enumerate(entries_of(topology, region)):
                     if entry.epoch > self.ring.epoch:
                         self._follow_entry(last.get(region), number, entry, topology.epoch)
             gives_up = topology.removals != self.ring.topology.removals
-            self.given_up.on_topology(self.ring.topology, topology)
+            self.lost_regions.on_topology(self.ring.topology, topology)
             self.ring.put_in_force(topology)
             # The lost region may have just admitted a node that the survivors do not know.
             if gives_up:
-                self._take_strangers_away()
-            self.far_rings = self._make_far_rings()
+                self._remove_unknown_machines()
+            self.remote_rings = self._make_remote_rings()
             for region in topology.regions:
                 if region not in last:
-                    self.renewal.begin(region)
+                    self.wiped_regions.begin(region)
             self.count("topologies decided")
-        self.given_up.heard(machine, topology)
+        self.lost_regions.heard(machine, topology)
 
     def _follow_entry(
         self, last: Ring | None, number: int, entry: PartitionEntry, epoch: int
@@ -247,22 +249,22 @@ class World:
         previous ring.
         """
         # A member that never learned that its join succeeded has no machine.
-        machines, now = self.everybody, self.schedule.now
+        machines, now = self.all_machines, self.schedule.now
         write_replicas = () if last is None else last.takers(number)
         for member in sorted({*entry.owners, *entry.others} ^ {*write_replicas}):
             if member in machines:
-                machines[member].took[number] = now
+                machines[member].role_changed_at[number] = now
         assigned = (*entry.owners, *entry.others, *(entry.fallbacks or ()), *entry.keepers)
         for member in () if last is None else last.holders(number):
             if member in machines and member not in assigned:
-                machines[member].let_go[number] = epoch
+                machines[member].released_in_epoch[number] = epoch
         if all(owner in machines and machines[owner].volatile for owner in entry.owners):
             self.without_disk[number] = now, entry.owners
         if entry.others:
             filled_from, _ = self.moved_at.get(number, (0, 0))
             self.moved_at[number] = (now if entry.next_owners else filled_from, now)
 
-    def _make_far_rings(self) -> list[Ring]:
+    def _make_remote_rings(self) -> list[Ring]:
         topology = self.ring.topology
         return [
             Ring(
@@ -272,40 +274,42 @@ class World:
             if region != self.ring.region
         ]
 
-    def ring_near(self, member: int) -> Ring:
+    def ring_of_member(self, member: int) -> Ring:
         """Return the ring of the region to which a current or former member belongs."""
         current = self.ring.member(member)
         region = current.region if current is not None else self.plan.region_of(member)
-        return next((ring for ring in self.far_rings if ring.region == region), self.ring)
+        return next((ring for ring in self.remote_rings if ring.region == region), self.ring)
 
     def owners_of(self, engine_key: bytes) -> tuple[int, ...]:
         """Return the owners of a key in all regions."""
         owners = self.ring.owners_of_engine_key(engine_key)
-        for ring in self.far_rings:
+        for ring in self.remote_rings:
             # The first member of a region owns all its partitions even before it has a machine.
             owners += ring.owners_of_engine_key(engine_key)
-        return tuple([owner for owner in owners if owner in self.everybody])
+        return tuple([owner for owner in owners if owner in self.all_machines])
 
-    def has_missed_its_end(self, machine: Machine, partition: int) -> bool:
+    def has_missed_its_removal(self, machine: Machine, partition: int) -> bool:
         """Return whether a machine missed the topology that removed it from a partition.
 
         Reap rounds did not wait for the machine after that, so its remaining records may be stale.
         """
-        _, heard = self._topologies.get(machine.let_go.get(partition, 0), (b"", {machine: 0}))
+        _, heard = self._topologies.get(
+            machine.released_in_epoch.get(partition, 0), (b"", {machine: 0})
+        )
         return machine not in heard
 
-    def _begin_anew(self, topology: Topology) -> None:
+    def _replace_lost_topology(self, topology: Topology) -> None:
         """Switch to a topology that replaces one that all nodes have lost.
 
         Members that existed only in the lost topology are unknown to the cluster now, so they are
         shut down and wiped, as an operator would do.
         """
-        self.given_up.on_topology(self.ring.topology, topology)
+        self.lost_regions.on_topology(self.ring.topology, topology)
         self.ring.put_in_force(topology)
-        self._take_strangers_away()
-        self.far_rings = self._make_far_rings()
+        self._remove_unknown_machines()
+        self.remote_rings = self._make_remote_rings()
 
-    def _take_strangers_away(self) -> None:
+    def _remove_unknown_machines(self) -> None:
         names = {member.id: member.name for member in self.ring.topology.members}
         strangers = [
             candidate
@@ -314,7 +318,7 @@ class World:
         ]
         for machine in strangers:
             self.depart(machine)
-            machine.wanted = False
+            machine.should_run = False
             self.schedule.after(0, machine.kill)
             self.schedule.after(0, machine.wipe)
 
@@ -376,14 +380,14 @@ class World:
             seconds, micros = divmod(self.schedule.now, 1_000_000)
             self.failures.append(f"{text} (at {seconds}.{micros:06d} s)")
         if checker == self._until:
-            raise Convicted
+            raise InvariantViolated
 
     def count(self, what: str) -> None:
         self.counts[what] += 1
 
     def note_point(self, name: str, machine: str) -> None:
         """Record that a fault point has triggered."""
-        self.struck = True
+        self.fault_injected = True
         self.points[name] += 1
         self.schedule.tell(f"fault point {name}: {machine}")
 
@@ -412,7 +416,7 @@ class World:
         self.healed = True
         for number in list(self._healers):
             self._heal_one(number)
-        for machine in [*self.machines.values(), *self.given_up.machines.values()]:
+        for machine in [*self.machines.values(), *self.lost_regions.machines.values()]:
             machine.resume()
             machine.skew = 0
             if machine.process is not None:
@@ -424,15 +428,17 @@ class World:
     @property
     def may_forget_tables(self) -> bool:
         """Whether lost disks or regions may have had the only copies of some table settings."""
-        return self.given_up.may_have_tables or any(
-            machine.destroyed_at >= 0 or machine.volatile for machine in self.everybody.values()
+        return self.lost_regions.may_have_tables or any(
+            machine.destroyed_at >= 0 or machine.volatile for machine in self.all_machines.values()
         )
 
     def read_behind(self, found: Found) -> list[Machine]:
         """Return the replicas that served a get if it may have missed writes, or else an empty
         list.
         """
-        return [self.everybody[member] for member in found.replicas if found.may_miss_acknowledged]
+        return [
+            self.all_machines[member] for member in found.replicas if found.may_miss_acknowledged
+        ]
 
     @property
     def may_lie_about_disks(self) -> bool:
@@ -451,7 +457,7 @@ class World:
         """Whether every node that should run accepts writes, and no slow sync is in progress."""
         for machine in self.machines.values():
             process = machine.process
-            if machine.wanted and (
+            if machine.should_run and (
                 process is None or process.store.refusal or process.syncs_slowly
             ):
                 return False

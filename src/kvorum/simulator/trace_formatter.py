@@ -123,7 +123,7 @@ VALUE_CHARACTERS: Final = 24
 Host = Callable[[int], str]  # Maps a member id to the member's name.
 
 
-class Story:
+class TraceFormatter:
     """Formats the events of a simulation, and passes each line to a callback."""
 
     def __init__(self, world: "World", tell: Callable[[str], None]) -> None:
@@ -200,8 +200,8 @@ class Story:
         elif kind == CONTROL:
             message = decode_control(payload)
             line = (
-                _exchange(message)
-                or _claim(message)
+                _anti_entropy(message)
+                or _election(message)
                 or _reaping(message, self.key, self.host)
                 or _range(message, self._found)
                 or self._after(message)
@@ -293,7 +293,7 @@ class Story:
                 _, _, before, _, _, _, taken = decode_append_entries(body)
                 lines.append(f"LogRows: {len(taken)}{'' if before else ', the first ones'}")
             elif op == OP_RANGE:
-                lines.append(_slice_question(body))
+                lines.append(_slice_request(body))
             elif op == OP_RUN:
                 rows = unpack_run(body)
                 shown = [f"{self.key(key)} = {self.record(record_of(copy))}" for key, copy in rows]
@@ -316,7 +316,7 @@ class Story:
             if status == ANSWERED_RECORD:
                 lines.append(f"Answer: {self.record(body)}")
             elif status == SLICE:
-                lines.append(f"Answer: {_slice_answer(body, self.record)}")
+                lines.append(f"Answer: {_slice_response(body, self.record)}")
             elif status == RECORD_BEHIND:
                 lines.append(f"Answer: {self.record(body)}, behind")
             else:
@@ -349,7 +349,7 @@ class Story:
         return f"{'Refused' if kind == REFUSED else 'Unknown'}: {text}"
 
 
-def _exchange(message: Control) -> str:
+def _anti_entropy(message: Control) -> str:
     """Return the line for an anti-entropy message, or an empty string for any other message."""
     match message:
         case ExchangeDigest(known=known, asks=asks):
@@ -376,7 +376,7 @@ def _exchange(message: Control) -> str:
     return f"Exchange: {text}"
 
 
-def _claim(message: Control) -> str:
+def _election(message: Control) -> str:
     """Return the line for a Raft election message, or an empty string for any other message."""
     if isinstance(message, LogVote):
         return f"LogVote: {'yes' if message.granted else 'no'}"
@@ -453,12 +453,12 @@ def _range(message: Control, shown: Callable[[Found], str]) -> str:
     return ""
 
 
-def _slice_question(body: bytes) -> str:
+def _slice_request(body: bytes) -> str:
     """Describe a coordinator's request for a slice of a range."""
     return f"ReplicaRange: I hold {len(decode_slice_query(body).hashes) // 8}"
 
 
-def _slice_answer(payload: bytes, record: Callable[[bytes], str]) -> str:
+def _slice_response(payload: bytes, record: Callable[[bytes], str]) -> str:
     """Describe a replica's response with a slice of a range."""
     answer = decode_slice_answer(payload)
     parts = [f"{_text(sort_key)} = {record(encoded)}" for sort_key, encoded in answer.rows]

@@ -20,7 +20,7 @@ from kvorum.errors import CommandFailed
 Outcome = TypeVar("Outcome")
 
 
-def share_out(
+def run_in_workers(
     work: Callable[[int], Outcome],
     tasks: Iterable[int],
     processes: int,

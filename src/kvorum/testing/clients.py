@@ -13,7 +13,7 @@ from kvorum.client.ops.requests import Call, Request
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
 from kvorum.simulator.plans.plan import FIRST_CLIENT
-from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.wire.messages.changes import ChangesQuery, WaitQuery
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ class SimulatedClient(Client):
                 self._session.release(put)
 
 
-def submit(cluster: "Cluster", shell: SimulatedShell, made: list[Any], call: Call) -> None:
+def submit(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any], call: Call) -> None:
     """Send requests, and count them as open for the call."""
 
     def send(session: Session) -> None:
@@ -133,7 +133,7 @@ def are_long_polls(made: list[Any]) -> bool:
     )
 
 
-def start_timer(cluster: "Cluster", shell: SimulatedShell, duration: int, call: Call) -> None:
+def start_timer(cluster: "Cluster", shell: SimulatedIoAdapter, duration: int, call: Call) -> None:
     """Keep a call open for so many microseconds of virtual time."""
     if cluster.is_over:
         raise Refused(OVER)
@@ -142,7 +142,7 @@ def start_timer(cluster: "Cluster", shell: SimulatedShell, duration: int, call: 
         shell.world.schedule.after(duration, call.settled)
 
 
-def tell(cluster: "Cluster", shell: SimulatedShell, made: list[Any]) -> None:
+def tell(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any]) -> None:
     """Add to the trace what has become of requests for keys."""
     for request in made:
         if isinstance(request, requests.Put) and request.table in cluster.polled_tables:

@@ -14,7 +14,7 @@ import pytest
 from kvorum.client.ops.requests import Get
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.model.quorum import Durability
-from kvorum.simulator.faults.membership_changes import give_up, let_go, let_in
+from kvorum.simulator.faults.membership_changes import add_member, declare_lost, decommission
 from kvorum.simulator.faults.region_faults import leave_region, move_home, wiped_region
 from kvorum.simulator.plans.generate_multi_region import REGIONS, draw_regions
 from kvorum.simulator.plans.plan import Plan, PlannedFault, TablePlan
@@ -53,7 +53,7 @@ US = ("b", "d", "f")
 def far_apart(stage: Stage) -> None:
     """Let everything take a third of a second from one region to the other and back."""
     world = stage.world
-    for one, other in permutations(world.everybody.values(), 2):
+    for one, other in permutations(world.all_machines.values(), 2):
         if one.region != other.region:
             world.network.path(one.member, other.member).distance = 150_000
 
@@ -62,7 +62,7 @@ def new_disks(stage: Stage, *nodes: str) -> None:
     """Replace the disks of these, which are all of a region, and start them again."""
     stage.play(*[f"wipe {node}" for node in nodes])
     world = stage.world
-    world.renewal.begin(world.everybody[stage._member(nodes[0])].region)
+    world.wiped_regions.begin(world.all_machines[stage._member(nodes[0])].region)
     stage.play(*[f"start {node}" for node in nodes])
 
 
@@ -81,7 +81,7 @@ def many_writes_cross(stage: Stage) -> None:
         link
         for process in stage.world.running
         for peer, link in process.env.links.items()
-        if stage.world.everybody[peer].region != process.machine.region
+        if stage.world.all_machines[peer].region != process.machine.region
     }
     crossed: list[int] = []
     honest = Link.put_entry
@@ -156,7 +156,7 @@ def nothing_agrees_with_nothing(stage: Stage) -> None:
 def only_a_new_fallback_answers(stage: Stage) -> None:
     """Both disks of us are new, and the only owner there is away. Home knows of the write."""
     stage.play("cluster a b c d n=1 r=1 w=1 regions=eu,us")
-    ring = stage.world.ring_near(2)
+    ring = stage.world.ring_of_member(2)
     key = next(
         key
         for key in map("k{}".format, range(99))
@@ -228,14 +228,14 @@ def cut_off_while_it_becomes_home(stage: Stage) -> None:
 
 def given_up_and_alive(stage: Stage) -> None:
     stage.play(SIX, "put b k=1", "pass 1s", *CUT, "pass 5s")
-    give_up(stage.world, "eu", ["us"])
+    declare_lost(stage.world, "eu", ["us"])
     stage.play("pass 5s", "put b k=2", "put a k=3", "pass 1s", "heal", "pass 5s")
 
 
 def both_given_up(stage: Stage) -> None:
     stage.play(SIX, "put b k=1", "pass 1s", *CUT, "pass 5s")
-    give_up(stage.world, "eu", ["us"])
-    give_up(stage.world, "us", ["eu"])
+    declare_lost(stage.world, "eu", ["us"])
+    declare_lost(stage.world, "us", ["eu"])
     stage.play("pass 5s", "put b k=2", "put a k=3", "pass 1s", "heal", "pass 5s", "put b k=4")
 
 
@@ -245,15 +245,15 @@ def given_up_while_half_filled(stage: Stage) -> None:
     new_disks(stage, *US)
     for node in "ace":
         stage.play(f"wipe {node}")
-        stage.world.everybody[stage._member(node)].wanted = False
-    give_up(stage.world, "us", ["eu"])
+        stage.world.all_machines[stage._member(node)].should_run = False
+    declare_lost(stage.world, "us", ["eu"])
     stage.play("pass 20s", "put b k=2", "pass 1s")
 
 
 def given_up_with_a_table(stage: Stage) -> None:
     """Only home has heard of a table when us gives it up."""
     stage.play(SIX, *CUT, "pass 5s", "table latest lww", "put a latest:k=1", "pass 1s")
-    give_up(stage.world, "us", ["eu"])
+    declare_lost(stage.world, "us", ["eu"])
     stage.play("pass 5s", "heal", "pass 5s")
 
 
@@ -262,11 +262,13 @@ def asked_where_nobody_is(stage: Stage) -> None:
     stage.play(SIX)
     for node in "ace":
         stage.play(f"wipe {node}")
-        stage.world.everybody[stage._member(node)].wanted = False
-    let_in(stage.world)
-    give_up(stage.world, "us", ["eu"])
+        stage.world.all_machines[stage._member(node)].should_run = False
+    add_member(stage.world)
+    declare_lost(stage.world, "us", ["eu"])
     stage.play("pass 20s")
-    assert all(wish.done for wish in stage.world.wishes), "those who go on are never asked"
+    assert all(wish.done for wish in stage.world.membership_requests), (
+        "those who go on are never asked"
+    )
 
 
 def lost_while_the_other_one_leaves(stage: Stage) -> None:
@@ -280,8 +282,8 @@ def lost_while_the_other_one_leaves(stage: Stage) -> None:
     assert world.ring.topology.regions == ("eu",)
     for node in "ace":
         stage.play(f"wipe {node}")
-        world.everybody[stage._member(node)].wanted = False
-    give_up(world, "us", ["eu"])
+        world.all_machines[stage._member(node)].should_run = False
+    declare_lost(world, "us", ["eu"])
     stage.play("pass 20s", "put b k=2", "pass 1s")
     assert world.ring.topology.regions == ("us",), "us goes, though nobody else is left"
 
@@ -291,13 +293,13 @@ def left_before_its_region_was_lost(stage: Stage) -> None:
     stage.play("cluster a b c d e f g n=2 r=2 w=2 regions=eu,us", "pass 2s", *CUT, "cut g b d f")
     stage.play(*[f"put a k{number}=1" for number in range(8)], "pass 1s")
     world = stage.world
-    let_go(world, world.everybody[1])
+    decommission(world, world.all_machines[1])
     world.schedule.run_until(world.schedule.now + 30_000_000, lambda: 1 not in world.machines)
     assert 1 not in world.machines
     for node in "ceg":
         stage.play(f"wipe {node}")
-        world.everybody[stage._member(node)].wanted = False
-    give_up(world, "us", ["eu"])
+        world.all_machines[stage._member(node)].should_run = False
+    declare_lost(world, "us", ["eu"])
     stage.play("pass 9s")
 
 

@@ -13,8 +13,8 @@ from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy, AntiEntropySession
 from kvorum.protocol.members.handshake import Handshakes
-from kvorum.simulator.checks.lag import NORMAL_LAG
-from kvorum.simulator.faults.membership_changes import let_in
+from kvorum.simulator.checks.lag import NORMAL_LAG_US
+from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, Welcome
 from tests.simulation.mistakes.core import Break, Patch
@@ -39,7 +39,7 @@ History = Callable[[Stage], None]
 
 @pytest.fixture(autouse=True)
 def quick_recovery(monkeypatch: Patch) -> None:
-    monkeypatch.setattr("kvorum.simulator.checks.lag.RECOVERY_TIME", 25 * SECOND)
+    monkeypatch.setattr("kvorum.simulator.checks.lag.RECOVERY_TIMEOUT_US", 25 * SECOND)
 
 
 def begin(stage: Stage, cluster: str) -> None:
@@ -118,7 +118,7 @@ def region_is_added_under_load(stage: Stage) -> None:
     for _ in range(30):
         load()
     for _ in range(3):
-        let_in(stage.world)
+        add_member(stage.world)
     stage.world.network.path(4, 1).distance = 150_000  # Filling the region takes a while.
     for _ in range(30):
         load()
@@ -193,7 +193,7 @@ def test_lag_stays_normal_while_one_remote_node_is_down() -> None:
     for _ in range(50):
         load()
         stage.play("pass 100ms")
-    assert 0 < region_seen_by(stage, "c").behind < NORMAL_LAG
+    assert 0 < region_seen_by(stage, "c").behind < NORMAL_LAG_US
 
 
 def test_lag_is_unknown_after_a_restart_during_a_network_partition() -> None:
@@ -273,5 +273,5 @@ def test_follower_applies_entries_that_it_could_not_apply_at_first(monkeypatch: 
     stage.play("stop b", "start b")  # A restart makes the monitor verify the lag.
     stage.world.lag.check_recovery()
     stage.play("pass 5s")
-    assert 0 < region_seen_by(stage, "a").behind < NORMAL_LAG
+    assert 0 < region_seen_by(stage, "a").behind < NORMAL_LAG_US
     assert stage.world.failures == []

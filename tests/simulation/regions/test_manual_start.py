@@ -1,7 +1,7 @@
 """Requests to a cluster of two regions whose nodes have just been started by hand."""
 
 from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
-from kvorum.simulator.checks.invariants import Checks
+from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.run import run_plan
 from tests.support.plans import draw_home
 
@@ -22,13 +22,13 @@ def test_refusal_is_accepted_while_the_owners_are_initializing():
 
 
 def test_refusal_is_reported_if_the_request_began_after_initialization(monkeypatch):
-    judge_error = Checks.judge_error
+    judge_error = InvariantChecker.check_error
 
     def judge_as_begun_later(checks, what, error, key, started_at):
         # Judge the same refusal once all owners have initialized, as that of a new request.
         schedule = checks._world.schedule
         schedule.after(300_000, lambda: judge_error(checks, what, error, key, schedule.now))
 
-    monkeypatch.setattr(Checks, "judge_error", judge_as_begun_later)
+    monkeypatch.setattr(InvariantChecker, "check_error", judge_as_begun_later)
     failures = run_plan(early_requests()).failures
     assert any(each.startswith("unavailable") and NO_OWNER_REACHABLE in each for each in failures)

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.model.cluster.regions import home_of
 from kvorum.model.cluster.ring import Ring
-from kvorum.simulator.faults.membership_changes import let_go, let_in
+from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.faults.region_faults import move_home
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.simulation import World
@@ -34,7 +34,7 @@ def keys_not_streamed(stage: Stage) -> list[str]:
     return [
         name
         for name, key in zip(KEYS, map(stage._engine_key, KEYS), strict=True)
-        for machine in map(world.everybody.__getitem__, world.owners_of(key))
+        for machine in map(world.all_machines.__getitem__, world.owners_of(key))
         if machine.region != primary and b"streamed" not in (machine.stored(key) or b"")
     ]
 
@@ -51,7 +51,7 @@ def region_is_added(stage: Stage) -> None:
     stage.play("cluster a b c n=3 atomic=seats joins=us")
     write_all(stage, "old")
     for _ in range(3):
-        let_in(stage.world)
+        add_member(stage.world)
     wait_for_topology(stage.world)
     assert stage.world.ring.topology.regions == ("", "us")
 
@@ -59,9 +59,9 @@ def region_is_added(stage: Stage) -> None:
 def remote_node_is_replaced(stage: Stage) -> None:
     stage.play("cluster a b n=1 r=1 w=1 atomic=seats regions=eu,us")
     write_all(stage, "old")
-    let_in(stage.world)
+    add_member(stage.world)
     wait_for_topology(stage.world)
-    let_go(stage.world, stage.world.everybody[2])
+    decommission(stage.world, stage.world.all_machines[2])
     wait_for_topology(stage.world)
     assert list(stage.world.machines) == [1, 3]
 

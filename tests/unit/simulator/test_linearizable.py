@@ -4,23 +4,31 @@ from typing import Any
 
 import pytest
 
-from kvorum.simulator.checks.linearizable import ADD, NEVER, PUT, READ, Held, Operation, objection
+from kvorum.simulator.checks.linearizable import (
+    ADD,
+    NEVER,
+    PUT,
+    READ,
+    Held,
+    HistoryOperation,
+    linearizability_error,
+)
 
 A: Held = (b"a", b"1")
 B: Held = (b"b", b"2")
 
 
-def put(held: Held, began: int, ended: int = NEVER, **also: Any) -> Operation:
+def put(held: Held, began: int, ended: int = NEVER, **also: Any) -> HistoryOperation:
     put_id, value = held if held else (b"gone", None)
-    return Operation(PUT, began, put_id, ended, value, **also)
+    return HistoryOperation(PUT, began, put_id, ended, value, **also)
 
 
-def read(seen: Held, began: int, ended: int) -> Operation:
-    return Operation(READ, began, ended=ended, seen=seen)
+def read(seen: Held, began: int, ended: int) -> HistoryOperation:
+    return HistoryOperation(READ, began, ended=ended, seen=seen)
 
 
-def add(put_id: bytes, total: bytes, began: int, ended: int = NEVER) -> Operation:
-    return Operation(ADD, began, put_id, ended, number=1, seen=(put_id, total))
+def add(put_id: bytes, total: bytes, began: int, ended: int = NEVER) -> HistoryOperation:
+    return HistoryOperation(ADD, began, put_id, ended, number=1, seen=(put_id, total))
 
 
 # What was written, in this order; what clients were told; and whether that is right.
@@ -70,4 +78,4 @@ STORIES = {
 def test_a_history_is_judged_by_its_answers(story: str) -> None:
     written, history, expected = STORIES[story]
     writes = [(held[0] if held else b"gone", held) for held in written]
-    assert (objection(writes, history) == "") is expected
+    assert (linearizability_error(writes, history) == "") is expected

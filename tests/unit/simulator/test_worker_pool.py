@@ -11,7 +11,7 @@ from itertools import count
 import pytest
 
 from kvorum.errors import CommandFailed
-from kvorum.simulator.worker_pool import share_out
+from kvorum.simulator.worker_pool import run_in_workers
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def deaf_to_sigterm() -> Iterator[None]:
 
 @pytest.mark.parametrize(("fresh", "processes"), [(False, 2), (True, 5)])
 def test_every_task_is_done_once(fresh: bool, processes: int) -> None:
-    done = dict(share_out(lambda task: (task, os.getpid()), range(5), 2, "task {}", fresh))
+    done = dict(run_in_workers(lambda task: (task, os.getpid()), range(5), 2, "task {}", fresh))
     assert sorted(done) == [0, 1, 2, 3, 4]
     assert len(set(done.values()) - {os.getpid()}) == processes
 
@@ -33,23 +33,23 @@ def test_every_task_is_done_once(fresh: bool, processes: int) -> None:
 @pytest.mark.parametrize("fresh", [False, True])
 def test_closing_ends_workers_in_the_middle_of_endless_work(fresh: bool) -> None:
     before = multiprocessing.active_children()
-    with closing(share_out(time.sleep, count(0, 1000), 2, "{} seconds", fresh)) as outcomes:
+    with closing(run_in_workers(time.sleep, count(0, 1000), 2, "{} seconds", fresh)) as outcomes:
         next(outcomes)
     assert multiprocessing.active_children() == before
 
 
 def test_a_worker_that_is_killed_is_told_with_its_task() -> None:
     with pytest.raises(CommandFailed, match="for 9 nodes was ended by signal 9") as caught:
-        list(share_out(signal.raise_signal, [signal.SIGKILL.value], 2, "{} nodes"))
+        list(run_in_workers(signal.raise_signal, [signal.SIGKILL.value], 2, "{} nodes"))
     assert "memory" in caught.value.__notes__[0]
 
 
 def test_an_error_is_raised_with_the_place_where_it_happened() -> None:
     with pytest.raises(ZeroDivisionError) as caught:
-        list(share_out(lambda task: 1 / task, [1, 0, 2], 2, "seed {}"))
+        list(run_in_workers(lambda task: 1 / task, [1, 0, 2], 2, "seed {}"))
     assert caught.value.__notes__[0].startswith("seed 0: Traceback")
 
 
 def test_an_interrupt_is_left_to_the_caller() -> None:
-    assert list(share_out(signal.raise_signal, [signal.SIGINT], 2, "signal {}")) == [None]
+    assert list(run_in_workers(signal.raise_signal, [signal.SIGINT], 2, "signal {}")) == [None]
     assert signal.SIGINT not in signal.pthread_sigmask(signal.SIG_BLOCK, ())

@@ -16,8 +16,8 @@ from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.shrink import Shrinker
 from kvorum.simulator.run import (
-    Figures,
     Result,
+    RunStats,
     Totals,
     run_plan,
     run_regions,
@@ -214,7 +214,7 @@ def _show_one(result: Result, trace: bool) -> None:
         raise CommandFailed(f"seed {result.seed} failed")
 
 
-def _figures(found: Figures) -> dict[str, Any]:
+def _figures(found: RunStats) -> dict[str, Any]:
     return {
         "operations": found.operations,
         "outcomes": found.counts,

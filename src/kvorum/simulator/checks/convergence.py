@@ -22,18 +22,18 @@ def differences(world: "World", history: History) -> list[str]:
     problems: list[str] = []
     for key in sorted(history.keys):
         owners = world.owners_of(key)
-        machines = [world.everybody[owner] for owner in owners if owner in world.everybody]
+        machines = [world.all_machines[owner] for owner in owners if owner in world.all_machines]
         records = {machine.name: record_at(machine, key) for machine in machines}
         if len(set(records.values())) > 1:
             name = history.keys[key].mints[0].write.name
             problems.append(f"{name} differs between {' and '.join(_grouped(records))}")
-    if not all(ring.is_still for ring in (world.ring, *world.far_rings)):
+    if not all(ring.is_still for ring in (world.ring, *world.remote_rings)):
         problems.append("partitions are still being moved")
-    if not all(wish.done for wish in world.wishes):
+    if not all(wish.done for wish in world.membership_requests):
         problems.append("a membership change is still pending")
     epoch = world.ring.epoch
     if world.has_lost_topology:
-        epoch = max((each.node.ring.epoch for each in world.running), default=epoch)
+        epoch = max((running.node.ring.epoch for running in world.running), default=epoch)
     for machine in world.machines.values():
         process = machine.process
         if process is None:
@@ -41,7 +41,7 @@ def differences(world: "World", history: History) -> list[str]:
         elif process.node.ring.epoch != epoch:
             problems.append(f"{machine.name} has an older topology")
         else:
-            problems += _unsettled(world, machine, process)
+            problems += _pending_repairs(world, machine, process)
     return problems
 
 
@@ -51,7 +51,7 @@ def record_at(machine: "Machine", key: bytes) -> bytes:
     return record_of(stored) if stored else b""
 
 
-def _unsettled(world: "World", machine: "Machine", process: "Process") -> list[str]:
+def _pending_repairs(world: "World", machine: "Machine", process: "Process") -> list[str]:
     """Describe the pending repairs of one node, and any errors in its derived indexes."""
     node = process.node
     problems: list[str] = []

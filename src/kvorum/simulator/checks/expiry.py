@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.model.records.hybrid_clock import median_offset
 from kvorum.model.records.record import Value
-from kvorum.simulator.checks.key_history import Mint
+from kvorum.simulator.checks.key_history import WrittenVersion
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import EPOCH
 
@@ -17,24 +17,24 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 
-class Expiry:
+class ExpiryChecker:
     """Checks the expiry of values in one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         # The furthest that any wall clock has been ahead of and behind the true time.
-        self._ahead = 0
-        self._behind = 0
+        self._max_ahead_us = 0
+        self._max_behind_us = 0
 
     def on_clock_set(self, skew: int) -> None:
-        self._ahead = max(self._ahead, skew)
-        self._behind = max(self._behind, -skew)
+        self._max_ahead_us = max(self._max_ahead_us, skew)
+        self._max_behind_us = max(self._max_behind_us, -skew)
 
-    def _latest(self) -> int:
+    def _latest_clock(self) -> int:
         """Return the latest time that any clock may show now."""
-        return EPOCH + self._world.schedule.now + self._ahead
+        return EPOCH + self._world.schedule.now + self._max_ahead_us
 
-    def judge_mint(self, process: "Process", mint: Mint) -> None:
+    def check_new_value(self, process: "Process", mint: WrittenVersion) -> None:
         """Check that a new value expires after its table's time to live, if the table has one.
 
         The coordinator normally uses its own clock. If that clock is skewed, it uses the clocks of
@@ -54,21 +54,23 @@ class Expiry:
                 f"{value.expiry} instead of {expected}"
             )
 
-    def judge_shown(self, mint: Mint, name: str, started_at: int, ended: bool) -> None:
+    def check_returned_value(
+        self, mint: WrittenVersion, name: str, started_at: int, ended: bool
+    ) -> None:
         """Check that a get reports a value as expired neither too early nor too late."""
         expiry = Value(mint.encoded).expiry
         if not expiry:
             return
         if ended:
             self._world.count("values that had expired")
-            if expiry > self._latest():
-                early = expiry - self._latest()
+            if expiry > self._latest_clock():
+                early = expiry - self._latest_clock()
                 self._world.fail(
                     f"expired early: a get of {name} reports {mint.write.text} as expired "
                     f"{early} us before any clock reaches its expiry time"
                 )
-        elif expiry <= EPOCH + started_at - self._behind and self._clocks_are_allowed:
-            late = EPOCH + started_at - self._behind - expiry
+        elif expiry <= EPOCH + started_at - self._max_behind_us and self._clocks_are_allowed:
+            late = EPOCH + started_at - self._max_behind_us - expiry
             self._world.fail(
                 f"outlived: a get of {name} returned {mint.write.text}, although it began {late} "
                 "us after every clock had passed the expiry time"
@@ -79,7 +81,7 @@ class Expiry:
         """Whether all clocks are within the allowed skew. A skewed node expires no values."""
         return "clock_far_off" not in self._world.faults
 
-    def judge_dropped(
+    def check_discarded_data(
         self, process: "Process", before: dict[bytes, bytes], after: dict[bytes, bytes]
     ) -> None:
         """Check that a node discards a value's data only after it has expired by
@@ -95,14 +97,14 @@ class Expiry:
                         f"{value.expiry - process.env.wall} us before it expired on that node"
                     )
 
-    def judge_let_go(self, process: "Process", value: Value, text: str) -> None:
+    def check_reaped_value(self, process: "Process", value: Value, text: str) -> None:
         """Check that a value is removed only after its expiry time plus the allowed clock skew."""
         if value.tombstone or not value.expiry:
             return
         self._world.count("expired values reaped")
         waits_until = value.expiry + self._world.plan.config.max_clock_skew_ms * 1_000
-        if waits_until > self._latest():
-            early = waits_until - self._latest()
+        if waits_until > self._latest_clock():
+            early = waits_until - self._latest_clock()
             self._world.fail(
                 f"reaped early: {process.machine.name} removed {text} {early} us too early"
             )

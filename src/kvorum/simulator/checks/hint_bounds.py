@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
 
 
-def judge_hint_bounds(
+def check_hint_bounds(
     process: "Process", key: bytes, before: Hint | None, hint: Hint | None
 ) -> None:
     """Check a node's hint size limits after one of its hints has changed."""
@@ -19,7 +19,7 @@ def judge_hint_bounds(
     if full and process.world.moved_at:
         # After a partition has moved, hints for a former owner are readdressed to the current
         # owners, even if that exceeds the limit for these owners. No other hint may exceed it.
-        full = hint is not None and _adds_to_full(process, key, before, hint)
+        full = hint is not None and _grows_full_backlog(process, key, before, hint)
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
             f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, {largest_backlog} of "
@@ -27,7 +27,7 @@ def judge_hint_bounds(
         )
 
 
-def _adds_to_full(process: "Process", key: bytes, before: Hint | None, hint: Hint) -> bool:
+def _grows_full_backlog(process: "Process", key: bytes, before: Hint | None, hint: Hint) -> bool:
     """Return whether a hint is new or has grown for an owner whose hints exceed the limit."""
     former = before.owners if before is not None else ()
     write_replicas = process.node.ring.takers(process.node.ring.partition_of_engine_key(key))

@@ -16,21 +16,27 @@ from kvorum.model.records.merge import alive, lacks_data, seen_of
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import ReplicaRole
-from kvorum.simulator.checks.hint_bounds import judge_hint_bounds
-from kvorum.simulator.checks.key_history import REFUSED, Copy, KeyHistory, Mint, Write
+from kvorum.simulator.checks.hint_bounds import check_hint_bounds
+from kvorum.simulator.checks.key_history import (
+    REFUSED,
+    AcknowledgedCopy,
+    KeyHistory,
+    Write,
+    WrittenVersion,
+)
 from kvorum.simulator.checks.merge_laws import MergeLaws
-from kvorum.simulator.checks.node_invariants import judge_bounds, judge_stuck
-from kvorum.simulator.checks.outcomes import OutcomeWitness
+from kvorum.simulator.checks.node_invariants import check_memory_bounds, check_not_stuck
+from kvorum.simulator.checks.outcomes import OutcomeObserver
 from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
-    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.connections import SimulatedInboundConnection
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
 
-class History(OutcomeWitness):
+class History(OutcomeObserver):
     """Records all writes of one simulation, and checks each change to a store as it happens."""
 
     def __init__(self, world: "World") -> None:
@@ -38,30 +44,32 @@ class History(OutcomeWitness):
         self._world = world
         self.writes: dict[bytes, Write] = {}
         self.keys: dict[bytes, KeyHistory] = {}
-        self.dots: dict[bytes, Mint] = {}
+        self.dots: dict[bytes, WrittenVersion] = {}
         # The dots of the live values in each record that has been seen so far.
         self._records: dict[bytes, tuple[bytes, ...]] = {}
         # When any node first entered a reap generation, by partition and generation.
-        self._entered: dict[bytes, int] = {}
+        self._generation_entered_at: dict[bytes, int] = {}
         self._laws = MergeLaws(world)
         # The hints that were delivered, by fallback node and key. Each item has the receiving owner
         # (None if no owner is known to have the record durably), the record, and the time of
         # delivery.
-        self.went_home: dict[tuple[int, bytes], list[tuple[Machine | None, bytes, int]]] = {}
+        self.delivered_hints: dict[tuple[int, bytes], list[tuple[Machine | None, bytes, int]]] = {}
 
     def sent(self, write: Write) -> None:
         self.writes[write.put_id] = write
 
     def on_turn(self, process: "Process", overlay_before: int) -> None:
-        judge_bounds(process, overlay_before)
-        judge_stuck(process)
+        check_memory_bounds(process, overlay_before)
+        check_not_stuck(process)
 
-    def on_put_comes(self, port: "Accepted", payload: bytes) -> None:
+    def on_put_comes(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         put = PutRequest(payload)
         port.puts[put.number] = put.put_id
 
-    def on_answer_leaves(self, process: "Process", port: "Accepted", frame: bytes) -> None:
-        if not process.machine.is_given_up:
+    def on_answer_leaves(
+        self, process: "Process", port: "SimulatedInboundConnection", frame: bytes
+    ) -> None:
+        if not process.machine.is_declared_lost:
             self._world.checks.on_answer_leaves(process, port, frame)
 
     # Observing the stores.
@@ -89,7 +97,9 @@ class History(OutcomeWitness):
                 put(key, stored)
                 if key.startswith(SPACE_GENERATIONS):
                     partition = key[len(SPACE_GENERATIONS) :]
-                    self._entered.setdefault(partition + stored[:8], self._world.schedule.now)
+                    self._generation_entered_at.setdefault(
+                        partition + stored[:8], self._world.schedule.now
+                    )
 
         def watched_delete(key: bytes) -> None:
             if key[0] == 1 and atomic is not None and atomic.owns(key):
@@ -98,7 +108,7 @@ class History(OutcomeWitness):
             elif key[0] == 1:
                 old = process.stored(key)
                 delete(key)
-                self._on_forgotten(process, key, record_of(old) if old else b"")
+                self._on_record_removed(process, key, record_of(old) if old else b"")
             elif key[0] == 2:
                 old = process.stored(key)
                 delete(key)
@@ -112,14 +122,14 @@ class History(OutcomeWitness):
         store.put = watched
         store.delete = watched_delete
 
-    def _on_forgotten(self, process: "Process", key: bytes, old: bytes) -> None:
+    def _on_record_removed(self, process: "Process", key: bytes, old: bytes) -> None:
         """Check a record that a store has removed.
 
         The valid reasons are that its table was dropped, that the replica was stale, or that the
         record was reaped because it held only tombstones and expired values.
         """
         history = self.keys.get(key)
-        if history is None or not old or process.machine.is_given_up:
+        if history is None or not old or process.machine.is_declared_lost:
             return
         if history.mints[0].write.table.name in self._world.checks.drop_begun:
             return
@@ -130,14 +140,14 @@ class History(OutcomeWitness):
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
             # A node without a disk restarts with an empty store.
-            began_anew = machine.volatile and machine.touched_at >= 0
-            is_excused = began_anew or self._world.has_missed_its_end(machine, partition)
+            began_anew = machine.volatile and machine.stopped_at >= 0
+            is_excused = began_anew or self._world.has_missed_its_removal(machine, partition)
             if machine.destroyed_at < 0 and not is_excused:
                 self._world.fail(
                     f"set aside: {machine.name} set its records aside as stale, although it "
                     "never lost data"
                 )
-            last = self._only_at(machine, history) if self._world.far_rings else ""
+            last = self._write_only_on(machine, history) if self._world.remote_rings else ""
             self.on_destroyed(machine, key)
             if last:
                 self._world.fail(f"set aside: {machine.name} set aside the last copy of {last}")
@@ -146,14 +156,14 @@ class History(OutcomeWitness):
             known = self.dots[value.dot].write.text
             if not value.tombstone and not value.expiry:
                 self._world.fail(f"reaped alive: {machine.name} removed the live value {known}")
-            self._world.expiry.judge_let_go(process, value, known)
-        self._judge_proof(process, key, old)
+            self._world.expiry.check_reaped_value(process, value, known)
+        self._check_reap_is_safe(process, key, old)
         self._world.count("records reaped")
         history.reap(history.mask_of_record(old), self._world.schedule.now)
         if history.lww:
             history.reaped_order = max(history.reaped_order, order_of(old))
 
-    def _only_at(self, machine: "Machine", history: KeyHistory) -> str:
+    def _write_only_on(self, machine: "Machine", history: KeyHistory) -> str:
         """Describe a write that only this machine has, and acknowledged on its current disk."""
         for write in history.acked:
             left = [copy for copy in write.copies if copy.alive]
@@ -163,22 +173,22 @@ class History(OutcomeWitness):
                 return write.text
         return ""
 
-    def _judge_proof(self, process: "Process", key: bytes, old: bytes) -> None:
+    def _check_reap_is_safe(self, process: "Process", key: bytes, old: bytes) -> None:
         """Check that all other owners had a reaped version when they entered the reap generation.
 
         Owners are exempt if they removed the record earlier, or if their disk has lost data since.
         """
-        let_go = self.keys[key].let_go
+        let_go = self.keys[key].reaped_records
         let_go[process.machine.member, old] = None
         partition = process.node.ring.partition_of_engine_key(key)
         known = process.node.generations.known(partition)
         generation_key = partition.to_bytes(2, "big") + known.to_bytes(8, "little")
-        stated_after = self._entered.get(generation_key, self._world.schedule.now)
+        stated_after = self._generation_entered_at.get(generation_key, self._world.schedule.now)
         for owner in self._world.owners_of(key):
-            machine = self._world.everybody.get(owner)
+            machine = self._world.all_machines.get(owner)
             # The first member of a region owns its partitions immediately, possibly before it
             # starts.
-            if machine is None or machine.took.get(partition, -1) >= stated_after:
+            if machine is None or machine.role_changed_at.get(partition, -1) >= stated_after:
                 continue
             if machine.has_forgotten(stated_after):
                 continue
@@ -197,13 +207,13 @@ class History(OutcomeWitness):
         Every owner that the hint no longer names must have received the record.
         """
         before = decode_hint(old) if old else None
-        if process.machine.is_given_up:
+        if process.machine.is_declared_lost:
             if hint is None:
                 self._end_copies(process.machine, key)
             else:
                 self._on_record(process, key, b"", record_of(hint.copy))
             return
-        judge_hint_bounds(process, key, before, hint)
+        check_hint_bounds(process, key, before, hint)
         record = record_of(before.copy) if before is not None else b""
         if hint is not None:
             note = ", ".join(map(self._world.name_of, hint.owners))
@@ -221,7 +231,7 @@ class History(OutcomeWitness):
             self.on_destroyed(process.machine, key)
             return
         if hint is None and process.env.counters.hints_shed != process.hints_shed:
-            self._judge_shed(process, key, before)
+            self._check_evicted_hint(process, key, before)
             return
         if (
             hint is None
@@ -236,11 +246,11 @@ class History(OutcomeWitness):
                 # owners.
                 continue
             if hint is None or owner not in hint.owners:
-                self._on_gone_home(process, key, record, self._world.everybody[owner])
+                self._on_hint_delivered(process, key, record, self._world.all_machines[owner])
         if hint is None:
             self._end_copies(process.machine, key)
 
-    def _judge_shed(self, process: "Process", key: bytes, hint: Hint) -> None:
+    def _check_evicted_hint(self, process: "Process", key: bytes, hint: Hint) -> None:
         """Check that an evicted hint's record is on as many owners as its write quorum required.
 
         The partition may have moved while the fallback node queried the owners. The nodes that
@@ -251,10 +261,10 @@ class History(OutcomeWitness):
         write = self.keys[key].mints[0].write
         asked_at = process.moment_of(process.node.eviction.queried_at)
         on_owners = on_disk = 0
-        ring = self._world.ring_near(process.machine.member)
+        ring = self._world.ring_of_member(process.machine.member)
         number = ring.partition_of_engine_key(key)
         for owner in (*ring.takers(number), *ring.keepers(number)):
-            machine = self._world.everybody[owner]
+            machine = self._world.all_machines[owner]
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
                 # The owner may have had the record when it was queried.
@@ -268,7 +278,7 @@ class History(OutcomeWitness):
             on_owners += 1
             if not machine.volatile and not self._is_unsynced(running, record):
                 on_disk += 1
-                self._take_all_home(process.machine, key, record, machine)
+                self._record_delivered_copies(process.machine, key, record, machine)
         too_few = on_owners < hint.w or on_disk < hint.disks
         if too_few and write.table.name not in self._world.checks.drop_begun:
             self._world.fail(
@@ -276,7 +286,7 @@ class History(OutcomeWitness):
                 f"required {hint.w} nodes and {hint.disks} disks; {on_owners} owners have it, "
                 f"{on_disk} of them on disk"
             )
-        deliveries = self.went_home.setdefault((process.machine.member, key), [])
+        deliveries = self.delivered_hints.setdefault((process.machine.member, key), [])
         deliveries.append((None, record, 0))
         self._end_copies(process.machine, key)
 
@@ -287,7 +297,7 @@ class History(OutcomeWitness):
                 copy.alive = False
         machine.copies = [copy for copy in machine.copies if copy.mint.write.key != key]
 
-    def _on_gone_home(
+    def _on_hint_delivered(
         self, process: "Process", key: bytes, record: bytes, owner: "Machine"
     ) -> None:
         """Check that an owner has the record of a delivered hint, and track the owner's copy."""
@@ -311,20 +321,20 @@ class History(OutcomeWitness):
                 f"{key_history.mints[0].write.name} before {owner.name} had the record on disk"
             )
             return
-        deliveries = self.went_home.setdefault((process.machine.member, key), [])
+        deliveries = self.delivered_hints.setdefault((process.machine.member, key), [])
         if not intact:
             deliveries.append((None, record, 0))
             return  # The owner may have lost the record again, so its copy cannot be relied on.
         deliveries.append((owner, record, self._world.schedule.now))
-        self._take_all_home(process.machine, key, record, owner)
+        self._record_delivered_copies(process.machine, key, record, owner)
 
-    def _take_all_home(
+    def _record_delivered_copies(
         self, keeper: "Machine", key: bytes, record: bytes, owner: "Machine"
     ) -> None:
         """Record that the owner now has every write that the hint contained."""
         for copy in keeper.copies:
             if copy.mint.write.key == key and self.covers(record, copy.mint):
-                self.take_home(copy.mint, owner)
+                self.record_owner_copy(copy.mint, owner)
 
     def _missing_at(self, owner: "Process", key: bytes, record: bytes) -> int:
         """Return the mask of the dots in a hinted record that its owner has not seen.
@@ -338,18 +348,18 @@ class History(OutcomeWitness):
 
     def _is_unsynced(self, process: "Process", record: bytes) -> bool:
         durable = process.store.durable_position
-        return any(process.held.get(dot, 0) > durable for dot in self._dots_of(record))
+        return any(process.dot_positions.get(dot, 0) > durable for dot in self._dots_of(record))
 
     def _dots_of(self, record: bytes) -> list[bytes]:
         return [encoded[:16] for encoded in split_values(record)]
 
-    def take_home(self, mint: Mint, owner: "Machine") -> None:
+    def record_owner_copy(self, mint: WrittenVersion, owner: "Machine") -> None:
         """Record that an owner has durably stored a write that a fallback node acknowledged."""
-        copy = Copy(owner, mint, -1, True, self._world.schedule.now)
+        copy = AcknowledgedCopy(owner, mint, -1, True, self._world.schedule.now)
         owner.copies.append(copy)
         mint.write.copies.append(copy)
 
-    def is_with_owners(self, process: "Process", mint: Mint) -> bool:
+    def is_with_owners(self, process: "Process", mint: WrittenVersion) -> bool:
         """Return whether the partition has moved away from a node and the owners have the write.
 
         A delayed or repeated response names the replicas that accepted the write at the time, which
@@ -359,36 +369,38 @@ class History(OutcomeWitness):
         partition = ring.partition_of_engine_key(mint.write.key)
         if process.machine.member in ring.takers(partition) + ring.keepers(partition):
             return False
-        owners = [self._world.everybody[owner] for owner in ring.owners(partition)]
+        owners = [self._world.all_machines[owner] for owner in ring.owners(partition)]
         for owner in owners:
             if owner.process is not None and not self.holds(owner.process, mint):
                 return False
         for owner in owners:
-            self.take_home(mint, owner)
+            self.record_owner_copy(mint, owner)
         return True
 
     def _on_record(
         self, process: "Process", key: bytes, old: bytes, record: bytes, note: str = ""
     ) -> None:
-        if old and not process.machine.is_given_up and not supersedes(record, old):
-            self._judge_less(process, key, old, record)
+        if old and not process.machine.is_declared_lost and not supersedes(record, old):
+            self._check_shrunk_record(process, key, old, record)
         if old and lacks_data(record, 0):
-            self._world.expiry.judge_dropped(process, alive(old), alive(record))
+            self._world.expiry.check_discarded_data(process, alive(old), alive(record))
         dots = self._records.get(record)
         if dots is None:
-            dots = self._records[record] = self._take_record(process, key, old, record)
+            dots = self._records[record] = self._on_new_record(process, key, old, record)
             self._laws.on_record(key, record)
         if self._world.story is not None:
             self._world.story.stored(process.machine.name, key, record, note)
         position = process.store.position
-        held = process.held
+        held = process.dot_positions
         before = self._records.get(old, ())
         for dot in dots:
             # Any other dot was stored earlier, possibly by an earlier process.
             if dot not in before:
                 held.setdefault(dot, position)
 
-    def _judge_less(self, process: "Process", key: bytes, old: bytes, record: bytes) -> None:
+    def _check_shrunk_record(
+        self, process: "Process", key: bytes, old: bytes, record: bytes
+    ) -> None:
         """Check a record whose version vector has shrunk, which only retiring actors may cause."""
         history = self.keys[key]
         if not history.lww and alive(old) == alive(record):
@@ -401,7 +413,7 @@ class History(OutcomeWitness):
             "writes"
         )
 
-    def _take_record(
+    def _on_new_record(
         self, process: "Process", key: bytes, old: bytes, record: bytes
     ) -> tuple[bytes, ...]:
         dots: list[bytes] = []
@@ -410,10 +422,10 @@ class History(OutcomeWitness):
             dots.append(dot)
             known = self.dots.get(dot)
             if known is not None:
-                self._world.given_up.judge_mixing(process, known)
-                self._judge_return(process, key, known)
+                self._world.lost_regions.check_no_crossing(process, known)
+                self._check_not_resurrected(process, key, known)
             if known is None:
-                self._on_mint(process, key, old, record, dot, encoded)
+                self._on_new_version(process, key, old, record, dot, encoded)
             elif known.write.key != key or encoded not in (known.encoded, known.without_data):
                 self._world.fail(
                     f"dot twice: {process.machine.name} stores dot {dot.hex()} with a different "
@@ -421,7 +433,7 @@ class History(OutcomeWitness):
                 )
         return tuple(dots)
 
-    def _judge_return(self, process: "Process", key: bytes, mint: Mint) -> None:
+    def _check_not_resurrected(self, process: "Process", key: bytes, mint: WrittenVersion) -> None:
         """Check that a reaped value is not stored again.
 
         A node whose disk was rolled back to before the reap is exempt. It sets its stale replica
@@ -431,13 +443,13 @@ class History(OutcomeWitness):
         value = Value(mint.encoded)
         if history and history.reaped & mint.bit and not value.tombstone and not value.expiry:
             machine = process.machine
-            if machine.is_given_up or machine.has_lost(history.reaped_at(mint.bit)):
+            if machine.is_declared_lost or machine.has_lost(history.reaped_at(mint.bit)):
                 return
             self._world.fail(
                 f"undead: {process.machine.name} stored {mint.write.text}, which was reaped"
             )
 
-    def _on_mint(
+    def _on_new_version(
         self, process: "Process", key: bytes, old: bytes, record: bytes, dot: bytes, encoded: bytes
     ) -> None:
         world = self._world
@@ -459,16 +471,16 @@ class History(OutcomeWitness):
         history = self.keys.get(key)
         if history is None:
             history = self.keys[key] = KeyHistory(key, bool(record_flags(record, 0) & LWW))
-        mint = Mint(
+        mint = WrittenVersion(
             dot, len(history.mints), encoded, write, process.machine.member, world.schedule.now
         )
         history.mints.append(mint)
         self.dots[dot] = mint
         write.key = key
         write.mints.append(mint)
-        world.expiry.judge_mint(process, mint)
+        world.expiry.check_new_value(process, mint)
         if not history.lww:
-            self._note_past(process, history, mint, old, record)
+            self._record_causal_past(process, history, mint, old, record)
         elif mint.order < history.reaped_order and "clock_far_off" not in world.faults:
             world.fail(
                 f"overtaken: {process.machine.name} gave {write.text} an earlier timestamp than "
@@ -476,8 +488,13 @@ class History(OutcomeWitness):
             )
         world.schedule.tell(f"{process.machine.name} mints {dot.hex()} for {write.text}")
 
-    def _note_past(
-        self, process: "Process", history: KeyHistory, mint: Mint, old: bytes, record: bytes
+    def _record_causal_past(
+        self,
+        process: "Process",
+        history: KeyHistory,
+        mint: WrittenVersion,
+        old: bytes,
+        record: bytes,
     ) -> None:
         write = mint.write
         if write.read_first:
@@ -503,18 +520,18 @@ class History(OutcomeWitness):
                     )
         own = history.past_of_client.get(write.client, 0)
         if own & ~mint.past or not own:
-            history.loose += 1
+            history.sibling_limit += 1
         history.past_of_client[write.client] = own | mint.bit
 
     # Tracking the acknowledged copies.
 
-    def covers(self, record: bytes, mint: Mint) -> bool:
+    def covers(self, record: bytes, mint: WrittenVersion) -> bool:
         """Return whether a record has seen this dot, even if the value has been superseded."""
         if record_flags(record, 0) & LWW:
             return order_of(record) >= mint.order
         return seen_of(record).covers(mint.dot)
 
-    def holds(self, process: "Process", mint: Mint) -> bool:
+    def holds(self, process: "Process", mint: WrittenVersion) -> bool:
         stored = process.stored(mint.write.key)
         if self.keys[mint.write.key].reaped & mint.bit:
             return True  # A reap round has proven that all owners had the write.
@@ -523,14 +540,14 @@ class History(OutcomeWitness):
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
         return bool(hint) and self.covers(record_of(hinted_copy(hint or b"")), mint)
 
-    def position_of(self, process: "Process", mint: Mint) -> int:
+    def position_of(self, process: "Process", mint: WrittenVersion) -> int:
         """Return the write-ahead log position at which this node's copy of a write is durable.
 
         The result is -1 if the node had the write when it started. If the value itself was never
         stored here, the position is that of the value that superseded it.
         """
-        if mint.dot in process.held:
-            return process.held[mint.dot]
+        if mint.dot in process.dot_positions:
+            return process.dot_positions[mint.dot]
         stored = process.stored(mint.write.key)
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
         records = [record_of(stored)] if stored else []
@@ -538,7 +555,7 @@ class History(OutcomeWitness):
             records.append(record_of(hinted_copy(hint)))
         return max(
             (
-                process.held.get(dot, -1)
+                process.dot_positions.get(dot, -1)
                 for record in records
                 if self.covers(record, mint)
                 for dot in self._dots_of(record)
@@ -590,7 +607,7 @@ class History(OutcomeWitness):
 
     def _forget_reaps(self, machine: "Machine") -> None:
         world = self._world
-        rings = (world.ring, *world.far_rings)
+        rings = (world.ring, *world.remote_rings)
         partition_of = world.ring.partition_of_engine_key
         for key_history in self.keys.values():
             partition = partition_of(key_history.key)
@@ -602,7 +619,7 @@ class History(OutcomeWitness):
             ]
             # A member that has never started has no machine.
             owners, others = (
-                [world.everybody[member] for member in members if member in world.everybody]
+                [world.all_machines[member] for member in members if member in world.all_machines]
                 for members in (owner_ids, other_ids)
             )
             if machine in owners + others:

@@ -86,7 +86,7 @@ from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
 from kvorum.protocol.requests.quorum_read import NO_COMPLETE_REPLICA
 from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
-from kvorum.simulator.checks.key_history import Copy, KeyHistory, Mint, Write
+from kvorum.simulator.checks.key_history import AcknowledgedCopy, KeyHistory, Write, WrittenVersion
 from kvorum.simulator.plans.plan import SECOND, TablePlan
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.wire.client_frames import (
@@ -101,7 +101,7 @@ from kvorum.wire.client_frames import (
 from kvorum.wire.framing import PUT_OK, REFUSED, UNKNOWN
 
 if TYPE_CHECKING:
-    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.connections import SimulatedInboundConnection
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
@@ -109,12 +109,12 @@ if TYPE_CHECKING:
 FRAME_HEAD: Final = 4
 # The regions of a new cluster must become readable within this time.
 FIRST_SYNC_US: Final = 6_000_000
-LATE_MARGIN: Final = 1_000
+LATE_MARGIN_US: Final = 1_000
 # Time allowed for the reaper to scan a partition again and complete a reap round.
-WALK: Final = 10 * SECOND
+REAP_ROUND_US: Final = 10 * SECOND
 
 
-class Checks:
+class InvariantChecker:
     """Checks the responses to clients and the final state against the recorded history."""
 
     def __init__(self, world: "World", history: History) -> None:
@@ -137,7 +137,9 @@ class Checks:
 
     # Put responses, checked when the coordinator sends them.
 
-    def on_answer_leaves(self, process: "Process", port: "Accepted", frame: bytes) -> None:
+    def on_answer_leaves(
+        self, process: "Process", port: "SimulatedInboundConnection", frame: bytes
+    ) -> None:
         kind = frame[FRAME_HEAD]
         if kind not in (PUT_OK, REFUSED, UNKNOWN):
             return
@@ -151,24 +153,26 @@ class Checks:
             return  # A forwarded response was already checked on its coordinator.
         write = self._history.writes[put_id]
         context = payload[PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count :]
-        mint = self._answered_for(coordinator, write, context)
+        mint = self._acknowledged_version(coordinator, write, context)
         if mint is None:
             self._world.fail(f"hollow ack: {write.text} was acknowledged but never stored")
             return
         acks = [
             unpack_ack(payload, PUT_OK_HEAD_BYTES + ACK_BYTES * index) for index in range(ack_count)
         ]
-        self._count_acks(process.machine, write, acks)
+        self._check_ack_counts(process.machine, write, acks)
         if write.table.name in self.drop_begun:
             return
         for member, level, _ in acks:
-            machine = self._world.everybody[member]
+            machine = self._world.all_machines[member]
             # A fallback node may have delivered its hint to the owners before the response is sent.
-            if self._take_copies_of_owners(write, mint, machine):
+            if self._record_handed_off_copies(write, mint, machine):
                 continue
-            self._take_copy(write, mint, machine, level)
+            self._record_copy(write, mint, machine, level)
 
-    def _answered_for(self, member: int, write: Write, context: bytes) -> Mint | None:
+    def _acknowledged_version(
+        self, member: int, write: Write, context: bytes
+    ) -> WrittenVersion | None:
         """Return the version that a put response refers to, identified by the clock in its context.
 
         The coordinator either created this version, or found it stored by an earlier attempt of the
@@ -180,28 +184,30 @@ class Checks:
         candidates = own or matching
         return candidates[-1] if candidates else None
 
-    def _take_copies_of_owners(self, write: Write, mint: Mint, machine: "Machine") -> bool:
+    def _record_handed_off_copies(
+        self, write: Write, mint: WrittenVersion, machine: "Machine"
+    ) -> bool:
         """Record the owners to which a fallback node has delivered the write since its ack."""
         process = machine.process
         if process is not None and self._history.holds(process, mint):
             return False
         taken = False
-        for owner, record, at in self._history.went_home.get((machine.member, write.key), ()):
+        for owner, record, at in self._history.delivered_hints.get((machine.member, write.key), ()):
             if self._history.covers(record, mint):
                 taken = True
                 # The owner may have lost its disk after the delivery.
                 if owner is not None and owner.destroyed_at < at:
-                    self._history.take_home(mint, owner)
+                    self._history.record_owner_copy(mint, owner)
         return taken
 
-    def _count_acks(
+    def _check_ack_counts(
         self, coordinator: "Machine", write: Write, acks: list[tuple[int, int, int]]
     ) -> None:
         if not write.sloppy and any(fallback for _, _, fallback in acks):
             self._world.fail(
                 f"strict: {write.text} allows no fallback nodes, but its acks are {acks}"
             )
-        everybody = self._world.everybody
+        everybody = self._world.all_machines
         regions = self._world.ring.topology.regions
         # Only local acks count, unless the coordinator's region is leaving and writes to the owners
         # in another region.
@@ -221,24 +227,29 @@ class Checks:
                 f"acknowledged with {acks}"
             )
 
-    def _take_copy(self, write: Write, mint: Mint, machine: "Machine", level: int) -> None:
+    def _record_copy(
+        self, write: Write, mint: WrittenVersion, machine: "Machine", level: int
+    ) -> None:
         """Check that an acknowledged copy exists at the claimed durability level, and record it."""
         world = self._world
         process = machine.process
         now = world.schedule.now
-        if machine.touched_at >= mint.minted_at or machine.destroyed_at >= mint.minted_at:
-            self._take_touched_copy(write, mint, machine, level)
+        if machine.stopped_at >= mint.minted_at or machine.destroyed_at >= mint.minted_at:
+            self._record_copy_after_failure(write, mint, machine, level)
             return
         position = -1
         if process is not None and self._history.holds(process, mint):
             store = process.store
             # The dot is unknown to the process if it received only a value that supersedes it.
-            position = process.held.get(mint.dot, store.position)
+            position = process.dot_positions.get(mint.dot, store.position)
             missing = (
                 level == LEVEL_DISK
-                and store.durable_position < process.held.get(mint.dot, 0)
+                and store.durable_position < process.dot_positions.get(mint.dot, 0)
                 and not machine.volatile
-            ) or (level >= LEVEL_OS and store.written_position < process.held.get(mint.dot, 0))
+            ) or (
+                level >= LEVEL_OS
+                and store.written_position < process.dot_positions.get(mint.dot, 0)
+            )
             if level == LEVEL_DISK and machine.volatile:
                 missing = True
         elif process is not None and self._history.is_with_owners(process, mint):
@@ -251,19 +262,21 @@ class Checks:
                 f"durability level {level}, but it does not"
             )
             return
-        copy = Copy(machine, mint, position, level == LEVEL_DISK, now)
+        copy = AcknowledgedCopy(machine, mint, position, level == LEVEL_DISK, now)
         copy.unbroken = True
         machine.copies.append(copy)
         write.copies.append(copy)
 
-    def _take_touched_copy(self, write: Write, mint: Mint, machine: "Machine", level: int) -> None:
+    def _record_copy_after_failure(
+        self, write: Write, mint: WrittenVersion, machine: "Machine", level: int
+    ) -> None:
         """Record an acknowledged copy on a machine that has failed since the write,
         if it survived.
         """
         process = machine.process
         if machine.volatile or machine.destroyed_at >= mint.minted_at:
             return
-        copy = Copy(machine, mint, -1, True, self._world.schedule.now)
+        copy = AcknowledgedCopy(machine, mint, -1, True, self._world.schedule.now)
         if process is not None:
             if not self._history.holds(process, mint):
                 if level == LEVEL_DISK:
@@ -283,7 +296,7 @@ class Checks:
 
     # Responses, checked when the client receives them.
 
-    def judge_put(self, write: Write, stored: Stored) -> None:
+    def check_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
         if history is None or not write.mints:
             self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
@@ -293,8 +306,8 @@ class Checks:
             return
         claimed = history.mask_of(context_seen(stored.context))
         own = 0
-        for each in write.mints:
-            own |= each.bit | each.past
+        for version in write.mints:
+            own |= version.bit | version.past
         if claimed & ~(own | history.superseded | history.reaped):
             self._world.fail(
                 f"vanished: the context of {write.text} covers writes that were never "
@@ -306,7 +319,7 @@ class Checks:
                 f"vanished: the context of {write.text} does not cover the write itself"
             )
 
-    def judge_get(
+    def check_get(
         self, key: bytes, table: TablePlan, name: str, started_at: int, found: Found
     ) -> None:
         dropped_at = self.dropped_at.get(table.name, started_at)
@@ -320,29 +333,31 @@ class Checks:
             return
         shown = self._shown(history, name, started_at, siblings)
         if history.lww:
-            self._judge_lww(history, name, started_at, found, siblings)
+            self._check_lww_get(history, name, started_at, found, siblings)
             return
         known = history.mask_of(context_seen(found.context))
         covered = known | history.reaped_before(started_at, self._world.read_behind(found))
         reaped = history.reaped_since(started_at)
         if table.name in self.drop_begun:
             return
-        self._judge_shown(history, name, covered, shown)
-        if len(siblings) > history.loose:
+        self._check_live_values(history, name, covered, shown)
+        if len(siblings) > history.sibling_limit:
             self._world.fail(
                 f"siblings: {name} has {len(siblings)} siblings, but its concurrent writes "
-                f"explain only {history.loose}"
+                f"explain only {history.sibling_limit}"
             )
         if not found.fallback_read:  # A fallback node cannot know whether it is missing writes.
-            self._world.renewal.judge_get(
+            self._world.wiped_regions.check_get(
                 history, name, found.coordinator, started_at, known | reaped
             )
         if not found.may_miss_acknowledged:
-            ring = self._world.ring_near(found.replicas[0])
+            ring = self._world.ring_of_member(found.replicas[0])
             owners_read = len(
                 [replica for replica in found.replicas if replica in ring.owners_of_engine_key(key)]
             )
-            self._judge_missed(history, name, started_at, ring, owners_read, known | reaped, True)
+            self._check_quorum_overlap(
+                history, name, started_at, ring, owners_read, known | reaped, True
+            )
         for copy in self._seen_by(history, started_at, found):
             if not (known | reaped) & copy.mint.bit:
                 self._world.fail(
@@ -350,7 +365,9 @@ class Checks:
                     f"which {copy.machine.name} holds"
                 )
 
-    def _seen_by(self, history: KeyHistory, started_at: int, found: Found) -> Iterator[Copy]:
+    def _seen_by(
+        self, history: KeyHistory, started_at: int, found: Found
+    ) -> Iterator[AcknowledgedCopy]:
         """Yield the copies that a get must have seen.
 
         A get that reports that it may be incomplete need not see the copies of a new owner, because
@@ -361,7 +378,7 @@ class Checks:
             if not (admitted and copy.machine.took_over(history.key, copy.taken_at)):
                 yield copy
 
-    def judge_left_out(
+    def check_omitted_keys(
         self,
         prefix: bytes,
         shown: dict[bytes, None],
@@ -380,9 +397,9 @@ class Checks:
             for mint in history.mints:
                 if mint.write.tombstone:
                     gone |= mint.bit
-            self._judge_missed(history, "an omitted key", started_at, ring, r, gone)
+            self._check_quorum_overlap(history, "an omitted key", started_at, ring, r, gone)
 
-    def _judge_missed(
+    def _check_quorum_overlap(
         self,
         history: KeyHistory,
         name: str,
@@ -452,12 +469,12 @@ class Checks:
             mask |= mint.bit
             write = mint.write
             ended = sibling.value is None and sibling.expiry != 0
-            self._world.expiry.judge_shown(mint, name, started_at, ended)
+            self._world.expiry.check_returned_value(mint, name, started_at, ended)
             if not ended and (sibling.value or b"") != write.value:
                 self._world.fail(f"strange value: {name} shows {sibling.value!r} for {write.text}")
         return mask
 
-    def _judge_shown(self, history: KeyHistory, name: str, covered: int, shown: int) -> None:
+    def _check_live_values(self, history: KeyHistory, name: str, covered: int, shown: int) -> None:
         expected = history.expected(covered)
         undead = shown & ~expected & ~history.brought_back
         if undead:
@@ -475,7 +492,7 @@ class Checks:
                 "neither returned nor superseded"
             )
 
-    def _judge_lww(
+    def _check_lww_get(
         self,
         history: KeyHistory,
         name: str,
@@ -493,7 +510,7 @@ class Checks:
                     f"{copy.mint.write.text}, which {copy.machine.name} holds"
                 )
 
-    def judge_error(self, what: str, error: KvorumError, key: bytes, started_at: int) -> None:
+    def check_error(self, what: str, error: KvorumError, key: bytes, started_at: int) -> None:
         """Check a request's error.
 
         Before the first fault, only limits and missing disks cause errors.
@@ -507,7 +524,7 @@ class Checks:
         is_expected = is_expected or (isinstance(error, OutcomeUnknown) and world.is_crowded)
         is_expected = is_expected or self._is_refused_before_first_sync(error)
         is_expected = is_expected or self._is_refused_while_initializing(error, key, started_at)
-        if world.plan.patient and not (world.struck or is_expected or world.plan.volatile):
+        if world.plan.patient and not (world.fault_injected or is_expected or world.plan.volatile):
             world.fail(f"unavailable: {what} failed although no fault was injected: {error}")
 
     def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
@@ -532,7 +549,7 @@ class Checks:
         that started first reach the others only with their next connection attempt.
         """
         world = self._world
-        if not (world.plan.started_by_hand and world.far_rings and key):
+        if not (world.plan.started_by_hand and world.remote_rings and key):
             return False
         if world.schedule.now >= FIRST_SYNC_US or NO_OWNER_REACHABLE not in str(error):
             return False
@@ -542,13 +559,13 @@ class Checks:
                 self._initialized_at.get((owner, partition), started_at) >= started_at
                 for owner in ring.owners(partition)
             )
-            for ring in (world.ring, *world.far_rings)
+            for ring in (world.ring, *world.remote_rings)
         )
 
-    def judge_moment(self, what: str, started_at: int) -> None:
+    def check_deadline(self, what: str, started_at: int) -> None:
         """Check that a request completed by its deadline."""
         late = self._world.schedule.now - started_at - self._world.plan.client_timeout
-        if late > LATE_MARGIN:
+        if late > LATE_MARGIN_US:
             self._world.fail(f"late: {what} completed {late} us after its deadline")
 
     # Background repair, checked while no client is active.
@@ -577,26 +594,26 @@ class Checks:
             holders = [
                 machine.name
                 for machine in self._owners(history)
-                if (record := record_at(machine, key)) and self._goes(record)
+                if (record := record_at(machine, key)) and self._is_reapable(record)
             ]
-            if holders and table not in self.drop_begun and not self.is_rotten(name):
+            if holders and table not in self.drop_begun and not self.is_corrupt_everywhere(name):
                 problems.append(
                     f"the deleted or expired key {name} is still stored on {', '.join(holders)}"
                 )
         return problems
 
-    def _goes(self, record: bytes) -> bool:
+    def _is_reapable(self, record: bytes) -> bool:
         """Return whether all values of a record were deleted or expired long enough ago to be
         reaped.
         """
         skew = self._world.plan.config.max_clock_skew_ms * 1_000
-        waits_until = gone_at(record, skew) + skew + WALK
+        waits_until = gone_at(record, skew) + skew + REAP_ROUND_US
         wall = EPOCH + self._world.schedule.now
         return waits_until <= wall
 
     # Final checks.
 
-    def judge_end(self) -> int:
+    def check_final_state(self) -> int:
         """Check the final state, and return the number of writes lost outside the guarantees."""
         self._history.request_counts.check()
         outside = 0
@@ -605,15 +622,15 @@ class Checks:
             first = history.mints[0].write
             if first.table.doomed:
                 continue
-            if first.table.name in self.lost_tables or self.is_rotten(first.name):
+            if first.table.name in self.lost_tables or self.is_corrupt_everywhere(first.name):
                 outside += len(history.acked)
                 continue
-            record = self._judge_equality(history)
+            record = self._check_replicas_equal(history)
             for write in history.acked:
-                outside += self._judge_survival(write, record)
+                outside += self._check_survival(write, record)
         return outside
 
-    def _judge_survival(self, write: Write, record: bytes) -> bool:
+    def _check_survival(self, write: Write, record: bytes) -> bool:
         """Check that an acknowledged write survived. Return True if it was lost, but excusably."""
         reaped = self._history.keys[write.key].reaped
         covered = [
@@ -622,7 +639,7 @@ class Checks:
             if reaped & mint.bit or (record and self._history.covers(record, mint))
         ]
         for copy in write.copies:
-            if copy.alive and copy.mint not in covered and not self._went_with_memory(copy):
+            if copy.alive and copy.mint not in covered and not self._was_lost_with_memory(copy):
                 self._world.fail(
                     f"lost: {write.text} is missing, although it was acknowledged and "
                     f"{copy.machine.name} held it"
@@ -630,7 +647,7 @@ class Checks:
                 return False
         return not covered
 
-    def _went_with_memory(self, copy: Copy) -> bool:
+    def _was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:
         """Return whether a copy was handed over to owners without disks, which all
         restarted since.
         """
@@ -638,10 +655,10 @@ class Checks:
         partition = world.ring.partition_of_engine_key(copy.mint.write.key)
         handed_at, owners = world.without_disk.get(partition, (-1, ()))
         return copy.taken_at <= handed_at and all(
-            world.everybody[owner].touched_at >= handed_at for owner in owners
+            world.all_machines[owner].stopped_at >= handed_at for owner in owners
         )
 
-    def is_rotten(self, name: str) -> bool:
+    def is_corrupt_everywhere(self, name: str) -> bool:
         """Return whether no owner has an intact record of a key, and at least one has a corrupt
         one.
 
@@ -654,9 +671,9 @@ class Checks:
         return False
 
     def _owners(self, history: KeyHistory) -> "list[Machine]":
-        return [self._world.everybody[owner] for owner in self._world.owners_of(history.key)]
+        return [self._world.all_machines[owner] for owner in self._world.owners_of(history.key)]
 
-    def judge_drop(self, name: str) -> None:
+    def check_table_dropped(self, name: str) -> None:
         """Check that no records of a dropped table remain, unless nodes may have forgotten the
         table.
         """
@@ -670,7 +687,7 @@ class Checks:
                 if machine.stored(history.key) is not None:
                     self._world.fail(f"undead: {machine.name} still holds {first.name}")
 
-    def _judge_equality(self, history: KeyHistory) -> bytes:
+    def _check_replicas_equal(self, history: KeyHistory) -> bytes:
         """Check that all owners have the same record for a key, and return that record."""
         world = self._world
         groups: dict[tuple[bytes, ...], list[str]] = {}
@@ -678,23 +695,23 @@ class Checks:
         for machine in self._owners(history):
             stored = record_at(machine, history.key)
             record = record or stored
-            groups.setdefault(self._worth(history, stored), []).append(machine.name)
+            groups.setdefault(self._comparable_content(history, stored), []).append(machine.name)
         name = history.mints[0].write.name
         if len(groups) > 1:
             sides = "; ".join(", ".join(names) for names in groups.values())
             world.fail(f"unequal: {name} differs between {sides} even after read repair")
         if record and history.lww:
-            self._judge_winner(history, name, record)
+            self._check_lww_winner(history, name, record)
         elif record:
             covered = history.mask_of(seen_of(record)) | history.reaped
             shown = 0
             for dot in alive(record):
                 mint = self._history.dots.get(dot)
                 shown |= mint.bit if mint is not None else 0
-            self._judge_shown(history, name, covered, shown)
+            self._check_live_values(history, name, covered, shown)
         return record
 
-    def _worth(self, history: KeyHistory, record: bytes) -> tuple[bytes, ...]:
+    def _comparable_content(self, history: KeyHistory, record: bytes) -> tuple[bytes, ...]:
         """Return the content of a record for comparison, without the dots that an owner has reaped.
 
         Owners reap one after another, and a reap round may still be in progress when the run ends.
@@ -707,7 +724,7 @@ class Checks:
             return ()
         return (b"%x" % seen, *values)
 
-    def _judge_winner(self, history: KeyHistory, name: str, record: bytes) -> None:
+    def _check_lww_winner(self, history: KeyHistory, name: str, record: bytes) -> None:
         mint = self._history.dots.get(order_of(record)[1])
         if mint is None or mint.write.key != history.key:
             self._world.fail(

@@ -27,11 +27,11 @@ FOREVER: Final = 1 << 62
 
 
 @dataclass(slots=True, eq=False)
-class Copy:
+class AcknowledgedCopy:
     """One node's acknowledged copy of a write, and whether it still exists and is durable."""
 
     machine: "Machine"
-    mint: "Mint"
+    mint: "WrittenVersion"
     # Position in the write-ahead log of the current process, or -1 if an earlier process wrote it.
     position: int
     durable: bool
@@ -41,7 +41,7 @@ class Copy:
     unbroken: bool = False
 
 
-class Mint:
+class WrittenVersion:
     """A version of a key: the dot that a coordinator created for a put, and its value."""
 
     __slots__ = ("dot", "encoded", "index", "member", "minted_at", "order", "past", "write")
@@ -87,8 +87,8 @@ class Write:
     outcome: str = OPEN
     acked_at: int = -1
     key: bytes = b""
-    mints: list[Mint] = field(default_factory=list)
-    copies: list[Copy] = field(default_factory=list)
+    mints: list[WrittenVersion] = field(default_factory=list)
+    copies: list[AcknowledgedCopy] = field(default_factory=list)
     text: str = ""
 
     def disks_of(self, w: int) -> int:
@@ -100,23 +100,34 @@ class KeyHistory:
     """All versions that were written under one key, and which of them have been reaped."""
 
     __slots__ = (
-        "_every_reap", "_forgotten", "_reaps", "acked", "key", "let_go", "loose", "lww", "mints",
-        "past_of_client", "reaped", "reaped_order", "superseded",
+        "_every_reap",
+        "_reaps",
+        "_undone_reaps",
+        "acked",
+        "key",
+        "lww",
+        "mints",
+        "past_of_client",
+        "reaped",
+        "reaped_order",
+        "reaped_records",
+        "sibling_limit",
+        "superseded",
     )  # fmt: skip
 
     def __init__(self, key: bytes, lww: bool) -> None:
         self.key = key
         self.lww = lww
-        self.mints: list[Mint] = []
+        self.mints: list[WrittenVersion] = []
         self.acked: list[Write] = []
         self.superseded = 0  # Mask of the dots that were in the context of any write.
         # Upper bound on the number of siblings. It counts each client's first write, and each write
         # whose context lacked an earlier write of the same client.
-        self.loose = 0
+        self.sibling_limit = 0
         # Mask of the dots that each client has written, by client name.
         self.past_of_client: dict[str, int] = {}
         # The pairs of a member and a record that the member has reaped.
-        self.let_go: dict[tuple[int, bytes], None] = {}
+        self.reaped_records: dict[tuple[int, bytes], None] = {}
         # Mask of the dots that an owner has reaped, and that must therefore never reappear.
         self.reaped = 0
         # For a last-write-wins key, the highest clock and dot that have been reaped.
@@ -125,7 +136,7 @@ class KeyHistory:
         # The reaps that are still recorded on the disk of some replica.
         self._reaps: list[tuple[int, int]] = []
         # The time and the mask of reaps that were undone by data loss.
-        self._forgotten: list[tuple[int, int]] = []
+        self._undone_reaps: list[tuple[int, int]] = []
 
     def reap(self, mask: int, now: int) -> None:
         self._every_reap.append((now, mask))
@@ -154,7 +165,7 @@ class KeyHistory:
         after ``moment``.
         """
         reaped = self.reaped
-        for time, mask in self._forgotten:
+        for time, mask in self._undone_reaps:
             if time >= moment:
                 reaped |= mask
         return reaped
@@ -167,7 +178,7 @@ class KeyHistory:
         shows their causal order after the actor has been retired.
         """
         mask = 0
-        for _, taken_back in self._forgotten:
+        for _, taken_back in self._undone_reaps:
             mask |= taken_back
         return mask
 
@@ -191,7 +202,7 @@ class KeyHistory:
         may_return = self.reaped & ~known
         self.reaped = self.reaped_before(FOREVER)
         if may_return:
-            self._forgotten.append((now, may_return))
+            self._undone_reaps.append((now, may_return))
 
     def mask_of_record(self, record: bytes) -> int:
         """Return the dots that a record has seen, or for last-write-wins, all dots
@@ -227,7 +238,7 @@ class KeyHistory:
             if mask >> mint.index & 1
         )
 
-    def held_before(self, started_at: int, replicas: tuple[int, ...]) -> Iterator[Copy]:
+    def held_before(self, started_at: int, replicas: tuple[int, ...]) -> Iterator[AcknowledgedCopy]:
         """Yield the copies that ``replicas`` acknowledged before a get began, which it must see."""
         for write in self.acked:
             if write.acked_at <= started_at:

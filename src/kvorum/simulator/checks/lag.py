@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
     from kvorum.simulator.workloads.atomic_table import AcknowledgedWrite
 
-CHECK_INTERVAL: Final = SECOND // 10
-NORMAL_LAG: Final = 2 * SECOND
-NORMAL_FOR: Final = 3 * SECOND  # The lag has recovered when it stays normal for this long.
-RECOVERY_TIME: Final = 60 * SECOND
+CHECK_INTERVAL_US: Final = SECOND // 10
+NORMAL_LAG_US: Final = 2 * SECOND
+NORMAL_FOR_US: Final = 3 * SECOND  # The lag has recovered when it stays normal for this long.
+RECOVERY_TIMEOUT_US: Final = 60 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +50,12 @@ class LagChecker:
         self._world = world
         # By target region: its current processes, and the ids of the writes that were checked while
         # these processes were running.
-        self._found: dict[str, tuple[list[Process], set[bytes]]] = {}
+        self._checked: dict[str, tuple[list[Process], set[bytes]]] = {}
 
     def start(self) -> None:
         """Check the bound from now on, at short intervals."""
         self.check_bound()
-        self._world.schedule.after(CHECK_INTERVAL, self.start)
+        self._world.schedule.after(CHECK_INTERVAL_US, self.start)
 
     def _lags(self) -> Iterator[tuple["Process", str, str, int | None]]:
         """Yield each reported lag, with its reporter, source region and target region."""
@@ -92,17 +92,17 @@ class LagChecker:
         processes = [machine.process for machine in machines if machine.process is not None]
         if len(processes) < len(machines):
             return  # The write may be on the disk of a node that is down.
-        checked_with, checked = self._found.get(target, ([], set()))
+        checked_with, checked = self._checked.get(target, ([], set()))
         if checked_with != processes:
             checked = set()  # A restart may have lost writes.
-        self._found[target] = processes, checked
+        self._checked[target] = processes, checked
         destroyed_at = max(
-            max(machine.destroyed_at, machine.touched_at if machine.volatile else -1)
-            for machine in world.everybody.values()
+            max(machine.destroyed_at, machine.stopped_at if machine.volatile else -1)
+            for machine in world.all_machines.values()
         )
         for write in self._writes(checked):
             origin = write.origin
-            if origin.region == target or origin.is_given_up or write.sent_at <= destroyed_at:
+            if origin.region == target or origin.is_declared_lost or write.sent_at <= destroyed_at:
                 checked.add(write.put_id)  # The reported lag makes no guarantee about this write.
                 continue
             if origin.region != source or write.acked_at >= watermark:
@@ -127,7 +127,7 @@ class LagChecker:
                 yield _Acknowledged(
                     write.put_id,
                     write.text,
-                    world.everybody[surviving[0].member],
+                    world.all_machines[surviving[0].member],
                     write.sent_at,
                     write.acked_at,
                     partial(self._holds, write),
@@ -158,7 +158,7 @@ class LagChecker:
     def _abnormal(self) -> str:
         """Describe a reported lag that is unknown or too large, or return an empty string."""
         for process, source, target, lag in self._lags():
-            if lag is None or lag > NORMAL_LAG:
+            if lag is None or lag > NORMAL_LAG_US:
                 value = "an unknown lag" if lag is None else f"a lag of {lag / SECOND:.1f} s"
                 route = f"from {region_name(source)} to {region_name(target)}"
                 return f"{process.machine.name} reports {value} {route}"
@@ -167,8 +167,10 @@ class LagChecker:
     def check_recovery(self, load: Callable[[], None] | None = None) -> None:
         """Run a healed cluster until the lag stays normal. ``load`` is called at each interval."""
         schedule = self._world.schedule
-        deadline, normal_since = schedule.now + RECOVERY_TIME, schedule.now
-        while (abnormal := self._abnormal()) or (load and schedule.now < normal_since + NORMAL_FOR):
+        deadline, normal_since = schedule.now + RECOVERY_TIMEOUT_US, schedule.now
+        while (abnormal := self._abnormal()) or (
+            load and schedule.now < normal_since + NORMAL_FOR_US
+        ):
             if abnormal and schedule.now > deadline:
                 self._world.fail(f"lag stays: {abnormal}, although everything is healed")
                 return
@@ -176,4 +178,4 @@ class LagChecker:
                 normal_since = schedule.now
             if load is not None:
                 load()
-            schedule.run_until(schedule.now + CHECK_INTERVAL)
+            schedule.run_until(schedule.now + CHECK_INTERVAL_US)

@@ -26,7 +26,7 @@ ADD: Final = "add"  # Adds to the stored number. A missing key counts as 0.
 
 
 @dataclass(slots=True, eq=False)
-class Operation:
+class HistoryOperation:
     """One client operation in the history of a key."""
 
     kind: str
@@ -62,7 +62,9 @@ class Operation:
         return after == (self.put_id, total) and (self.ended == NEVER or after == self.seen)
 
 
-def objection(writes: Sequence[tuple[bytes, Held]], operations: Sequence[Operation]) -> str:
+def linearizability_error(
+    writes: Sequence[tuple[bytes, Held]], operations: Sequence[HistoryOperation]
+) -> str:
     """Return why a history is not linearizable, or an empty string if it is linearizable.
 
     ``writes`` are the writes that took effect, in order. Each consists of the put id and the

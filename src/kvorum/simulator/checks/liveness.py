@@ -36,21 +36,23 @@ from kvorum.wire.client_frames import READ_FIRST
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
-    from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
+    from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
-LIMIT: Final = 500_000  # Long enough to try three unresponsive nodes in a row.
-LOOK: Final = 5_000  # Interval at which the checker samples which hosts can reach each other.
-NOTICED: Final = SECOND  # Time within which all nodes notice a failure.
+LIMIT_US: Final = 500_000  # Long enough to try three unresponsive nodes in a row.
+SAMPLE_INTERVAL_US: Final = (
+    5_000  # Interval at which the checker samples which hosts can reach each other.
+)
+FAILURE_NOTICED_US: Final = SECOND  # Time within which all nodes notice a failure.
 NEVER: Final = 1 << 62
 
 
-class Promptness:
+class LivenessChecker:
     """Checks the latency of operations during network partitions and node failures."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         # By host and member: since when the host has been able to reach the member, or ``NEVER``.
-        self._since: dict[tuple[int, int], int] = {}
+        self._reachable_since: dict[tuple[int, int], int] = {}
         # By client host and number of nodes needed: since when the client has been entitled. This
         # cache is cleared at every sample.
         self._entitled: dict[tuple[int, int], int] = {}
@@ -62,17 +64,17 @@ class Promptness:
         # When each member was last allowed to delay requests while its replicas were being
         # confirmed.
         self._waited_at: dict[int, int] = {}
-        self._convicted: dict[Operation, None] = {}
-        self._look()
+        self._reported: dict[WorkloadOperation, None] = {}
+        self._sample()
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         """Check the pending operations, and then sample which hosts can reach each other."""
         world = self._world
         if world.healed:
             return
         for client in world.clients:
             for operation in client.pending:
-                self._judge(operation)
+                self._check(operation)
         self._entitled.clear()
         now = world.schedule.now
         members = world.machines
@@ -89,23 +91,23 @@ class Promptness:
                 half_cut = self._half_cut.pop((host, member), now)
                 if outbound_ok != inbound_ok:
                     self._half_cut[host, member] = half_cut
-                since = self._since.get((host, member), 0 if now == 0 else NEVER)
+                since = self._reachable_since.get((host, member), 0 if now == 0 else NEVER)
                 if not up:
-                    self._since[host, member] = NEVER
+                    self._reachable_since[host, member] = NEVER
                     if since != NEVER:
                         self._failed_at = now
                 elif since == NEVER:
-                    self._since[host, member] = now + now - half_cut
+                    self._reachable_since[host, member] = now + now - half_cut
         for member, machine in members.items():
             if machine.process is None:
                 self._down_at[member] = now
             elif (
                 machine.process.node.partitions.verifying
                 and now - self._down_at.get(member, 0) <= CONFIRM_TIMEOUT_US
-                and any(self._since[member, other] == NEVER for other in members)
+                and any(self._reachable_since[member, other] == NEVER for other in members)
             ):
                 self._waited_at[member] = now
-        world.schedule.after(LOOK, self._look)
+        world.schedule.after(SAMPLE_INTERVAL_US, self._sample)
 
     def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
         """Return since when the client has reached a node that reaches enough other nodes."""
@@ -118,32 +120,32 @@ class Promptness:
         best, host = NEVER, client.host
         for member in [client.only] if client.only else self._world.machines:
             reached = sorted(
-                self._since.get((member, other), NEVER)
+                self._reachable_since.get((member, other), NEVER)
                 for other in self._world.machines
                 if other != member
             )
             others = reached[needed - 2] if needed > 1 else 0
             serves = self._waited_at.get(member, 0)
-            best = min(best, max(self._since.get((host, member), NEVER), others, serves))
+            best = min(best, max(self._reachable_since.get((host, member), NEVER), others, serves))
         return best
 
-    def on_end(self, operation: "Operation") -> None:
+    def on_end(self, operation: "WorkloadOperation") -> None:
         """Check an operation that has completed."""
         if self._world.healed:
             return
-        self._judge(operation)
-        self._convicted.pop(operation, None)
+        self._check(operation)
+        self._reported.pop(operation, None)
 
-    def _is_with_one_just_heard(self, client: "SimulatedClient", put: Put) -> bool:
+    def _went_to_recently_seen_node(self, client: "SimulatedClient", put: Put) -> bool:
         """Return whether the put went to an unreachable node that had responded shortly before."""
         contact = put.contact
         return (
             contact is not None
-            and self._since.get((client.host, contact.member)) == NEVER
+            and self._reachable_since.get((client.host, contact.member)) == NEVER
             and put.sent_at - contact.heard_at < IDLE_AFTER
         )
 
-    def _judge(self, operation: "Operation") -> None:
+    def _check(self, operation: "WorkloadOperation") -> None:
         request = operation.request
         if isinstance(request, Put):
             needed = request.options.w or operation.table.w
@@ -162,16 +164,16 @@ class Promptness:
                 f"{request.error}"
             )
         if isinstance(request, Put) and (
-            operation.started_at < max(since, self._failed_at + NOTICED)
-            or self._is_with_one_just_heard(operation.client, request)
+            operation.started_at < max(since, self._failed_at + FAILURE_NOTICED_US)
+            or self._went_to_recently_seen_node(operation.client, request)
         ):
             return
         began = max(operation.started_at, since, self._failed_at)
         if isinstance(request, Put) and request.contact is not None:
             began = max(began, self._waited_at.get(request.contact.member, 0))
         took = self._world.schedule.now - began
-        if took > LIMIT * max(needed - 1, 1) and operation not in self._convicted:
-            self._convicted[operation] = None
+        if took > LIMIT_US * max(needed - 1, 1) and operation not in self._reported:
+            self._reported[operation] = None
             self._world.fail(
                 f"not prompt: {operation.kind} {operation.name} of {operation.client.name} has "
                 f"been pending for {took // 1000} ms although {needed} nodes are reachable"

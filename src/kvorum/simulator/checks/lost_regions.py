@@ -10,7 +10,7 @@ continues as a separate cluster, and no write may cross between the two clusters
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.cluster.topology import Topology
-from kvorum.simulator.checks.key_history import Copy, Mint
+from kvorum.simulator.checks.key_history import AcknowledgedCopy, WrittenVersion
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
@@ -19,18 +19,18 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 # Time after the faults are healed within which all nodes must learn of the declaration.
-HEARING: Final = 30 * SECOND
+FENCING_TIMEOUT_US: Final = 30 * SECOND
 
 
-class GivenUp:
+class LostRegionChecker:
     """Checks the regions that were declared lost in one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self.machines: dict[int, Machine] = {}
         # The copies that each node had acknowledged when its region was declared lost.
-        self._copies: dict[int, list[Copy]] = {}
-        self._heard: dict[int, None] = {}  # The surviving members that know of the declaration.
+        self._copies: dict[int, list[AcknowledgedCopy]] = {}
+        self._informed: dict[int, None] = {}  # The surviving members that know of the declaration.
         self._known_at = -1  # When all surviving members knew of the declaration, or -1.
         # Whether a lost region may have had tables that no surviving node knew.
         self.may_have_tables = False
@@ -41,13 +41,13 @@ class GivenUp:
             for member in before.members:
                 lost_machine = self._world.machines.get(member.id)
                 if member.region == region and lost_machine is not None:
-                    self._take(lost_machine)
+                    self._mark_lost(lost_machine)
             # Members that had left the region earlier handed their data to nodes that are now lost,
             # too.
-            for machine in self._world.everybody.values():
+            for machine in self._world.all_machines.values():
                 if machine.region == region and machine.member not in self.machines:
                     _forget_copies(machine)
-            self._heard.clear()
+            self._informed.clear()
             self._known_at = -1
             self.may_have_tables |= self._has_tables_alone()
 
@@ -62,55 +62,55 @@ class GivenUp:
         """Record that a node has learned of a topology, which may declare regions lost."""
         if not self.machines or topology.removals != self._world.ring.topology.removals:
             return
-        self._heard[machine.member] = None
-        if all(member in self._heard for member in self._world.machines):
+        self._informed[machine.member] = None
+        if all(member in self._informed for member in self._world.machines):
             self._known_at = self._world.schedule.now
 
-    def _take(self, machine: "Machine") -> None:
+    def _mark_lost(self, machine: "Machine") -> None:
         """Mark a machine's region as lost, so that the survivors are not expected
         to have its data.
         """
-        machine.is_given_up = True
+        machine.is_declared_lost = True
         del self._world.machines[machine.member]
         self.machines[machine.member] = machine
         self._copies[machine.member] = machine.copies[:]
         _forget_copies(machine)
 
-    def judge_mixing(self, process: "Process", mint: Mint) -> None:
+    def check_no_crossing(self, process: "Process", mint: WrittenVersion) -> None:
         """Check that no write crosses from a lost region into the surviving cluster."""
         machine = process.machine
-        is_strange = mint.member in self.machines and not machine.is_given_up
+        is_strange = mint.member in self.machines and not machine.is_declared_lost
         if is_strange and 0 <= self._known_at < mint.minted_at:
             self._world.fail(
                 f"given up: {machine.name} stored {mint.write.text}, which was written in a lost "
                 "region after all surviving nodes knew that it was declared lost"
             )
 
-    def judge_end(self) -> None:
+    def check_final_state(self) -> None:
         """Check the running nodes of lost regions, once they have had time to learn of their
         status.
         """
         if not self.machines:
             return
         world = self._world
-        world.schedule.run_until(world.schedule.now + HEARING, self._is_settled)
+        world.schedule.run_until(world.schedule.now + FENCING_TIMEOUT_US, self._is_settled)
         for machine in self.machines.values():
             process = machine.process
             if process is None:
                 continue
-            if wrong := self._wrong(process):
+            if wrong := self._fencing_error(process):
                 world.fail(f"given up: {machine.name} {wrong}")
-            if self._goes_on(process):
+            if self._is_separate_cluster(process):
                 continue
             for copy in self._copies[machine.member]:
                 is_dropped = copy.mint.write.table.name in world.checks.drop_begun
-                if copy.alive and not is_dropped and not self._is_there(process, copy.mint):
+                if copy.alive and not is_dropped and not self._has_write(process, copy.mint):
                     world.fail(
                         f"given up: {machine.name} has removed {copy.mint.write.text}, although "
                         "it may have had the only copy"
                     )
 
-    def _is_there(self, process: "Process", mint: Mint) -> bool:
+    def _has_write(self, process: "Process", mint: WrittenVersion) -> bool:
         """Return whether a node has a write, or has handed its partition to nodes that have it.
 
         A handover is possible if the region was told to leave before it was declared lost.
@@ -122,14 +122,14 @@ class GivenUp:
             candidates += self._world.running
         return any(self._world.history.holds(candidate, mint) for candidate in candidates)
 
-    def _goes_on(self, process: "Process") -> bool:
+    def _is_separate_cluster(self, process: "Process") -> bool:
         """Return whether the node's region has itself declared the surviving regions lost."""
         removals = process.node.ring.topology.removals
         return any(region in removals for region in self._world.ring.topology.regions)
 
-    def _wrong(self, process: "Process") -> str:
+    def _fencing_error(self, process: "Process") -> str:
         is_fenced = process.node.fencing.by is not None
-        if self._goes_on(process):
+        if self._is_separate_cluster(process):
             return (
                 "is fenced, although its region continues as a separate cluster"
                 if is_fenced
@@ -141,7 +141,7 @@ class GivenUp:
         running = [
             machine.process for machine in self.machines.values() if machine.process is not None
         ]
-        return not any(self._wrong(process) for process in running)
+        return not any(self._fencing_error(process) for process in running)
 
 
 def _forget_copies(machine: "Machine") -> None:

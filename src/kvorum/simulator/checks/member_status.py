@@ -13,12 +13,12 @@ from kvorum.simulator.plans.plan import SECOND
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-BELIEF_PATIENCE: Final = 30 * SECOND  # Measured from the time when all faults are healed.
-REFUTED_WITHIN: Final = 5 * SECOND
-LOOK_AGAIN: Final = SECOND // 2
+RECOVERY_TIMEOUT_US: Final = 30 * SECOND  # Measured from the time when all faults are healed.
+REFUTE_TIMEOUT_US: Final = 5 * SECOND
+POLL_INTERVAL_US: Final = SECOND // 2
 
 
-def doubts(world: "World") -> list[str]:
+def false_suspicions(world: "World") -> list[str]:
     """Describe each running member that another member does not consider alive."""
     problems = []
     for process in world.running:
@@ -30,11 +30,11 @@ def doubts(world: "World") -> list[str]:
     return problems
 
 
-def judge_beliefs(world: "World", healed_at: int) -> None:
+def check_members_alive(world: "World", healed_at: int) -> None:
     """Report a failure unless all running members soon consider each other alive."""
     schedule = world.schedule
-    until = max(healed_at + BELIEF_PATIENCE, schedule.now + REFUTED_WITHIN)
-    while doubts(world) and schedule.now < until:
-        schedule.run_until(schedule.now + LOOK_AGAIN)
-    for problem in doubts(world):
+    until = max(healed_at + RECOVERY_TIMEOUT_US, schedule.now + REFUTE_TIMEOUT_US)
+    while false_suspicions(world) and schedule.now < until:
+        schedule.run_until(schedule.now + POLL_INTERVAL_US)
+    for problem in false_suspicions(world):
         world.fail(f"unbelieved: {problem}, half a minute after everything was healed")

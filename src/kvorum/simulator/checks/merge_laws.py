@@ -13,7 +13,7 @@ from kvorum.model.records.record import supersedes
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-ONE_OF: Final = 4  # One in this many new records is checked.
+SAMPLE_EVERY: Final = 4  # One in this many new records is checked.
 
 
 class MergeLaws:
@@ -23,15 +23,15 @@ class MergeLaws:
         self._world = world
         self._seen = 0
         # The last two sampled records of each key.
-        self._taken: dict[bytes, tuple[bytes, bytes]] = {}
+        self._sampled: dict[bytes, tuple[bytes, bytes]] = {}
 
     def on_record(self, key: bytes, record: bytes) -> None:
         """Consider a record that no node has stored before for the sample."""
         self._seen += 1
-        if self._seen % ONE_OF:
+        if self._seen % SAMPLE_EVERY:
             return
-        older, newer = self._taken.get(key, (record, record))
-        self._taken[key] = (newer, record)
+        older, newer = self._sampled.get(key, (record, record))
+        self._sampled[key] = (newer, record)
         broken = broken_law(record, older, newer)
         if broken:
             texts = ", ".join(operand.hex() for operand in (record, older, newer))

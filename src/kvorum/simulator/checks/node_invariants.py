@@ -25,13 +25,15 @@ from kvorum.wire.batch_client import Link, ReplyHandler
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
 
-PATIENCE: Final = 50_000  # Requests that are younger than this are not checked.
+MIN_AGE_US: Final = 50_000  # Requests that are younger than this are not checked.
 # Allowance for the metadata that one iteration writes: leases, reap generations and hint removals.
-NOTES: Final = 2_000
-TOPOLOGY: Final = 400  # Upper bound on the size of an encoded topology, per partition.
+METADATA_BYTES: Final = 2_000
+TOPOLOGY_BYTES_PER_PARTITION: Final = (
+    400  # Upper bound on the size of an encoded topology, per partition.
+)
 
 
-def judge_bounds(process: "Process", overlay_before: int) -> None:
+def check_memory_bounds(process: "Process", overlay_before: int) -> None:
     """Check a node's memory use. ``overlay_before`` is the memtable size before the iteration."""
     name = process.machine.name
     for link in process.env.dirty:
@@ -44,7 +46,9 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
     if buffer.bytes >= buffer.limit_bytes:
         process.world.crowded = True
     # A topology and a vote on the next topology are written even if the memtable is full.
-    metadata_bytes = NOTES + 2 * TOPOLOGY * process.node.ring.partitions
+    metadata_bytes = (
+        METADATA_BYTES + 2 * TOPOLOGY_BYTES_PER_PARTITION * process.node.ring.partitions
+    )
     if overlay_before >= buffer.limit_bytes and buffer.bytes > overlay_before + metadata_bytes:
         process.world.fail(
             f"overlay bounds: {name} added {buffer.bytes - overlay_before} bytes to a memtable "
@@ -59,11 +63,11 @@ def judge_bounds(process: "Process", overlay_before: int) -> None:
         )
 
 
-def judge_stuck(process: "Process") -> None:
+def check_not_stuck(process: "Process") -> None:
     """Check that a node's oldest open request is waiting for an event that will occur."""
     env = process.env
     oldest = next((request for request in process.node.requests.open if not request.answered), None)
-    if oldest is None or env.now - oldest.started_at < PATIENCE:
+    if oldest is None or env.now - oldest.started_at < MIN_AGE_US:
         return
     if process.node.ring.epoch < process.world.ring.epoch:
         # Replicas may have rejected the outdated epoch, so the request waits for the new topology.
@@ -71,7 +75,7 @@ def judge_stuck(process: "Process") -> None:
     if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
         return  # A timer will start the next round of reads.
     links = chain(env.links.values(), env.large_links.values())
-    if any(_asks(link, oldest) for link in links):
+    if any(_awaits_response(link, oldest) for link in links):
         return
     if isinstance(oldest, PutCoordinator):
         store = process.store
@@ -89,7 +93,7 @@ def judge_stuck(process: "Process") -> None:
     )
 
 
-def _asks(link: Link, request: ReplyHandler) -> bool:
+def _awaits_response(link: Link, request: ReplyHandler) -> bool:
     """Return whether a request, or its read from a remote region, awaits a response on a link."""
     batches = chain(link.in_flight, link.unmarked, link._unsent)
     waiting = chain(

@@ -2,29 +2,29 @@
 
 from typing import TYPE_CHECKING
 
-from kvorum.simulator.checks.refused_writes import RefusedWrites
+from kvorum.simulator.checks.refused_writes import RefusedWriteChecker
 from kvorum.simulator.checks.request_counts import RequestCounts
-from kvorum.simulator.observer import Witness
+from kvorum.simulator.observer import SimulationObserver
 
 if TYPE_CHECKING:
-    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.connections import SimulatedInboundConnection
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
 
-class OutcomeWitness(Witness):
+class OutcomeObserver(SimulationObserver):
     """Passes events to the checkers of refused writes and of request counters."""
 
     def __init__(self, world: "World") -> None:
-        self.refused_writes = RefusedWrites(world)
+        self.refused_writes = RefusedWriteChecker(world)
         self.request_counts = RequestCounts(world)
 
     def watch(self, process: "Process") -> None:
         self.refused_writes.watch(process)
         self.request_counts.watch(process)
 
-    def on_client_frame(self, port: "Accepted", payload: bytes) -> None:
+    def on_client_frame(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         self.request_counts.on_request(port, payload)
 
-    def on_frames_leave(self, port: "Accepted", frames: list[bytes]) -> None:
+    def on_frames_leave(self, port: "SimulatedInboundConnection", frames: list[bytes]) -> None:
         self.request_counts.on_responses(port, frames)

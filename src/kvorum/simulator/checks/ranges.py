@@ -38,7 +38,7 @@ class RangeAgreement:
         self._send = send
         self._random = world.schedule.random_for("range agreement")
 
-    def judge(self) -> None:
+    def check(self) -> None:
         world = self._world
         writes = [
             history.mints[0].write
@@ -50,18 +50,20 @@ class RangeAgreement:
             return
         chosen = self._random.choice(writes)
         records = [write for write in writes if _names(write)[:2] == _names(chosen)[:2]]
-        ring = self._random.choice([world.ring, *world.far_rings])
-        members = [each.id for each in ring.topology.members if each.region == ring.region]
+        ring = self._random.choice([world.ring, *world.remote_rings])
+        members = [
+            candidate.id for candidate in ring.topology.members if candidate.region == ring.region
+        ]
         members = [member for member in members if member in world.machines]
         self._compare(records, members, "on a healthy cluster")
 
         owners = ring.owners_of_engine_key(chosen.key)
         survivors = [member for member in members if member not in owners]
-        if not world.far_rings or not survivors:
+        if not world.remote_rings or not survivors:
             return
         for owner in owners:
-            world.everybody[owner].wanted = False
-            world.everybody[owner].kill()
+            world.all_machines[owner].should_run = False
+            world.all_machines[owner].kill()
         world.schedule.run_until(world.schedule.now + FAILURE_DETECTION_US)
         self._compare(records, survivors, "while its owners in this region are down")
 
@@ -70,7 +72,7 @@ class RangeAgreement:
         if not members:
             return
         member = self._random.choice(members)
-        client = world.add_client(only=member, region=world.everybody[member].region)
+        client = world.add_client(only=member, region=world.all_machines[member].region)
         for _ in range(ATTEMPTS):
             by_gets = self._read_by_gets(client, records)
             if by_gets is None:

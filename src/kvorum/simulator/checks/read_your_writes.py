@@ -4,13 +4,13 @@ from typing import TYPE_CHECKING
 
 from kvorum.client.results import Found
 from kvorum.model.records.causal_context import context_clock, context_seen
-from kvorum.simulator.checks.key_history import KeyHistory, Mint
+from kvorum.simulator.checks.key_history import KeyHistory, WrittenVersion
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 
-def judge_after(
+def check_get_after(
     world: "World", key: bytes, name: str, started_at: int, after: bytes, found: Found
 ) -> None:
     """Check that the response to a get of ``key`` includes every write in the context ``after``."""
@@ -20,11 +20,11 @@ def judge_after(
     for mint in _missing(history, started_at, after, found.context):
         holders = [
             machine
-            for machine in world.everybody.values()
+            for machine in world.all_machines.values()
             if machine.process is not None and world.history.holds(machine.process, mint)
         ]
         holders += [copy.machine for copy in mint.write.copies if copy.mint is mint and copy.alive]
-        names = [machine.name for machine in holders if not machine.is_given_up]
+        names = [machine.name for machine in holders if not machine.is_declared_lost]
         if names:
             world.fail(
                 f"unseen: a get of {name} after {mint.write.text} did not see that write on the "
@@ -32,7 +32,9 @@ def judge_after(
             )
 
 
-def _missing(history: KeyHistory, started_at: int, after: bytes, shown: bytes) -> list[Mint]:
+def _missing(
+    history: KeyHistory, started_at: int, after: bytes, shown: bytes
+) -> list[WrittenVersion]:
     """Return the writes that ``after`` covers and ``shown`` does not, except for reaped ones."""
     reaped = history.reaped_since(started_at)
     if history.lww:

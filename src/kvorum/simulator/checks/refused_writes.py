@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 
-class RefusedWrites:
+class RefusedWriteChecker:
     """The refused and the stored puts of one simulated cluster."""
 
     def __init__(self, world: "World") -> None:
@@ -75,4 +75,4 @@ class RefusedWrites:
         """
         world = self._world
         has_failed_over = bool(world.ring.topology.removals)
-        return has_failed_over or (world.atomic is not None and world.atomic.is_excused)
+        return has_failed_over or (world.atomic is not None and world.atomic.may_have_lost_commits)

@@ -25,7 +25,7 @@ from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
 if TYPE_CHECKING:
-    from kvorum.simulator.runtime.connections import Accepted
+    from kvorum.simulator.runtime.connections import SimulatedInboundConnection
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
@@ -56,7 +56,7 @@ class RequestCounts:
         self._world = world
         self._traffic: dict[Process, Traffic] = {}
         # The requests that await a response, by connection and request number.
-        self._open: dict[Accepted, dict[int, Series]] = {}
+        self._open: dict[SimulatedInboundConnection, dict[int, Series]] = {}
 
     def watch(self, process: "Process") -> None:
         """Track a new process, so that its counters are checked even if no client
@@ -64,7 +64,7 @@ class RequestCounts:
         """
         self._traffic[process] = Traffic()
 
-    def on_request(self, port: "Accepted", payload: bytes) -> None:
+    def on_request(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         """Note a frame that a client has sent."""
         request = _parse_request(payload)
         if request is not None:
@@ -72,7 +72,7 @@ class RequestCounts:
             self._open.setdefault(port, {})[number] = series
             self._traffic[port.process].requests[series] += 1
 
-    def on_responses(self, port: "Accepted", frames: list[bytes]) -> None:
+    def on_responses(self, port: "SimulatedInboundConnection", frames: list[bytes]) -> None:
         """Note the frames that are sent to a client."""
         waiting = self._open.get(port)
         if not waiting:

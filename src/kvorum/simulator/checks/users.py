@@ -29,7 +29,7 @@ COVERING: Final = (DEFAULT_TABLE, "def*")
 
 
 @dataclass(slots=True, eq=False)
-class Change:
+class UserEdit:
     """A change to a user, as seen by the administrator who requested it."""
 
     maker: int  # The member that received the request.
@@ -44,7 +44,7 @@ class Change:
     known_to: tuple[int, ...] = ()  # The members that have confirmed the change.
     refused: bool = False  # Whether the request was refused, and so certainly had no effect.
 
-    def ends(self, login: "Login") -> bool:
+    def revokes(self, login: "UserKey") -> bool:
         """Return whether the change revokes a key, provided that its node knew of the key."""
         if self.user != login.user or self.refused:
             return False
@@ -54,14 +54,14 @@ class Change:
         return (self.user, self.tables) == (user, tables) and not self.refused
 
 
-class Login(NamedTuple):
+class UserKey(NamedTuple):
     """A user's key and the change that issued it. ``issue`` is None for a key that
     never existed.
     """
 
     user: str
     serial: int
-    issue: Change | None
+    issue: UserEdit | None
 
     @property
     def name(self) -> str:
@@ -73,11 +73,13 @@ class UserChecks:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        self.changes: list[Change] = []
+        self.changes: list[UserEdit] = []
 
-    def judge(self, login: Login, member: int, asked_at: int, admitted: bool) -> None:
+    def check_response(self, login: UserKey, member: int, asked_at: int, admitted: bool) -> None:
         """Check whether a member was right to admit or refuse a request sent at ``asked_at``."""
-        self._judge(login, (member,), asked_at, admitted, self._world.everybody[member].name)
+        self._check_decision(
+            login, (member,), asked_at, admitted, self._world.all_machines[member].name
+        )
 
     def unequal(self) -> list[str]:
         """Describe members that disagree about the users, such as a member that has just joined."""
@@ -87,20 +89,20 @@ class UserChecks:
         }
         return [f"between {' and '.join(versions.values())}"] if len(versions) > 1 else []
 
-    def judge_end(self, logins: Sequence[Login]) -> None:
+    def check_final_state(self, logins: Sequence[UserKey]) -> None:
         """Check the final authorization decision of every running member for every key."""
         world = self._world
-        members = tuple(each.machine.member for each in world.running)
+        members = tuple(running.machine.member for running in world.running)
         for process in world.running:
             access = process.accepted.access
             assert access is not None
             for login in logins:
                 refusal = access.refusal(Caller(login.user, login.serial), READING)
                 name = f"{process.machine.name}, at the end of the run,"
-                self._judge(login, members, world.schedule.now, not refusal, name)
+                self._check_decision(login, members, world.schedule.now, not refusal, name)
 
-    def _judge(
-        self, login: Login, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
+    def _check_decision(
+        self, login: UserKey, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
     ) -> None:
         """Check a decision against the changes that at least one of ``witnesses``
         certainly knew.
@@ -111,14 +113,14 @@ class UserChecks:
         elif self._must_admit(login, witnesses, asked_at):
             self._world.fail(f"locked out: {name} has refused {login.name}, who may read")
 
-    def _must_refuse(self, login: Login, witnesses: tuple[int, ...], asked_at: int) -> str:
+    def _must_refuse(self, login: UserKey, witnesses: tuple[int, ...], asked_at: int) -> str:
         """Return why the key must be refused, or an empty string if it may be accepted."""
         issue = login.issue
         if issue is None:
             return "who was never added"
         for change in self.changes:
             if (
-                change.ends(login)
+                change.revokes(login)
                 and self._is_known(change, witnesses, asked_at)
                 and self._follows(change, issue)
             ):
@@ -135,11 +137,11 @@ class UserChecks:
                     return ""
         return "who had no permission to read"
 
-    def _must_admit(self, login: Login, witnesses: tuple[int, ...], asked_at: int) -> bool:
+    def _must_admit(self, login: UserKey, witnesses: tuple[int, ...], asked_at: int) -> bool:
         issue = login.issue
         if issue is None or not self._is_known(issue, witnesses, asked_at):
             return False
-        if any(change.ends(login) for change in self.changes):
+        if any(change.revokes(login) for change in self.changes):
             return False
         for tables in COVERING:
             sets = [change for change in self.changes if change.sets(login.user, tables)]
@@ -152,7 +154,7 @@ class UserChecks:
                     return True
         return False
 
-    def _is_known(self, change: Change, witnesses: tuple[int, ...], moment: int) -> bool:
+    def _is_known(self, change: UserEdit, witnesses: tuple[int, ...], moment: int) -> bool:
         """Return whether one of the members in ``witnesses`` certainly knew of a change at
         ``moment``.
         """
@@ -161,12 +163,12 @@ class UserChecks:
             for member in witnesses
         )
 
-    def _follows(self, change: Change, earlier: Change) -> bool:
+    def _follows(self, change: UserEdit, earlier: UserEdit) -> bool:
         """Return whether the node that made ``change`` already knew of the change ``earlier``."""
         return self._is_known(earlier, (change.maker,), change.begun_at)
 
     def _may_have_lost(self, member: int, moment: int) -> bool:
         """Return whether a member may have lost data that it wrote at ``moment`` or later."""
-        machine = self._world.everybody[member]
+        machine = self._world.all_machines[member]
         lost_at = max(machine.power_lost_at, machine.destroyed_at)
-        return lost_at >= moment or (machine.volatile and machine.touched_at >= moment)
+        return lost_at >= moment or (machine.volatile and machine.stopped_at >= moment)

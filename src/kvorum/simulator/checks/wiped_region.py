@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 
-class Renewal:
+class WipedRegionChecker:
     """Checks the reads in wiped and newly added regions."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         # By region: when its disks were empty, and the dots of each key that the other regions had
         # at that time.
-        self._renewed: dict[str, tuple[int, dict[bytes, int]]] = {}
+        self._wiped: dict[str, tuple[int, dict[bytes, int]]] = {}
 
     def begin(self, region: str) -> None:
         """Record that a region is empty, and which writes the other regions have now."""
@@ -30,19 +30,19 @@ class Renewal:
             key: self._held_elsewhere(history, region)
             for key, history in world.history.keys.items()
         }
-        self._renewed[region] = world.schedule.now, known
+        self._wiped[region] = world.schedule.now, known
 
     def end(self, region: str, since: int) -> None:
         """Stop checking a region in which a disk was restored from a backup older than the wipe."""
-        if region in self._renewed and since <= self._renewed[region][0]:
-            del self._renewed[region]
+        if region in self._wiped and since <= self._wiped[region][0]:
+            del self._wiped[region]
 
     def _held_elsewhere(self, history: KeyHistory, region: str) -> int:
         """Return the dots that all owners in other regions have, or none if such an
         owner is down.
         """
         world = self._world
-        owners = [world.everybody.get(owner) for owner in world.owners_of(history.key)]
+        owners = [world.all_machines.get(owner) for owner in world.owners_of(history.key)]
         remote = [owner for owner in owners if owner is not None and owner.region != region]
         if not remote or any(owner.process is None for owner in remote):
             return 0
@@ -52,12 +52,12 @@ class Renewal:
             common &= history.mask_of_record(record) if record else 0
         return common
 
-    def judge_get(
+    def check_get(
         self, history: KeyHistory, name: str, coordinator: int, started_at: int, seen: int
     ) -> None:
         """Check the response to a get. ``seen`` are the dots that it covers or that were reaped."""
-        region = self._world.everybody[coordinator].region
-        since, known = self._renewed.get(region, (started_at, {}))
+        region = self._world.all_machines[coordinator].region
+        since, known = self._wiped.get(region, (started_at, {}))
         if since >= started_at or history.key not in known:
             return
         missing = known[history.key] & self._held_elsewhere(history, region) & ~seen

@@ -28,19 +28,21 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.quorum import disk_acks_needed
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, TablePlan
-from kvorum.simulator.workloads.key_value import Operation, SimulatedClient
+from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.simulation import World
 
-SHARE: Final = 0.6  # Share of the seeds in which some members stay unavailable at first.
+PARTIAL_HEAL_SHARE: Final = (
+    0.6  # Share of the seeds in which some members stay unavailable at first.
+)
 # Time for the nodes to learn which members are up, and the current reap generations. A node that
 # does not talk to a paused member directly keeps forwarding to it until gossip reports it dead,
 # which takes up to four seconds.
-NOTICING: Final = 5 * SECOND
-CONNECTING: Final = SECOND // 2
-PATIENCE: Final = 60 * SECOND
+FAILURE_DETECTION_US: Final = 5 * SECOND
+CONNECT_US: Final = SECOND // 2
+TIMEOUT_US: Final = 60 * SECOND
 TRIES: Final = 8
 KEYS: Final = 2  # Number of keys that are written in each table.
 # The default limit, which applies unless the plan restricts the space for hints.
@@ -50,47 +52,47 @@ STOPPED: Final = "stopped"
 CUT_OFF: Final = "cut off"
 
 # Errors for per-key limits, which also occur in a healthy cluster.
-BOUNDED: Final = (TooManySiblings, TooLarge)
+LIMIT_ERRORS: Final = (TooManySiblings, TooLarge)
 
 
-class Writability:
+class WritabilityChecker:
     """Checks that puts succeed while a cluster recovers from its faults."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._random: Random = world.schedule.random_for("quorum")
-        self._away: list[Machine] = []
-        self._manner = ""
+        self._unavailable: list[Machine] = []
+        self._failure_kind = ""
         self._cuts: list[tuple[int, int]] = []
         self._client: SimulatedClient | None = None
 
-    def judge_quorum(self) -> None:
+    def check_with_quorum(self) -> None:
         """Heal all but a minority of the members, and check that puts succeed."""
         world = self._world
         random = self._random
         machines = list(world.machines.values())
         spare = min(max((world.plan.n - 1) // 2, 1), len(machines) - 1)
-        if spare < 1 or random.random() >= SHARE:
+        if spare < 1 or random.random() >= PARTIAL_HEAL_SHARE:
             return
         away = random.sample(machines, random.randint(1, spare))
-        self._manner = random.choice((DEAD, STOPPED, CUT_OFF))
+        self._failure_kind = random.choice((DEAD, STOPPED, CUT_OFF))
         if not self._choose(away):
             world.count("quorums healed: nobody entitled")
             return
         world.count("quorums healed")
-        self._take_away(away)
+        self._make_unavailable(away)
         world.heal("all else")
-        limit = world.schedule.now + PATIENCE
+        limit = world.schedule.now + TIMEOUT_US
         world.schedule.run_until(limit, lambda: world.writable)
         # Responses queue behind data that was sent while a path was slow.
         settled_at = max(world.schedule.now, world.network.all_arrived_at)
-        world.schedule.run_until(settled_at + NOTICING)
+        world.schedule.run_until(settled_at + FAILURE_DETECTION_US)
         client = self._connect()
         chosen = self._choose(away)
         self._put_all(client, chosen, strict=world.plan.patient)
         self._bring_back()
 
-    def judge_whole(self) -> None:
+    def check_fully_healed(self) -> None:
         """Check that a put to each table succeeds after all faults have been healed."""
         chosen: dict[str, Write] = {}
         for write in self._choose([]):
@@ -99,13 +101,13 @@ class Writability:
 
     # Making members unavailable.
 
-    def _take_away(self, away: "list[Machine]") -> None:
+    def _make_unavailable(self, away: "list[Machine]") -> None:
         world = self._world
         # The other machines are gone permanently, and must not be restarted.
-        self._away = [machine for machine in away if machine.wanted]
+        self._unavailable = [machine for machine in away if machine.should_run]
         names = ", ".join(machine.name for machine in away)
-        world.schedule.tell(f"{names} stays unavailable: {self._manner}")
-        if self._manner == CUT_OFF:
+        world.schedule.tell(f"{names} stays unavailable: {self._failure_kind}")
+        if self._failure_kind == CUT_OFF:
             # The client that connects later must not reach these members either.
             client = FIRST_CLIENT + len(world.clients)
             hosts = [
@@ -120,8 +122,8 @@ class Writability:
             world.network.cut(self._cuts)
             return
         for machine in away:
-            machine.wanted = False
-            if self._manner == STOPPED and machine.process is not None:
+            machine.should_run = False
+            if self._failure_kind == STOPPED and machine.process is not None:
                 machine.pause()
             else:
                 machine.kill()
@@ -131,14 +133,14 @@ class Writability:
         ``World.heal`` does not.
         """
         self._world.network.heal(self._cuts)
-        for machine in self._away:
-            machine.wanted = True
-        self._away = []
+        for machine in self._unavailable:
+            machine.should_run = True
+        self._unavailable = []
 
     def _connect(self) -> SimulatedClient:
         world = self._world
         self._client = world.add_client(knows_all=True, region=world.ring.region)
-        world.schedule.run_until(world.schedule.now + CONNECTING)
+        world.schedule.run_until(world.schedule.now + CONNECT_US)
         return self._client
 
     # Choosing the keys.
@@ -165,15 +167,15 @@ class Writability:
             return False
         partition = ring.partition_of_engine_key(key)
         listed = ring.preference_list(partition)
-        present = [each for each in listed if self._comes_back(each, gone)]
+        present = [replica for replica in listed if self._comes_back(replica, gone)]
         if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
             # A node with an empty store must learn the reap generation from another replica.
             return False
-        if all(self._is_new(each, partition) for each in present) and (
-            world.given_up.machines
+        if all(self._is_new(replica, partition) for replica in present) and (
+            world.lost_regions.machines
             or any(
                 not any(self._comes_back(owner, gone) for owner in remote_ring.owners(partition))
-                for remote_ring in world.far_rings
+                for remote_ring in world.remote_rings
             )
         ):
             # All available replicas here are new, and another region is unavailable. That region
@@ -187,7 +189,7 @@ class Writability:
             counting += [member for member in present if member not in owners][:missing]
         other_owners = ring.others(partition)
         if other_owners and not table.sloppy:
-            available = [each for each in other_owners if each in present]
+            available = [replica for replica in other_owners if replica in present]
             if not self._are_enough(available, table, len(other_owners)):
                 # While the partition moves, both sets of owners must reach the write quorum.
                 return False
@@ -200,17 +202,17 @@ class Writability:
         A machine may have been destroyed permanently, and a member that has just joined may not
         have started yet.
         """
-        machine = self._world.everybody.get(member)
-        return member not in gone and machine is not None and machine.wanted
+        machine = self._world.all_machines.get(member)
+        return member not in gone and machine is not None and machine.should_run
 
     def _are_enough(self, members: list[int], table: TablePlan, count: int) -> bool:
         """Return whether these members form a write quorum for a set of ``count`` owners."""
         w = min(table.w, count)
-        disks = sum(not self._world.everybody[member].volatile for member in members)
+        disks = sum(not self._world.all_machines[member].volatile for member in members)
         return len(members) >= w and disks >= disk_acks_needed(int(table.durability), w)
 
     def _is_new(self, member: int, partition: int) -> bool:
-        machine = self._world.everybody[member]
+        machine = self._world.all_machines[member]
         process = machine.process
         return (
             machine.volatile
@@ -225,11 +227,11 @@ class Writability:
         world = self._world
         for _ in range(TRIES):
             puts = [self._put(client, write) for write in chosen]
-            world.schedule.run_until(world.schedule.now + PATIENCE, lambda: not client.pending)
+            world.schedule.run_until(world.schedule.now + TIMEOUT_US, lambda: not client.pending)
             refused = [
                 (write, error)
                 for write, put in zip(chosen, puts, strict=True)
-                if (error := put.error) is not None and not self._is_meant(error)
+                if (error := put.error) is not None and not self._is_expected(error)
             ]
             if strict:
                 for write, error in refused:
@@ -238,29 +240,31 @@ class Writability:
             if not refused:
                 return
             chosen = [write for write, _ in refused]
-            world.schedule.run_until(world.schedule.now + CONNECTING)
+            world.schedule.run_until(world.schedule.now + CONNECT_US)
         for write, error in refused:
             self._fail(write, error)
 
     def _put(self, client: SimulatedClient, like: Write) -> Put:
         """Send a put, either without a context or with a context that some client has kept."""
         world = self._world
-        contexts = [one.held[like.name] for one in world.clients if like.name in one.held]
-        if world.given_up.machines:
+        contexts = [
+            source.contexts[like.name] for source in world.clients if like.name in source.contexts
+        ]
+        if world.lost_regions.machines:
             # After a region was declared lost, a context may come from the other cluster.
             contexts = []
         context = (
             self._random.choice(contexts) if contexts and self._random.random() < 0.5 else None
         )
-        operation = Operation(client, "blind", like.table, like.name.partition("/")[2])
+        operation = WorkloadOperation(client, "blind", like.table, like.name.partition("/")[2])
         client.put_plainly(operation, context, self._random)
         world.count("puts after a heal")
         request = operation.request
         assert isinstance(request, Put)
         return request
 
-    def _is_meant(self, error: KvorumError) -> bool:
-        return isinstance(error, BOUNDED) or (
+    def _is_expected(self, error: KvorumError) -> bool:
+        return isinstance(error, LIMIT_ERRORS) or (
             isinstance(error, UnknownTable) and self._world.may_forget_tables
         )
 
@@ -281,12 +285,12 @@ class Writability:
         return [ring for ring in rings if ring.region == newest.region]
 
     def _fail(self, write: Write, error: KvorumError) -> None:
-        gone = [machine.member for machine in self._away]
+        gone = [machine.member for machine in self._unavailable]
         rings = [self._world.ring, *self._rings_in_use(gone)]
         if not all(self._may_be_put(ring, write.key, write.table, gone) for ring in rings):
             return  # The key's owners have changed, or not all nodes can know of the change.
-        names = ", ".join(machine.name for machine in self._away)
+        names = ", ".join(machine.name for machine in self._unavailable)
         situation = (
-            f"{names} is {self._manner} and all else is healed" if names else "all is healed"
+            f"{names} is {self._failure_kind} and all else is healed" if names else "all is healed"
         )
         self._world.fail(f"unavailable: a put to {write.name} fails although {situation}: {error}")

@@ -29,12 +29,14 @@ from kvorum.wire.messages.membership_changes import (
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-FIRST_ASKER: Final = 5001  # Host number of the first client that requests a membership change.
+FIRST_OPERATOR_HOST: Final = (
+    5001  # Host number of the first client that requests a membership change.
+)
 MEMBERS_MAX: Final = 12  # No more nodes join a cluster of this size.
-AGAIN: Final = SECOND // 2
+RETRY_US: Final = SECOND // 2
 
 
-class Wish:
+class MembershipRequest:
     """A membership change that is retried until it succeeds or is refused for a valid reason."""
 
     def __init__(
@@ -50,12 +52,14 @@ class Wish:
         self._on_done = on_done
         self._only = only
         self.done = False
-        self._client = SimulatedClient(world, FIRST_ASKER + len(world.wishes), True, only)
-        world.wishes.append(self)
+        self._client = SimulatedClient(
+            world, FIRST_OPERATOR_HOST + len(world.membership_requests), True, only
+        )
+        world.membership_requests.append(self)
         self._client.call_session(lambda session: session.start())
-        self.again()
+        self.send()
 
-    def again(self) -> None:
+    def send(self) -> None:
         request = self._ask()
         self._client.ask(request, lambda: self._on_answer(request))
 
@@ -64,31 +68,33 @@ class Wish:
         if error is None:
             self.done = True
             self._on_done(request.result)
-        elif not self._only and self._stands_still(error):
-            self._world.schedule.after(AGAIN, self._ask_others)
-        elif self._is_meant(error):
+        elif not self._only and self._is_region_gone(error):
+            self._world.schedule.after(RETRY_US, self._retry_elsewhere)
+        elif self._is_final(error):
             self.done = True
             self._world.count("changes of members refused")
             self._world.schedule.tell(f"refused: {error}")
             self.on_refused(error)
         else:
-            self._world.schedule.after(AGAIN, self.again)
+            self._world.schedule.after(RETRY_US, self.send)
 
     def on_refused(self, error: KvorumError) -> None:
         """Hook for the operator's reaction when the change is refused for a valid reason."""
 
-    def _stands_still(self, error: KvorumError) -> bool:
+    def _is_region_gone(self, error: KvorumError) -> bool:
         """Return whether the client's region has left, was destroyed, or was declared lost."""
-        remaining = [each for each in self._world.machines.values() if each.wanted]
+        remaining = [
+            candidate for candidate in self._world.machines.values() if candidate.should_run
+        ]
         is_lost = all(machine.region != self._client.region for machine in remaining)
         return is_lost or GIVEN_UP in str(error)
 
-    def _ask_others(self) -> None:
+    def _retry_elsewhere(self) -> None:
         """Repeat the request with a new client, which connects to a surviving region."""
         self.done = True
-        Wish(self._world, self._ask, self._on_done)
+        MembershipRequest(self._world, self._ask, self._on_done)
 
-    def _is_meant(self, error: KvorumError) -> bool:
+    def _is_final(self, error: KvorumError) -> bool:
         return any(
             text in str(error)
             for text in (
@@ -107,13 +113,13 @@ class Wish:
 
 def join(world: "World", fault: PlannedFault, random: Random) -> str:
     """Add a node to the cluster, unless the cluster has reached its maximum size."""
-    number = len(world.everybody) + sum(not wish.done for wish in world.wishes)
-    return "" if number >= MEMBERS_MAX else let_in(world)
+    number = len(world.all_machines) + sum(not wish.done for wish in world.membership_requests)
+    return "" if number >= MEMBERS_MAX else add_member(world)
 
 
-def let_in(world: "World") -> str:
+def add_member(world: "World") -> str:
     """Request that a new node joins, start it once it is accepted, and return its name."""
-    number = len(world.everybody) + sum(not wish.done for wish in world.wishes)
+    number = len(world.all_machines) + sum(not wish.done for wish in world.membership_requests)
     name = world.new_name()
 
     def ask() -> Ask[JoinAnswer]:
@@ -130,28 +136,28 @@ def let_in(world: "World") -> str:
             if member is None or member.id != answer.member:
                 return  # The region that accepted the node has been declared lost in the meantime.
         machine = Machine(world, answer.member, False, topology)
-        world.machines[answer.member] = world.everybody[answer.member] = machine
+        world.machines[answer.member] = world.all_machines[answer.member] = machine
         machine.start()
         world.count("members joined")
 
-    Wish(world, ask, start)
+    MembershipRequest(world, ask, start)
     return name
 
 
 def leave(world: "World", fault: PlannedFault, random: Random) -> str:
     """Decommission a member. It stops once the other members have all of its data."""
     machine = world.pick(fault.node)
-    return "" if len(world.machines) <= world.plan.n else let_go(world, machine)
+    return "" if len(world.machines) <= world.plan.n else decommission(world, machine)
 
 
-def let_go(world: "World", machine: Machine) -> str:
+def decommission(world: "World", machine: Machine) -> str:
     """Request that a member leaves the cluster, and return its name."""
     name = machine.name
 
     def ask() -> Ask[MemberChanged]:
         return Ask(MemberChange(0, name, "leave"), MemberChanged)
 
-    Wish(world, ask, lambda _: world.count("members told to leave"))
+    MembershipRequest(world, ask, lambda _: world.count("members told to leave"))
     return name
 
 
@@ -161,7 +167,7 @@ def recover(world: "World") -> None:
     A voter cannot vote if it is down or has lost its disk.
     """
     topology = world.ring.topology
-    voters = [world.everybody[voter] for voter in topology.voters if voter in world.everybody]
+    voters = [world.all_machines[voter] for voter in topology.voters if voter in world.all_machines]
     disks = {member.id: member.disk for member in topology.members}
     able = [
         voter
@@ -172,10 +178,10 @@ def recover(world: "World") -> None:
     if not topology.voters or 2 * len(able) > len(topology.voters):
         return
     world.count("topologies recovered")
-    Wish(world, lambda: Ask(RecoverQuery(0, []), MemberChanged), lambda _: None)
+    MembershipRequest(world, lambda: Ask(RecoverQuery(0, []), MemberChanged), lambda _: None)
 
 
-class GivingUp(Wish):
+class DeclareLostRequest(MembershipRequest):
     """An operator's request in one region to declare other regions lost."""
 
     def __init__(
@@ -187,26 +193,26 @@ class GivingUp(Wish):
         wish = partial(Ask, RecoverQuery(0, [], regions), MemberChanged)
         super().__init__(world, wish, lambda _: world.count("regions given up"), by)
 
-    def again(self) -> None:
+    def send(self) -> None:
         """Send the request, unless an earlier attempt succeeded and only its response was lost.
 
         Repeating it would be harmful, because nodes may have joined a new region of the same name.
         """
-        process = self._world.everybody[self._only].process
+        process = self._world.all_machines[self._only].process
         removals = () if process is None else process.node.ring.topology.removals
         if all(region_from_text(region) in removals for region in self._regions):
             self.done = True
         else:
-            super().again()
+            super().send()
 
-    def _is_meant(self, error: KvorumError) -> bool:
+    def _is_final(self, error: KvorumError) -> bool:
         """Return whether the refusal is final, because the region really is still reachable.
 
         Right after a network partition or a crash, stale connections can make a region appear
         reachable for a moment, and the request must then be retried.
         """
         if "so the region is not lost" not in str(error):
-            return super()._is_meant(error)
+            return super()._is_final(error)
         running_regions = [region_name(process.machine.region) for process in self._world.running]
         return self._world.healed and any(region in running_regions for region in self._regions)
 
@@ -217,13 +223,13 @@ class GivingUp(Wish):
             if machine.member in world.machines:
                 lost = MemberChange(0, machine.name, "lose", fewer_copies=True)
                 done = partial(self._on_lost, machine)
-                Wish(world, partial(Ask, lost, MemberChanged), done)
+                MembershipRequest(world, partial(Ask, lost, MemberChanged), done)
 
     def _on_lost(self, machine: Machine, _: MemberChanged) -> None:
         self._world.depart(machine)
 
 
-def give_up(world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()) -> None:
+def declare_lost(world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()) -> None:
     """Have an operator in region ``by`` declare other regions lost.
 
     Only the machines in ``lost`` are really destroyed; the others may still be running. The same
@@ -231,11 +237,11 @@ def give_up(world: "World", by: str, regions: list[str], lost: Sequence[Machine]
     """
     members = [
         machine.member
-        for machine in world.everybody.values()
-        if machine.wanted and region_name(machine.region) == by
+        for machine in world.all_machines.values()
+        if machine.should_run and region_name(machine.region) == by
     ]
     if members:
-        GivingUp(world, members[0], regions, lost)
+        DeclareLostRequest(world, members[0], regions, lost)
 
 
-MOVES: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (join, leave)
+MEMBERSHIP_FAULTS: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (join, leave)

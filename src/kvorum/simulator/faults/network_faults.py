@@ -16,7 +16,7 @@ from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.simulation import World
 
 Pairs = list[tuple[int, int]]
-STALL: Final = 300_000  # The longest time for which a stalling path stops.
+STALL_MAX_US: Final = 300_000  # The longest time for which a stalling path stops.
 
 
 def _cut(world: World, fault: PlannedFault, pairs: Pairs) -> None:
@@ -32,7 +32,7 @@ def _hosts(world: World) -> list[int]:
     return [*world.machines, *(client.host for client in world.clients)]
 
 
-def _two(world: World, fault: PlannedFault) -> tuple[int, int] | None:
+def _pick_pair(world: World, fault: PlannedFault) -> tuple[int, int] | None:
     """Return two different members, or None if the cluster has only one."""
     node, other = world.pick(fault.node).member, world.pick(fault.other).member
     if node == other:
@@ -42,7 +42,7 @@ def _two(world: World, fault: PlannedFault) -> tuple[int, int] | None:
 
 def cut_one_way(world: World, fault: PlannedFault, random: Random) -> str:
     """Cut one direction between two members."""
-    pair = _two(world, fault)
+    pair = _pick_pair(world, fault)
     if pair is None:
         return ""
     _cut(world, fault, [pair])
@@ -50,7 +50,7 @@ def cut_one_way(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def cut_pair(world: World, fault: PlannedFault, random: Random) -> str:
-    pair = _two(world, fault)
+    pair = _pick_pair(world, fault)
     if pair is None:
         return ""
     _cut(world, fault, _both_ways([pair]))
@@ -68,7 +68,7 @@ def isolate(world: World, fault: PlannedFault, random: Random) -> str:
     return str(alone)
 
 
-def _part(world: World, fault: PlannedFault, sides: dict[int, int]) -> str:
+def _split_sides(world: World, fault: PlannedFault, sides: dict[int, int]) -> str:
     """Cut all paths between hosts on different sides."""
     pairs = [
         (host, target)
@@ -84,7 +84,7 @@ def _part(world: World, fault: PlannedFault, sides: dict[int, int]) -> str:
 
 def split(world: World, fault: PlannedFault, random: Random) -> str:
     """Split the members into two groups, with clients on both sides."""
-    return _part(world, fault, {host: random.randrange(2) for host in _hosts(world)})
+    return _split_sides(world, fault, {host: random.randrange(2) for host in _hosts(world)})
 
 
 def halves(world: World, fault: PlannedFault, random: Random) -> str:
@@ -93,7 +93,7 @@ def halves(world: World, fault: PlannedFault, random: Random) -> str:
     random.shuffle(members)
     sides = {member: int(index * 2 >= len(members)) for index, member in enumerate(members)}
     sides |= {client.host: random.randrange(2) for client in world.clients}
-    return _part(world, fault, sides)
+    return _split_sides(world, fault, sides)
 
 
 def bridge(world: World, fault: PlannedFault, random: Random) -> str:
@@ -102,7 +102,7 @@ def bridge(world: World, fault: PlannedFault, random: Random) -> str:
     others = [member for member in world.machines if member != between]
     random.shuffle(others)
     sides = {member: int(index * 2 >= len(others)) for index, member in enumerate(others)}
-    cut = _part(world, fault, sides)
+    cut = _split_sides(world, fault, sides)
     return f"{between} between {cut}" if cut else ""
 
 
@@ -202,14 +202,14 @@ def slow_paths(world: World, fault: PlannedFault, random: Random) -> str:
 
 def stalls(world: World, fault: PlannedFault, random: Random) -> str:
     """Stall one path repeatedly for short periods."""
-    pair = _two(world, fault)
+    pair = _pick_pair(world, fault)
     if pair is None:
         return ""
     pairs = _both_ways([pair]) if random.random() < 0.5 else [pair]
     times = max(fault.amount, 1)
     for _ in range(times):
         begin = random.randrange(fault.duration + 1)
-        length = min(random.randrange(STALL), fault.duration // times + 1)
+        length = min(random.randrange(STALL_MAX_US), fault.duration // times + 1)
         world.schedule.after(begin, _cut_if_unhealed, world, pairs, length)
     return f"{pair[0]}>{pair[1]} {times} times"
 
@@ -232,7 +232,7 @@ def reset_node(world: World, fault: PlannedFault, random: Random) -> str:
     return str(member)
 
 
-CUTS: Final[tuple[Callable[[World, PlannedFault, Random], str], ...]] = (
+NETWORK_FAULTS: Final[tuple[Callable[[World, PlannedFault, Random], str], ...]] = (
     cut_one_way, cut_pair, isolate, split, halves, bridge, ring_of_paths, apart, swizzle,
     cut_regions, cut_client, slow_paths, stalls, reset, reset_node,
 )  # fmt: skip

@@ -14,16 +14,16 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from kvorum.simulator.faults.membership_changes import MOVES
-from kvorum.simulator.faults.network_faults import CUTS
-from kvorum.simulator.faults.region_faults import OF_REGIONS
-from kvorum.simulator.plans.generate import LONGEST, a_while
+from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
+from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
+from kvorum.simulator.faults.region_faults import REGION_FAULTS
+from kvorum.simulator.plans.generate import LONGEST_FAULT_US, draw_duration
 from kvorum.simulator.plans.plan import PlannedFault
-from kvorum.simulator.runtime.machine import PLENTY, Machine, SimulatedEngine
+from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Machine, SimulatedEngine
 from kvorum.simulator.runtime.process import DIES_AFTER_LOG, DIES_BEFORE_LOG, DIES_HALF_FLUSHED
 from kvorum.simulator.simulation import World
 
-Disaster = Callable[[World, PlannedFault, Random], str]
+FaultFunction = Callable[[World, PlannedFault, Random], str]
 
 
 def _running(world: World, fault: PlannedFault) -> Machine | None:
@@ -38,7 +38,9 @@ def _running(world: World, fault: PlannedFault) -> Machine | None:
 # Processes and machines.
 
 
-def _of_one(strike: Callable[[Machine], None], heal: Callable[[Machine], None]) -> Disaster:
+def _single_node_fault(
+    strike: Callable[[Machine], None], heal: Callable[[Machine], None]
+) -> FaultFunction:
     """Build a fault that applies ``strike`` to one running node and later undoes it
     with ``heal``.
     """
@@ -54,13 +56,13 @@ def _of_one(strike: Callable[[Machine], None], heal: Callable[[Machine], None]) 
     return disaster
 
 
-def _of_all(strike: Callable[[Machine], None]) -> Disaster:
+def _all_nodes_fault(strike: Callable[[Machine], None]) -> FaultFunction:
     """Build a fault that stops all nodes at once and restarts them one by one."""
 
     def disaster(world: World, fault: PlannedFault, random: Random) -> str:
         for machine in world.machines.values():
             strike(machine)
-            world.until_healed(a_while(random, LONGEST), machine.start)
+            world.until_healed(draw_duration(random, LONGEST_FAULT_US), machine.start)
         return "all"
 
     return disaster
@@ -109,7 +111,7 @@ def slow_disk(world: World, fault: PlannedFault, random: Random) -> str:
 def full_disk(world: World, fault: PlannedFault, random: Random) -> str:
     machine = world.pick(fault.node)
     machine.disk.free_bytes = fault.amount
-    world.until_healed(fault.duration, lambda: setattr(machine.disk, "free_bytes", PLENTY))
+    world.until_healed(fault.duration, lambda: setattr(machine.disk, "free_bytes", UNLIMITED_BYTES))
     return machine.name
 
 
@@ -207,28 +209,28 @@ def flipped_bit(world: World, fault: PlannedFault, random: Random) -> str:
     return f"{machine.name} in {done}" if done else ""
 
 
-FAULTS: Final[dict[str, Disaster]] = {
-    "kill": _of_one(Machine.kill, Machine.start),
-    "kill_all": _of_all(Machine.kill),
-    "power_loss": _of_one(Machine.lose_power, Machine.start),
-    "power_loss_of_all": _of_all(Machine.lose_power),
-    "pause": _of_one(Machine.pause, Machine.resume),
-    "clean_restart": _of_one(Machine.stop, Machine.start),
+FAULTS: Final[dict[str, FaultFunction]] = {
+    "kill": _single_node_fault(Machine.kill, Machine.start),
+    "kill_all": _all_nodes_fault(Machine.kill),
+    "power_loss": _single_node_fault(Machine.lose_power, Machine.start),
+    "power_loss_of_all": _all_nodes_fault(Machine.lose_power),
+    "pause": _single_node_fault(Machine.pause, Machine.resume),
+    "clean_restart": _single_node_fault(Machine.stop, Machine.start),
     "clock_far_off": clock_step,  # The clock jumps by up to two hours.
 } | {
     disaster.__name__: disaster
     for disaster in (
-        kill_in_turn, *CUTS,
+        kill_in_turn, *NETWORK_FAULTS,
         clock_skew, clock_step, slow_disk, full_disk, full_engine, failing_disk,
-        failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MOVES,
-        *OF_REGIONS,
+        failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MEMBERSHIP_FAULTS,
+        *REGION_FAULTS,
     )
 }  # fmt: skip
 
 
-def strike(world: World, fault: PlannedFault) -> None:
+def inject_fault(world: World, fault: PlannedFault) -> None:
     """Inject a planned fault, and record it in the trace."""
-    world.struck = True
+    world.fault_injected = True
     done = FAULTS[fault.kind](world, fault, Random(fault.dice))
     if done:
         world.schedule.tell(f"fault {fault.kind}: {done}")

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.client.ops.control_requests import Ask
 from kvorum.model.cluster.regions import region_name
-from kvorum.simulator.faults.membership_changes import Wish, give_up
+from kvorum.simulator.faults.membership_changes import MembershipRequest, declare_lost
 from kvorum.simulator.faults.network_faults import cut_regions
-from kvorum.simulator.plans.generate import LONGEST, a_while
+from kvorum.simulator.plans.generate import LONGEST_FAULT_US, draw_duration
 from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.wire.messages.membership_changes import MemberChange, MemberChanged
 
@@ -41,7 +41,7 @@ def power_loss_of_region(world: "World", fault: PlannedFault, random: Random) ->
     machines = _machines(world, fault)
     for machine in machines:
         machine.lose_power()
-        world.until_healed(a_while(random, LONGEST), machine.start)
+        world.until_healed(draw_duration(random, LONGEST_FAULT_US), machine.start)
     return _names(machines)
 
 
@@ -56,9 +56,9 @@ def wiped_region(world: "World", fault: PlannedFault, random: Random) -> str:
         machine.kill()
         machine.wipe()
         machine.topology = world.ring.topology
-        world.until_healed(a_while(random, LONGEST), machine.start)
+        world.until_healed(draw_duration(random, LONGEST_FAULT_US), machine.start)
     if machines:
-        world.renewal.begin(machines[0].region)
+        world.wiped_regions.begin(machines[0].region)
     return _names(machines)
 
 
@@ -70,7 +70,7 @@ def leave_region(world: "World", fault: PlannedFault, random: Random) -> str:
         def ask(name: str = name) -> Ask[MemberChanged]:
             return Ask(MemberChange(0, name, "leave", fewer_copies=True), MemberChanged)
 
-        Wish(world, ask, lambda _: world.count("members told to leave"))
+        MembershipRequest(world, ask, lambda _: world.count("members told to leave"))
     return _names(machines)
 
 
@@ -80,8 +80,8 @@ def lose_region(world: "World", fault: PlannedFault, random: Random) -> str:
     for machine in machines:
         machine.kill()
         machine.wipe()
-        machine.wanted = False
-    return _give_up(world, machines, machines)
+        machine.should_run = False
+    return _declare_region_lost(world, machines, machines)
 
 
 def give_up_region(world: "World", fault: PlannedFault, random: Random) -> str:
@@ -94,17 +94,19 @@ def give_up_region(world: "World", fault: PlannedFault, random: Random) -> str:
         return ""
     cut_regions(world, replace(fault, amount=0), random)
     others = [machine for machine in world.machines.values() if machine not in machines]
-    done = _give_up(world, machines)
-    return f"{done}; {_give_up(world, others)}" if fault.amount else done
+    done = _declare_region_lost(world, machines)
+    return f"{done}; {_declare_region_lost(world, others)}" if fault.amount else done
 
 
-def _give_up(world: "World", machines: "list[Machine]", lost: "Sequence[Machine]" = ()) -> str:
+def _declare_region_lost(
+    world: "World", machines: "list[Machine]", lost: "Sequence[Machine]" = ()
+) -> str:
     """Have another region declare the region of these machines lost."""
     if not machines:
         return ""
     region = machines[0].region
     by = next(machine.region for machine in world.machines.values() if machine.region != region)
-    give_up(world, region_name(by), [region_name(region)], lost)
+    declare_lost(world, region_name(by), [region_name(region)], lost)
     return f"{region_name(region)} is declared lost by {region_name(by)}"
 
 
@@ -119,11 +121,11 @@ def move_home(world: "World", fault: PlannedFault, random: Random) -> str:
     def ask() -> Ask[MemberChanged]:
         return Ask(MemberChange(0, name, "home"), MemberChanged)
 
-    Wish(world, ask, lambda _: world.count("changes of home"))
+    MembershipRequest(world, ask, lambda _: world.count("changes of home"))
     return name
 
 
-OF_REGIONS: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (
+REGION_FAULTS: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (
     power_loss_of_region, wiped_region, leave_region, move_home,
     lose_region, give_up_region,
 )  # fmt: skip

@@ -15,7 +15,7 @@ from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import OWNER, Level, key_of
-from kvorum.simulator.checks.users import COVERING, Change, Login, UserChecks
+from kvorum.simulator.checks.users import COVERING, UserChecks, UserEdit, UserKey
 from kvorum.simulator.workloads.key_value import SECRET, SimulatedClient
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_FORWARD
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 FIRST_VISITOR: Final = 7001  # Host number of the first client that this module creates.
 USERS: Final = ("shop", "till", "clerk", "guest")
-STRANGER: Final = Login("eve", 1, None)
+STRANGER: Final = UserKey("eve", 1, None)
 CHANGES: Final = 10  # Number of changes per user.
 VISITS: Final = 50
 IMPOSTORS: Final = 3
@@ -59,14 +59,14 @@ class Impostor(SimulatedClient):
                 return
 
 
-class Users:
+class UserWorkload:
     """Runs the administrators, visitors and impostors of one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._random = world.schedule.random_for("users")
         self._names = USERS[: world.plan.users]
-        self._logins: list[Login] = [STRANGER]
+        self._logins: list[UserKey] = [STRANGER]
         self.checks = UserChecks(world)
         # The clients, by key name and by the only member that each connects to.
         self._clients: dict[tuple[str, int], SimulatedClient] = {}
@@ -83,10 +83,10 @@ class Users:
         for _ in range(IMPOSTORS):
             schedule.after(random.randrange(duration), self._send_impostor)
 
-    def judge_end(self) -> None:
+    def check_final_state(self) -> None:
         for client in self._clients.values():
             client.call_session(lambda session: session.close())
-        self.checks.judge_end(self._logins)
+        self.checks.check_final_state(self._logins)
 
     def _client(self, user: str, key: str, member: int) -> SimulatedClient:
         """Return the client that uses these credentials at a member, reusing it if it exists."""
@@ -126,7 +126,7 @@ class Users:
 
     def _change(self, name: str, what: str) -> None:
         random, schedule = self._random, self._world.schedule
-        change = Change(self._any_member(), name, what, schedule.now)
+        change = UserEdit(self._any_member(), name, what, schedule.now)
         rights: list[tuple[str, int]] = []
         if what == "set" or (what == "add" and random.random() < 0.5):
             change.tables = random.choice(COVERING)
@@ -140,19 +140,19 @@ class Users:
         ask = ask_user(name, what, rights, change.serial)
         owner.ask(ask, lambda: self._changed(change, ask))
 
-    def _changed(self, change: Change, ask: Ask[UserAnswer]) -> None:
+    def _changed(self, change: UserEdit, ask: Ask[UserAnswer]) -> None:
         world = self._world
         change.refused = isinstance(ask.error, Refused)
         answer = ask.result
         if answer is not None:
             change.answered_at = world.schedule.now
             change.known_to = tuple(
-                member for member in world.everybody if member not in answer.unreached
+                member for member in world.all_machines if member not in answer.unreached
             )
             # The response has no user if a concurrent change has already removed it.
             if answer.key and answer.users:
                 change.serial = answer.users[0].last
-                self._logins.append(Login(change.user, change.serial, change))
+                self._logins.append(UserKey(change.user, change.serial, change))
         world.count(f"user changes {'made' if answer is not None else 'that failed'}")
         world.schedule.tell(
             f"{change.what} {change.user} {change.tables}={change.level.name} "
@@ -171,7 +171,7 @@ class Users:
 
     def _visited(
         self,
-        login: Login,
+        login: UserKey,
         member: int,
         client: SimulatedClient,
         request: Request[Any],
@@ -188,7 +188,7 @@ class Users:
             client.call_session(lambda session: session.close())
         if refused or request.error is None:
             world.count(f"visitors {'refused' if refused else 'served'}")
-            self.checks.judge(login, member, sent_at, not refused)
+            self.checks.check_response(login, member, sent_at, not refused)
 
     def _send_impostor(self) -> None:
         role = self._random.choice((ROLE_CONTROL, ROLE_FORWARD))

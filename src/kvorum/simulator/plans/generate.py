@@ -33,20 +33,22 @@ MOVING_SHARE: Final = 0.25  # Share of the plans in which members join and leave
 DISTANT_SHARE: Final = 0.1  # Share of the plans whose members are in distant zones.
 ZONES: Final = ("north", "south", "west")
 # Share of the plans with so many members that they do not form a full mesh.
-CROWDED_SHARE: Final = 0.05
+LARGE_CLUSTER_SHARE: Final = 0.05
 # Share of the plans in which clients connect only to the addresses that they were given.
 ONLY_GIVEN_SHARE: Final = 0.25
 STARTED_BY_HAND_SHARE: Final = 0.5  # Share of the plans that set ``Plan.started_by_hand``.
-CROWDS: Final = (11, 13, 16)
-DICE: Final = 1 << 32
+LARGE_CLUSTER_SIZES: Final = (11, 13, 16)
+SEED_RANGE: Final = 1 << 32
 MILLISECOND: Final = 1_000
-LONGEST: Final = 3 * SECOND  # The longest duration of a fault. Network partitions may last longer.
-LONGEST_CUT: Final = 5 * SECOND
+LONGEST_FAULT_US: Final = (
+    3 * SECOND
+)  # The longest duration of a fault. Network partitions may last longer.
+LONGEST_CUT_US: Final = 5 * SECOND
 CUTS: Final = (
     "cut_one_way", "cut_pair", "isolate", "split", "cut_client", "halves", "ring_of_paths",
     "bridge", "swizzle",
 )  # fmt: skip
-HOURS_OFF: Final = 7_200 * SECOND
+FAR_OFF_SKEW_US: Final = 7_200 * SECOND
 
 # The kinds of client operations, and their shares in percent.
 MIX: Final = {
@@ -61,9 +63,9 @@ def draw_plan(seed: int) -> Plan:
     random = Random(f"{seed}/plan")
     members = random.choice(MEMBERS)
     crowd = Random(f"{seed}/crowd")
-    is_crowded = crowd.random() < CROWDED_SHARE
+    is_crowded = crowd.random() < LARGE_CLUSTER_SHARE
     if is_crowded:
-        members = crowd.choice(CROWDS)
+        members = crowd.choice(LARGE_CLUSTER_SIZES)
     n = min(members, random.choice((3, 3, 3, 3, 2, 4, 5, 1)))
     inside = random.random() < 0.6
     volatile: tuple[int, ...] = ()
@@ -96,7 +98,7 @@ def draw_plan(seed: int) -> Plan:
     if is_crowded:
         plan.partitions = crowd.choice((2, 4))
         plan.config = structs.replace(plan.config, mesh_members_max=1)
-    plan.config = _draw_hint_room(plan, Random(f"{seed}/hints"))
+    plan.config = _draw_hint_limits(plan, Random(f"{seed}/hints"))
     plan.work = _draw_work(plan, Random(f"{seed}/work"))
     plan.faults = _draw_faults(plan, Random(f"{seed}/faults"))
     moves = Random(f"{seed}/moves")
@@ -128,7 +130,7 @@ def _draw_moves(plan: Plan, random: Random) -> None:
             random.randrange(plan.duration),
             random.choice(("join", "join", "leave")),
             random.randint(1, plan.members),
-            dice=random.randrange(DICE),
+            dice=random.randrange(SEED_RANGE),
         )
         for _ in range(random.randint(1, 4))
     ]
@@ -180,7 +182,7 @@ def _draw_config(random: Random) -> NodeConfig:
     )
 
 
-def _draw_hint_room(plan: Plan, random: Random) -> NodeConfig:
+def _draw_hint_limits(plan: Plan, random: Random) -> NodeConfig:
     """Choose the space for hints: usually the default, sometimes very little or none."""
     hint_bytes = random.choice((None, None, None, 0, 300, 600, 600, 1_500))
     if hint_bytes is None:
@@ -205,7 +207,7 @@ def _draw_work(plan: Plan, random: Random) -> tuple[PlannedWork, ...]:
             kind = random.choices(KINDS, SHARES)[0]
             table = random.choice(plan.tables).name
             key = random.randrange(plan.keys)
-            work.append(PlannedWork(at, client, kind, table, key, random.randrange(DICE)))
+            work.append(PlannedWork(at, client, kind, table, key, random.randrange(SEED_RANGE)))
     for table_plan in plan.tables:
         if table_plan.doomed:
             work.append(PlannedWork(plan.duration // 2, 1, "drop", table_plan.name))
@@ -227,7 +229,9 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
     at = random.randrange(plan.duration)
     node = random.randint(1, plan.members)
     other = (node + random.randint(1, max(plan.members - 1, 1)) - 1) % plan.members + 1
-    duration = a_while(random, LONGEST_CUT if kind in (*CUTS, "cut_regions") else LONGEST)
+    duration = draw_duration(
+        random, LONGEST_CUT_US if kind in (*CUTS, "cut_regions") else LONGEST_FAULT_US
+    )
     # Two clocks that are skewed in opposite directions must still be within the allowed skew.
     allowed = plan.config.max_clock_skew_ms * MILLISECOND * 2 // 5
     amounts: dict[str, tuple[int, ...]] = {
@@ -237,7 +241,7 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
         "full_disk": (0, 100, 5_000),
         "clock_skew": (random.randint(-allowed, allowed),),
         "clock_step": (random.randint(-allowed, allowed),),
-        "clock_far_off": (random.randint(-HOURS_OFF, HOURS_OFF),),
+        "clock_far_off": (random.randint(-FAR_OFF_SKEW_US, FAR_OFF_SKEW_US),),
         "reset": (1, 2, 3, 4),
         # Never restore the image of a cleanly stopped node; only scripted tests do that. If every
         # node that saw the later starts has also lost its disk, the image cannot be distinguished
@@ -249,10 +253,10 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
         "give_up_region": (0, 0, 1),
     }
     amount = random.choice(amounts.get(kind, (0,)))
-    return PlannedFault(at, kind, node, other, duration, amount, random.randrange(DICE))
+    return PlannedFault(at, kind, node, other, duration, amount, random.randrange(SEED_RANGE))
 
 
-def a_while(random: Random, longest: int) -> int:
+def draw_duration(random: Random, longest: int) -> int:
     """Return a random duration that is usually short and sometimes long."""
     return random.choice((20 * MILLISECOND, 200 * MILLISECOND, longest // 3, longest)) + (
         random.randrange(100 * MILLISECOND)

@@ -13,22 +13,28 @@ from typing import Final
 from msgspec import structs
 
 from kvorum.model.quorum import Durability
-from kvorum.simulator.plans.generate import CROWDS, DICE, MILLISECOND, draw_fault, draw_plan
+from kvorum.simulator.plans.generate import (
+    LARGE_CLUSTER_SIZES,
+    MILLISECOND,
+    SEED_RANGE,
+    draw_fault,
+    draw_plan,
+)
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, TablePlan
 from kvorum.simulator.workloads.atomic_table import TABLE
 
 REGIONS: Final = ("eu", "us")
 # Region names if the second region is added later. The first region has no explicit name then.
 FOUNDED: Final = ("", "us")
-SEA: Final = (40, 80, 150)  # One-way delays between the regions, in milliseconds.
+REGION_DELAYS_MS: Final = (40, 80, 150)  # One-way delays between the regions, in milliseconds.
 SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)  # Possible numbers of members per region.
-CROWD: Final = 8  # Members per region if ``draw_plan`` generated a large cluster.
+LARGE_REGION_SIZE: Final = 8  # Members per region if ``draw_plan`` generated a large cluster.
 FOUNDING_SHARE: Final = 0.25  # Share of the plans in which the second region is added under load.
 LONG_SHARE: Final = 0.2  # Share of the plans with a long network partition between the regions.
 LEAVING_SHARE: Final = 0.1  # Share of the plans in which a region is decommissioned.
-GIVEN_UP_SHARE: Final = 0.15  # Share of the plans in which a region is declared lost.
+DECLARED_LOST_SHARE: Final = 0.15  # Share of the plans in which a region is declared lost.
 # Possible durations of the network partition during which a region is declared lost.
-AWAY: Final = (3 * SECOND, 10 * SECOND)
+ISOLATION_DURATIONS_US: Final = (3 * SECOND, 10 * SECOND)
 DISK_LOSSES: Final = ("wiped_disk", "wiped_region", "rolled_back_disk", "flipped_bit")
 INSIDE: Final = ("cut_regions", "cut_regions", "cut_regions", "power_loss_of_region")
 
@@ -45,11 +51,11 @@ def draw_regions(seed: int) -> Plan:
     random = Random(f"{seed}/regions")
     size = random.choice(SIZES)
     # Keep the cluster large enough that its members do not form a full mesh.
-    if plan.members in CROWDS:
-        size, plan.partitions, plan.n = CROWD, 2, min(plan.n, 3)
+    if plan.members in LARGE_CLUSTER_SIZES:
+        size, plan.partitions, plan.n = LARGE_REGION_SIZE, 2, min(plan.n, 3)
     plan.founds_region = random.random() < FOUNDING_SHARE
     plan.regions = FOUNDED if plan.founds_region else REGIONS
-    plan.distances = (Distance(*plan.regions, random.choice(SEA) * MILLISECOND),)
+    plan.distances = (Distance(*plan.regions, random.choice(REGION_DELAYS_MS) * MILLISECOND),)
     plan.zones, plan.volatile = (), ()
     plan.members = size if plan.founds_region else 2 * size
     plan.n = min(plan.n, size)
@@ -60,24 +66,26 @@ def draw_regions(seed: int) -> Plan:
     plan.config = structs.replace(plan.config, replace_after_s=replace_after_s)
     faults = list(plan.faults)
     if random.random() < LONG_SHARE:
-        faults.append(_stay_away(plan, random))
+        faults.append(_draw_long_isolation(plan, random))
     kinds = INSIDE if plan.inside else (*INSIDE, "wiped_region")
     for _ in range(random.randint(0, 3)):
         faults.append(draw_fault(plan, random, random.choice(kinds)))
     if plan.founds_region:
         for _ in range(random.randint(1, size)):
             at = random.randrange(plan.duration // 2)
-            faults.append(PlannedFault(at, "join", dice=random.randrange(DICE)))
+            faults.append(PlannedFault(at, "join", dice=random.randrange(SEED_RANGE)))
     if random.random() < LEAVING_SHARE:
         faults.append(draw_fault(plan, random, "leave_region"))
-    if random.random() < GIVEN_UP_SHARE:
+    if random.random() < DECLARED_LOST_SHARE:
         plan.inside = False
         # Leave out disk losses if a single disk may hold the declaration, because the operator
         # would have to repeat it after that disk is lost.
         if plan.n == 1 or plan.founds_region:
             faults = [item for item in faults if item.kind not in DISK_LOSSES]
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))
-        faults.append(replace(draw_fault(plan, random, kind), duration=random.choice(AWAY)))
+        faults.append(
+            replace(draw_fault(plan, random, kind), duration=random.choice(ISOLATION_DURATIONS_US))
+        )
     atomic = Random(f"{seed}/regions/atomic")
     share = ATOMIC_SHARE_ADDED if plan.founds_region else ATOMIC_SHARE
     if atomic.random() < share and not any(fault.kind in LOG_LOSSES for fault in faults):
@@ -99,7 +107,7 @@ def _add_atomic_table(plan: Plan, random: Random) -> None:
     )
 
 
-def _stay_away(plan: Plan, random: Random) -> PlannedFault:
+def _draw_long_isolation(plan: Plan, random: Random) -> PlannedFault:
     """Lengthen the run, and return a fault that isolates the regions for most of it."""
     factor = random.choice((3, 6))
     plan.duration *= factor

@@ -20,10 +20,10 @@ from kvorum.simulator.plans.plan import Distance, Plan, PlannedFault, PlannedWor
 
 DROP: Final = "drop"
 
-ABOVE_0: Final = (
+POSITIVE_FIELDS: Final = (
     "delay", "disk_delay", "keys", "partitions", "client_timeout", "freeze_bytes", "limit_bytes",
 )  # fmt: skip
-FROM_0_ON: Final = (
+NON_NEGATIVE_FIELDS: Final = (
     "seed", "jitter", "clients", "value_bytes", "duration", "timer_slack", "gather",
     "message_cost", "unit_cost", "users",
 )  # fmt: skip
@@ -136,10 +136,10 @@ def _check(plan: Plan) -> None:
             raise PlanInvalid(f"r and w of {table.name} must be between 1 and n")
     if plan.work and plan.clients < 1:
         raise PlanInvalid("clients must be at least 1, because the plan has operations")
-    for name in ABOVE_0:
+    for name in POSITIVE_FIELDS:
         if getattr(plan, name) < 1:
             raise PlanInvalid(f"{name} must be above 0")
-    for name in FROM_0_ON:
+    for name in NON_NEGATIVE_FIELDS:
         if getattr(plan, name) < 0:
             raise PlanInvalid(f"{name} must not be below 0")
     if not all(ZONE_NAME.fullmatch(zone) for zone in plan.zones):

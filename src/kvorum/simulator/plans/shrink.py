@@ -16,12 +16,12 @@ from typing import Any, Final
 
 from kvorum.config import NodeConfig
 from kvorum.simulator.plans.plan import SECOND, Plan
-from kvorum.simulator.run import MEETING, Result, run_plan
+from kvorum.simulator.run import STARTUP_US, Result, run_plan
 from kvorum.simulator.simulation import checker_of
 
 ENTRIES: Final = ("faults", "work", "points")
 ROUNDS_MAX: Final = 8  # Shrinking usually finishes after two or three rounds.
-SHORTEST: Final = SECOND // 10
+SHORTEST_TAIL_US: Final = SECOND // 10
 EXCEPTION: Final = "exception"
 
 
@@ -51,8 +51,8 @@ class Shrinker:
         for _ in range(ROUNDS_MAX):
             before = self.plan
             self._drop_late()
-            for smaller in KNOBS:
-                self._turn(smaller)
+            for smaller in REDUCTIONS:
+                self._reduce(smaller)
             for name in ENTRIES:
                 self._drop_entries(name)
             self._tell(
@@ -74,7 +74,7 @@ class Shrinker:
 
     def _drop_late(self) -> None:
         """Remove the operations and faults that had not begun at the time of the failure."""
-        plan, last = self.plan, self._failed_at - MEETING
+        plan, last = self.plan, self._failed_at - STARTUP_US
         work = tuple(work for work in plan.work if work.at <= last)
         faults = tuple(fault for fault in plan.faults if fault.at <= last)
         early = replace(plan, work=work, faults=faults, duration=min(plan.duration, last))
@@ -92,7 +92,7 @@ class Shrinker:
                     start += size
             size //= 2
 
-    def _turn(self, smaller: Callable[[Plan], Iterator[Plan]]) -> None:
+    def _reduce(self, smaller: Callable[[Plan], Iterator[Plan]]) -> None:
         """Set one field to the smallest value with which the plan still fails."""
         for candidate in smaller(self.plan):
             # Stop at the current value, because the remaining candidates are not smaller.
@@ -144,7 +144,7 @@ def _duration(plan: Plan) -> Iterator[Plan]:
     """Yield plans with shorter durations that still include all operations and faults."""
     moments = [work.at for work in plan.work] + [fault.at for fault in plan.faults]
     begins = max(moments, default=0)
-    for tail in (SHORTEST, SECOND):
+    for tail in (SHORTEST_TAIL_US, SECOND):
         if begins + tail < plan.duration:
             yield replace(plan, duration=begins + tail)
 
@@ -163,6 +163,6 @@ def _settings(plan: Plan) -> Iterator[Plan]:
     yield replace(plan, config=NodeConfig())
 
 
-KNOBS: Final[tuple[Callable[[Plan], Iterator[Plan]], ...]] = (
+REDUCTIONS: Final[tuple[Callable[[Plan], Iterator[Plan]], ...]] = (
     _members, _tables, _clients, _keys, _values, _volatile, _duration, _timing, _settings,
 )  # fmt: skip

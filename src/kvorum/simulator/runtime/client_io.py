@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 # The reading of a client's monotonic clock when the simulation begins.
-SHELL_START: Final = 1_000_000_000
+CLOCK_START_US: Final = 1_000_000_000
 
 
 class Channel(Receiver):
@@ -24,7 +24,7 @@ class Channel(Receiver):
 
     __slots__ = ("attempt", "client", "end", "number")
 
-    def __init__(self, client: "SimulatedShell", number: int, target: int) -> None:
+    def __init__(self, client: "SimulatedIoAdapter", number: int, target: int) -> None:
         self.client = client
         self.number = number
         self.end: End | None = None
@@ -47,7 +47,7 @@ class Channel(Receiver):
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class SimulatedShell(Shell):
+class SimulatedIoAdapter(Shell):
     """Drives one client session, and opens its connections from the client's own host."""
 
     def __init__(
@@ -62,7 +62,7 @@ class SimulatedShell(Shell):
         self.world = world
         self.host = host
         self.channels: dict[int, Channel] = {}
-        self.now = SHELL_START
+        self.now = CLOCK_START_US
         self._wakes_at = -1
         self.session = Session(self, addresses, client_id, software, timeout)
 
@@ -87,17 +87,17 @@ class SimulatedShell(Shell):
     def close(self, channel: int) -> None:
         connection = self.channels.pop(channel, None)
         if connection is not None:
-            connection.attempt.given_up = True
+            connection.attempt.abandoned = True
             if connection.end is not None:
                 connection.end.close()
 
     def call_session(self, job: Any) -> None:
         """Run ``job`` on the session, and schedule a wakeup for the session's next deadline."""
-        self.now = SHELL_START + self.world.schedule.now
+        self.now = CLOCK_START_US + self.world.schedule.now
         job(self.session)
         deadline = self.session.next_deadline()
         if deadline >= 0:
-            due = deadline - SHELL_START
+            due = deadline - CLOCK_START_US
             if self._wakes_at < 0 or due < self._wakes_at:
                 self._wakes_at = max(due, self.world.schedule.now)
                 self.world.schedule.at(self._wakes_at, self._advance, self._wakes_at)

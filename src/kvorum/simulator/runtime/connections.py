@@ -161,7 +161,7 @@ class Connection(SessionConnection, Receiver):
         return "" if self.socket is None else f"host {self.socket.other.host}"
 
 
-class Outgoing(Connection):
+class SimulatedOutboundConnection(Connection):
     """A connection that this process opens to another member."""
 
     __slots__ = ("attempt", "connector")
@@ -191,7 +191,7 @@ class Outgoing(Connection):
         self.process.arrived(self, lambda _: self.connector.on_failed(self, cause, True), b"")
 
     def on_closed(self) -> None:
-        self.attempt.given_up = True
+        self.attempt.abandoned = True
         super().on_closed()
 
 
@@ -205,10 +205,10 @@ class SimulatedPeers(PeerConnections):
         self.keep([member for member in process.node.ring.topology.members if member.id != me])
 
     def dial(self, connector: Connector) -> SessionConnection:
-        return Outgoing(self._process, connector)
+        return SimulatedOutboundConnection(self._process, connector)
 
 
-class Accepted(Connection):
+class SimulatedInboundConnection(Connection):
     """A connection that a member or client has opened to this process.
 
     ``puts`` maps request numbers to put ids, so that the observer can check the responses.
@@ -229,15 +229,15 @@ class Accepted(Connection):
     def note(self, payload: bytes) -> None:
         super().note(payload)
         if self.accepted.is_established and not self.accepted.is_member:
-            self.process.world.witness.on_client_frame(self, payload)
+            self.process.world.observer.on_client_frame(self, payload)
         if payload[0] == PUT:
-            self.process.world.witness.on_put_comes(self, payload)
+            self.process.world.observer.on_put_comes(self, payload)
 
     def proven_name(self) -> str | None:
         """Return the member name that the peer's certificate would have if TLS were simulated."""
         if self.process.accepted.access is None or self.socket is None:
             return None
-        caller = self.process.world.everybody.get(self.socket.other.host)
+        caller = self.process.world.all_machines.get(self.socket.other.host)
         return "" if caller is None else caller.name
 
     def go_on(self) -> None:
@@ -250,9 +250,9 @@ class Accepted(Connection):
 
     def flush(self) -> None:
         if not self.gone:
-            self.process.world.witness.on_frames_leave(self, self.output)
+            self.process.world.observer.on_frames_leave(self, self.output)
         if self.puts and not self.gone:
-            witness = self.process.world.witness
+            witness = self.process.world.observer
             for frame in self.output:
                 witness.on_answer_leaves(self.process, self, frame)
         super().flush()

@@ -18,7 +18,11 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
 HIT_SHARE: Final = 0.25
-PAUSES: Final = (20_000, 200_000, 1_000_000)  # Possible pauses before the node is restarted.
+RESTART_PAUSES_US: Final = (
+    20_000,
+    200_000,
+    1_000_000,
+)  # Possible pauses before the node is restarted.
 # Limits on how often disruptive points trigger, so that the node runs most of the time.
 HITS_MAX: Final = {
     "log.sync_fails": 3, "log.write_refused": 30, "put.before_replicate": 3,
@@ -55,13 +59,13 @@ class SimulatedFaults(Faults):
             self._left[name] -= 1
         world.note_point(name, machine.name)
         if name in NEEDS_RESTART:
-            world.until_healed(random.choice(PAUSES), machine.restart_if_failed)
+            world.until_healed(random.choice(RESTART_PAUSES_US), machine.restart_if_failed)
         return True
 
     def crash(self, name: str) -> None:
         if not self.hit(name):
             return
         machine = self._machine
-        machine.world.until_healed(self._live[name].choice(PAUSES), machine.start)
+        machine.world.until_healed(self._live[name].choice(RESTART_PAUSES_US), machine.start)
         machine.kill()
         raise ProcessDied

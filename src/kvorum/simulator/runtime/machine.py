@@ -24,13 +24,13 @@ from kvorum.storage.store import open_store
 from kvorum.storage.wal_replay import segment_number
 
 if TYPE_CHECKING:
-    from kvorum.simulator.checks.key_history import Copy
+    from kvorum.simulator.checks.key_history import AcknowledgedCopy
     from kvorum.simulator.simulation import World
 
 # The wall clock time at which every simulation begins: 2026-01-01.
 EPOCH: Final = 1_767_225_600_000_000
-START_RETRY: Final = 300_000  # Delay before a failed start is retried.
-PLENTY: Final = 1 << 40
+START_RETRY_US: Final = 300_000  # Delay before a failed start is retried.
+UNLIMITED_BYTES: Final = 1 << 40
 
 
 class SimulatedEngine(DurableMemoryEngine):
@@ -45,20 +45,24 @@ class SimulatedEngine(DurableMemoryEngine):
 
     def get(self, key: bytes) -> bytes | None:
         if SPACE_RECORDS <= key < BEYOND_HINTS:
-            self._may_be_away()
+            self._may_be_unavailable()
         return super().get(key)
 
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
         if lo.startswith(SPACE_LOG):
-            self._may_be_away()
+            self._may_be_unavailable()
         return super().scan(lo, hi, limit, reverse, most_bytes)
 
-    def _may_be_away(self) -> None:
+    def _may_be_unavailable(self) -> None:
         machine = self._machine
         process = machine.process
-        if process is not None and not process.judged and machine.faults.hit("engine.comes_back"):
+        if (
+            process is not None
+            and not process.is_being_inspected
+            and machine.faults.hit("engine.comes_back")
+        ):
             raise EngineFull("")
 
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
@@ -94,21 +98,23 @@ class Machine:
         self.process: Process | None = None
         # Whether the next start is the member's first, in a cluster that is known to be new.
         self.founding = False
-        self.wanted = True  # Whether the node is meant to run, and so is restarted after it dies.
+        self.should_run = (
+            True  # Whether the node is meant to run, and so is restarted after it dies.
+        )
         self.has_left = False  # Whether the member has been decommissioned.
-        self.is_given_up = False  # Whether the member's region has been declared lost.
+        self.is_declared_lost = False  # Whether the member's region has been declared lost.
         self.paused = False
         self.when_resumed: list[Callable[[], None]] = []
         self.skew = 0  # The error of the wall clock, in microseconds.
         self.slowness = 1  # The factor by which disk syncs are slowed down.
-        self.copies: list[Copy] = []
+        self.copies: list[AcknowledgedCopy] = []
         # By partition: when the member last became, or ceased to be, one of its write replicas.
-        self.took: dict[int, int] = {}
+        self.role_changed_at: dict[int, int] = {}
         # The topologies that this node has applied, each with the time.
-        self._followed: list[tuple[int, Topology]] = []
+        self._applied_topologies: list[tuple[int, Topology]] = []
         # By partition: the epoch in which the member was last removed from all of its roles.
-        self.let_go: dict[int, int] = {}
-        self.touched_at = -1  # When the machine's last process ended, or -1.
+        self.released_in_epoch: dict[int, int] = {}
+        self.stopped_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1
         self.log_damaged = False  # Whether a bit in the write-ahead log has been flipped.
         # The time intervals (start, end) whose writes this disk has lost.
@@ -117,14 +123,16 @@ class Machine:
 
     def put_in_force(self, topology: Topology) -> None:
         """Record that the node has applied a topology."""
-        self._followed.append((self.world.schedule.now, topology))
+        self._applied_topologies.append((self.world.schedule.now, topology))
 
     def fewest_owners(self, key: bytes, since: int) -> int:
         """Return the smallest number of owners that a key had in the node's topologies since a
         time.
         """
-        rings = [Ring(topology, self.member) for at, topology in self._followed if at >= since]
-        before = [topology for at, topology in self._followed if at < since]
+        rings = [
+            Ring(topology, self.member) for at, topology in self._applied_topologies if at >= since
+        ]
+        before = [topology for at, topology in self._applied_topologies if at < since]
         rings.append(Ring(before[-1] if before else self.topology, self.member))
         return min(len(ring.owners_of_engine_key(key)) for ring in rings)
 
@@ -154,7 +162,7 @@ class Machine:
 
     def start(self) -> None:
         """Start the node unless it is running. If the start fails, retry it later."""
-        if not self.wanted:
+        if not self.should_run:
             return
         if self.process is not None and self.process.stopping is not None:
             # Finish a shutdown that is still in progress, so that the node can start now.
@@ -181,7 +189,7 @@ class Machine:
         except OSError as error:
             self.tell(f"cannot start: {error}")
             world.count("starts that failed")
-            world.schedule.after(START_RETRY, self.start)
+            world.schedule.after(START_RETRY_US, self.start)
             return
         except StorageError as error:
             if self.log_damaged:
@@ -191,7 +199,7 @@ class Machine:
                 self.start()
                 return
             world.fail(f"no start: {self.name}: {error}")
-            self.wanted = False
+            self.should_run = False
             return
         topology = newest_topology(store, self.topology)
         if self.founding:
@@ -199,7 +207,7 @@ class Machine:
             self.founding = False
         if all(candidate.id != self.member for candidate in topology.members):
             self.tell("does not start: it has left the cluster")
-            self.wanted = False
+            self.should_run = False
             self.has_left = True
             world.schedule.after(0, world.depart, self)
             return
@@ -207,7 +215,7 @@ class Machine:
             f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
         )
         self.log_damaged = False
-        world.witness.on_start(self)
+        world.observer.on_start(self)
         self.process = process = Process(self, store, plan.config)
         process.begin()
 
@@ -231,8 +239,8 @@ class Machine:
         process = self.process
         self.paused = False
         self.when_resumed.clear()
-        self.touched_at = self.world.schedule.now
-        self.world.witness.on_death(self, power)
+        self.stopped_at = self.world.schedule.now
+        self.world.observer.on_death(self, power)
         if power:
             self.power_lost_at = self.world.schedule.now
         if process is None:
@@ -254,8 +262,8 @@ class Machine:
             return False
         clean = process.stop_clean()
         self.tell("stops cleanly" if clean else "stops without a clean-stop marker")
-        self.touched_at = self.world.schedule.now
-        self.world.witness.on_death(self, False)
+        self.stopped_at = self.world.schedule.now
+        self.world.observer.on_death(self, False)
         self.process = None
         if self.has_left:
             self.world.depart(self)
@@ -266,7 +274,7 @@ class Machine:
 
     def resume(self) -> None:
         """Resume a paused process, unless the machine is meant to remain unavailable."""
-        if self.wanted and self.paused:
+        if self.should_run and self.paused:
             self.paused = False
             jobs, self.when_resumed = self.when_resumed, []
             if self.process is not None:
@@ -300,13 +308,13 @@ class Machine:
         assert self.process is None
         self.disk = snapshot.disk
         self.log_damaged = False
-        self.disk.free_bytes = PLENTY
+        self.disk.free_bytes = UNLIMITED_BYTES
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))
         # The backup may contain data that the disk lost after the backup was taken.
         self.losses = snapshot.losses[:]
         self._destroyed(snapshot.taken_at)
-        self.world.renewal.end(self.region, snapshot.taken_at)
+        self.world.wiped_regions.end(self.region, snapshot.taken_at)
 
     def flip_log_bit(self, random: Random) -> str:
         """Flip a bit in the write-ahead log of a stopped node, and describe its location."""
@@ -325,7 +333,7 @@ class Machine:
         now = self.world.schedule.now
         self.destroyed_at = now
         self.losses.append((since, now))
-        self.world.witness.on_destroyed(self, since=since)
+        self.world.observer.on_destroyed(self, since=since)
 
     def has_lost(self, moment: int) -> bool:
         """Return whether the disk has lost the data that was written at ``moment``."""
@@ -335,14 +343,14 @@ class Machine:
         """Return whether the data written at ``moment`` has been lost, from the disk or from
         memory.
         """
-        return self.has_lost(moment) or (self.volatile and self.touched_at >= moment)
+        return self.has_lost(moment) or (self.volatile and self.stopped_at >= moment)
 
     def took_over(self, key: bytes, since: int) -> bool:
         """Return whether the member became, or ceased to be, a write replica of a key since a time.
 
         Until it has caught up, its earlier data for the key may be in a hint or on other nodes.
         """
-        return self.took.get(self.world.ring.partition_of_engine_key(key), -1) >= since
+        return self.role_changed_at.get(self.world.ring.partition_of_engine_key(key), -1) >= since
 
     def rot(self, key: bytes) -> None:
         """Flip a bit of one record in the engine."""
@@ -351,4 +359,4 @@ class Machine:
         stored[at] ^= 1 << self.random.randrange(8)
         self.engine.records[key] = bytes(stored)
         self.destroyed_at = self.world.schedule.now
-        self.world.witness.on_destroyed(self, SPACE_RECORDS + key[1:])
+        self.world.observer.on_destroyed(self, SPACE_RECORDS + key[1:])

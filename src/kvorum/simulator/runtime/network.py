@@ -25,8 +25,8 @@ from mypy_extensions import trait
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.runtime.scheduler import Schedule
 
-SYN_RETRY: Final = 500_000  # Interval at which the kernel retransmits a connection request.
-FIRST_REPEAT: Final = 200_000  # The initial retransmission timeout.
+SYN_RETRY_US: Final = 500_000  # Interval at which the kernel retransmits a connection request.
+FIRST_RETRANSMIT_US: Final = 200_000  # The initial retransmission timeout.
 SPLIT_PERMILLE: Final = 60  # Share of deliveries, in thousandths, that arrive in two pieces.
 TAIL_PERMILLE: Final = 10  # Share of deliveries, in thousandths, that take ten times as long.
 CLOSED: Final = b""  # The marker that is queued when the sender closes the connection.
@@ -208,7 +208,7 @@ class Attempt:
     target: int
     caller: Receiver
     retry: int  # Microseconds between retries while the target is unreachable.
-    given_up: bool = False
+    abandoned: bool = False
 
 
 class Network:
@@ -277,18 +277,20 @@ class Network:
 
     # Connections.
 
-    def connect(self, host: int, target: int, caller: Receiver, retry: int = SYN_RETRY) -> Attempt:
+    def connect(
+        self, host: int, target: int, caller: Receiver, retry: int = SYN_RETRY_US
+    ) -> Attempt:
         attempt = Attempt(host, target, caller, retry)
-        self.schedule.after(self.path(host, target).delay(), self._knock, attempt)
+        self.schedule.after(self.path(host, target).delay(), self._try_connect, attempt)
         return attempt
 
-    def _knock(self, attempt: Attempt) -> None:
-        if attempt.given_up:
+    def _try_connect(self, attempt: Attempt) -> None:
+        if attempt.abandoned:
             return
         host, target = attempt.host, attempt.target
         outbound, inbound = self.path(host, target), self.path(target, host)
         if outbound.cuts or inbound.cuts or target in self._down or host in self._down:
-            self.schedule.after(attempt.retry, self._knock, attempt)
+            self.schedule.after(attempt.retry, self._try_connect, attempt)
             return
         listener = self._listeners.get(target)
         if listener is None:
@@ -303,11 +305,11 @@ class Network:
         self.schedule.after(inbound.delay(), self._established, attempt, ours)
 
     def _refused(self, attempt: Attempt) -> None:
-        if not attempt.given_up:
+        if not attempt.abandoned:
             attempt.caller.on_refused("connection refused")
 
     def _established(self, attempt: Attempt, end: End) -> None:
-        if attempt.given_up:
+        if attempt.abandoned:
             end.close()
         elif end.closed:
             attempt.caller.on_refused("reset")
@@ -353,15 +355,15 @@ class Network:
             if not path.cuts:
                 waiting, path.waiting = path.waiting, []
                 for end, since in waiting:
-                    arrival = self._next_repeat(since) + path.delay()
+                    arrival = self._next_retransmission(since) + path.delay()
                     end.last = max(end.last, arrival)
                     self.schedule.at(arrival, end.deliver)
 
-    def _next_repeat(self, since: int) -> int:
+    def _next_retransmission(self, since: int) -> int:
         """Return the time of the next retransmission of data that was first lost at ``since``."""
         if self._plan.steady:
             return self.schedule.now
-        pause = FIRST_REPEAT
+        pause = FIRST_RETRANSMIT_US
         repeated = since + pause
         while repeated < self.schedule.now:
             pause *= 2

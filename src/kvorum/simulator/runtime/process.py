@@ -27,7 +27,12 @@ from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
-from kvorum.simulator.runtime.connections import Accepted, Connection, Outgoing, SimulatedPeers
+from kvorum.simulator.runtime.connections import (
+    Connection,
+    SimulatedInboundConnection,
+    SimulatedOutboundConnection,
+    SimulatedPeers,
+)
 from kvorum.simulator.runtime.disk import Moment
 from kvorum.simulator.runtime.network import End
 from kvorum.simulator.workloads.key_value import SECRET
@@ -39,11 +44,11 @@ from kvorum.storage.wal import SyncTicket
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
-MOVE_DELAY: Final = 200  # Delay between two slices of a memtable flush.
-FULL_PAUSE: Final = 100_000
+FLUSH_SLICE_DELAY_US: Final = 200  # Delay between two slices of a memtable flush.
+ENGINE_FULL_PAUSE_US: Final = 100_000
 
 # Events that no injected fault can explain, and that therefore fail the run.
-NEVER: Final = ("bad_frames", "client_cut_off")
+UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off")
 ALIVE: Final = 0
 DIES_BEFORE_LOG: Final = 1
 DIES_AFTER_LOG: Final = 2
@@ -81,8 +86,8 @@ class SimulatedEnvironment(Environment):
         if machine.world.story is not None:
             machine.world.story.reported(machine.name, event, detail)
         self._process.machine.tell(f"{event} {detail}" if detail else event)
-        if event in NEVER:
-            self._process.complain(f"{event}: {detail}")
+        if event in UNEXPECTED_EVENTS:
+            self._process.report_failure(f"{event}: {detail}")
         if event == "generations_adopted":
             machine.world.checks.on_generations_adopted(self._process)
         if event == "topology_in_force":
@@ -90,14 +95,14 @@ class SimulatedEnvironment(Environment):
 
     def leave(self, reason: str) -> None:
         machine = self._process.machine
-        if machine.wanted:
+        if machine.should_run:
             machine.tell(f"leaves: {reason}")
-            machine.wanted = False
+            machine.should_run = False
             machine.has_left = True
             machine.world.schedule.after(0, machine.stop)
 
     def stop(self, reason: str) -> None:
-        self._process.complain(f"the node stopped itself: {reason}")
+        self._process.report_failure(f"the node stopped itself: {reason}")
 
 
 class Process:
@@ -112,10 +117,10 @@ class Process:
         self.alive = True
         self.stopping: CleanShutdown | None = None
         # The write-ahead log position at which this process stored each dot.
-        self.held: dict[bytes, int] = {}
+        self.dot_positions: dict[bytes, int] = {}
         self.hints_shed = 0  # The value of the eviction counter when a hint was last removed.
         # Whether a checker is reading the store, during which no fault point may trigger.
-        self.judged = False
+        self.is_being_inspected = False
         # The point in the next event loop iteration at which the process will be killed, if any.
         self.dies = ALIVE
         self.peers: SimulatedPeers  # Assigned by ``begin``.
@@ -127,7 +132,7 @@ class Process:
         self._turn_at = -1
         self._syncing: SyncTicket | None = None
         self._sync_is_slow = False  # Whether the sync in progress began while the disk was slow.
-        self._moving = False
+        self._flushing = False
         self._refused_writes = RefusedWrites()
         self.logged_at = self.schedule.now  # The last time at which all writes had reached the log.
         self.messages = 0  # The number of messages received so far.
@@ -140,7 +145,7 @@ class Process:
         self.began_at = self.schedule.now
         self._started_at = self.schedule.now - machine.random.randrange(1, 1 << 32)
         self.topology: Topology = newest_topology(store, machine.topology)
-        self.world.witness.watch(self)
+        self.world.observer.watch(self)
         self.env = SimulatedEnvironment(self)
         self.node: Node = Node(
             self.env,
@@ -157,9 +162,9 @@ class Process:
 
     def stored(self, key: bytes) -> bytes | None:
         """Read a key from the store on behalf of a checker, without triggering fault points."""
-        self.judged = True
+        self.is_being_inspected = True
         entry = self.store.get(key)
-        self.judged = False
+        self.is_being_inspected = False
         return entry
 
     def steady(self) -> int:
@@ -169,7 +174,7 @@ class Process:
         """Convert a reading of this process's monotonic clock to simulation time."""
         return steady + self._started_at
 
-    def complain(self, text: str) -> None:
+    def report_failure(self, text: str) -> None:
         """Report a failure because the node did something that no injected fault explains."""
         self.world.fail(f"{self.machine.name}: {text}")
 
@@ -186,7 +191,7 @@ class Process:
     # Connections.
 
     def _on_accepted(self, end: End) -> None:
-        Accepted(self, end).session.begin()
+        SimulatedInboundConnection(self, end).session.begin()
 
     def arrived(self, connection: Connection, job: Callable[[bytes], None], data: bytes) -> None:
         """Queue input for the next iteration, which skips it if the connection has
@@ -236,7 +241,7 @@ class Process:
                     connection.go_on()
         except ProcessDied:
             return
-        self.world.witness.on_turn(self, overlay)
+        self.world.observer.on_turn(self, overlay)
         plan = self.world.plan
         cost = (self.messages - messages) * plan.message_cost
         cost += (self.node.background.spent - units) * plan.unit_cost
@@ -334,11 +339,11 @@ class Process:
             self._sync_is_slow = self.machine.slowness > 1
             moment = self.machine.disk.moment()
             self._after(self.machine.sync_delay(), self._sync_ends, ticket, moment)
-        if buffer.frozen is not None and not self._moving and not buffer.failed:
+        if buffer.frozen is not None and not self._flushing and not buffer.failed:
             frozen = buffer.committable
             if frozen is not None:
-                self._moving = True
-                self._after(MOVE_DELAY, self._move, Commit(buffer.engine, frozen))
+                self._flushing = True
+                self._after(FLUSH_SLICE_DELAY_US, self._flush_slice, Commit(buffer.engine, frozen))
 
     @property
     def syncs_slowly(self) -> bool:
@@ -364,17 +369,17 @@ class Process:
         self.node.on_durable()
         self.accepted.on_durable()
 
-    def _move(self, commit: Commit) -> None:
+    def _flush_slice(self, commit: Commit) -> None:
         if not commit.done:
             try:
                 commit.commit_slice()
             except EngineFull:
                 self.world.count("engine full")
-                self._after(FULL_PAUSE, self._move, commit)
+                self._after(ENGINE_FULL_PAUSE_US, self._flush_slice, commit)
                 return
-            self._after(MOVE_DELAY, self._move, commit)
+            self._after(FLUSH_SLICE_DELAY_US, self._flush_slice, commit)
             return
-        self._moving = False
+        self._flushing = False
         self.store.buffer.retire()
         self.world.count("overlays moved into the engine")
         self.keep_disk_busy()
@@ -433,8 +438,8 @@ class Process:
         for connection in (*open_here, *self.peers.connections, *self.close_after_turn):
             assert isinstance(connection, Connection)
             connection.closed = connection.gone = True
-            if isinstance(connection, Outgoing):
-                connection.attempt.given_up = True
+            if isinstance(connection, SimulatedOutboundConnection):
+                connection.attempt.abandoned = True
             if connection.socket is not None:
                 if power:
                     connection.socket.vanish()

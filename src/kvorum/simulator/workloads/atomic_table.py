@@ -26,11 +26,11 @@ from kvorum.simulator.checks.linearizable import (
     PUT,
     READ,
     Held,
-    Operation,
-    objection,
+    HistoryOperation,
+    linearizability_error,
 )
 from kvorum.simulator.plans.plan import SECOND, PlannedWork, TablePlan
-from kvorum.simulator.workloads.change_feed import Feed
+from kvorum.simulator.workloads.change_feed import FeedConsumer
 from kvorum.storage.flush import sync_now
 from kvorum.wire.client_frames import CHANGE
 
@@ -46,7 +46,7 @@ TABLE_ID: Final = b"seats\0\0\0"
 OPTIONS: Final = PutOptions(retry=True), PutOptions()  # Puts alternate between these options.
 # Two attempts per node, because connecting to a remote region may use up the first one.
 READ_TRIES: Final = 16
-PATIENCE: Final = 60 * SECOND
+TIMEOUT_US: Final = 60 * SECOND
 # The operation on the atomic table that each kind of planned operation stands for.
 KINDS: Final = {
     "get": "read", "reread": "read", "put": "swap", "update": "read and swap", "blind": "put",
@@ -66,12 +66,12 @@ def written_by(record: bytes) -> tuple[bytes, Held]:
 
 
 @dataclass(slots=True, eq=False)
-class Asked:
+class PendingOperation:
     """A client's request, and its operation in the history of the key."""
 
     client: "SimulatedClient"
     key: str
-    operation: Operation
+    operation: HistoryOperation
     request: Request[Any]
     # Whether this read is followed by a conditional put with the context that it returns.
     swaps: bool
@@ -90,24 +90,24 @@ class AcknowledgedWrite:
     acked_at: int
 
 
-class Atomic:
+class AtomicWorkload:
     """Runs and checks the operations on the atomic table of one simulation."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        self._histories: dict[str, list[Operation]] = {}  # The operations on each key.
+        self._histories: dict[str, list[HistoryOperation]] = {}  # The operations on each key.
         self._keys: dict[str, bytes] = {}  # The engine key of each key name.
         # By client and key: the context and the state that the client saw last.
         self._contexts: dict[tuple[str, str], tuple[bytes, Held]] = {}
         # By engine key and log index: the applied record, and the first node that applied it.
         self._applied: dict[tuple[bytes, int], tuple[bytes, str]] = {}
-        self._open: dict[Asked, None] = {}
+        self._open: dict[PendingOperation, None] = {}
         self._values = 0
         # By put id: the index of its record, and the first machine to apply it.
         self._first_applied: dict[bytes, tuple[int, Machine]] = {}
         self.acknowledged: list[AcknowledgedWrite] = []
         self.reaped: dict[bytes, int] = {}  # The highest log index that was reaped, by engine key.
-        self._feed: Feed | None = None
+        self._feed: FeedConsumer | None = None
 
     def create(self, table: TablePlan) -> None:
         """Create the table directly on all nodes, and sync it to their disks."""
@@ -131,7 +131,7 @@ class Atomic:
     def work(self, client: "SimulatedClient", work: PlannedWork) -> None:
         """Start a planned operation."""
         if self._feed is None:
-            self._feed = Feed(self._world, client, TABLE)
+            self._feed = FeedConsumer(self._world, client, TABLE)
         random = Random(work.dice)
         kind = KINDS[work.kind]
         if work.key % 3 == 2:
@@ -160,10 +160,10 @@ class Atomic:
 
     def read(
         self, client: "SimulatedClient", key: str, target: int = 0, swaps: bool = False
-    ) -> Asked:
+    ) -> PendingOperation:
         request = make_get(TABLE, key, b"", None, None)
         request.target = target
-        return self._ask(client, key, Operation(READ), request, swaps)
+        return self._ask(client, key, HistoryOperation(READ), request, swaps)
 
     def put(
         self,
@@ -186,39 +186,39 @@ class Atomic:
             request = make_put(TABLE, key, value, context, b"", options)
         request.target = target
         condition = None if known is None else (known[1],)
-        self._ask(client, key, Operation(PUT, value=value, condition=condition), request)
+        self._ask(client, key, HistoryOperation(PUT, value=value, condition=condition), request)
 
     def _add(self, client: "SimulatedClient", key: str, number: int) -> None:
         request = make_delete(TABLE, key, None, b"", OPTIONS[self._world.operations % 2])
         request.flags |= CHANGE
         request.value = b"%d  " % number
-        self._ask(client, key, Operation(ADD, number=number), request)
+        self._ask(client, key, HistoryOperation(ADD, number=number), request)
 
     def _ask(
         self,
         client: "SimulatedClient",
         key: str,
-        operation: Operation,
+        operation: HistoryOperation,
         request: Request[Any],
         swaps: bool = False,
-    ) -> Asked:
+    ) -> PendingOperation:
         world = self._world
         world.operations += 1
         world.count(f"atomic {operation.kind}")
         operation.began = world.schedule.now
         self._histories.setdefault(key, []).append(operation)
-        asked = Asked(client, key, operation, request, swaps)
+        asked = PendingOperation(client, key, operation, request, swaps)
         self._open[asked] = None
         client.ask(request, lambda: self._on_answer(asked))
         if isinstance(request, Put):
             operation.put_id = request.put_id
         return asked
 
-    def _on_answer(self, asked: Asked) -> None:
+    def _on_answer(self, asked: PendingOperation) -> None:
         del self._open[asked]
         world, request, operation, key = self._world, asked.request, asked.operation, asked.key
         name = f"{asked.client.name} {operation.kind} {key}"
-        world.checks.judge_moment(name, operation.began)
+        world.checks.check_deadline(name, operation.began)
         world.history.refused_writes.on_outcome(request)
         error = request.error
         if isinstance(request, Get | Put) and request.table_id:
@@ -245,11 +245,11 @@ class Atomic:
             if not isinstance(error, OutcomeUnknown) and operation.kind != READ:
                 # The write was definitely refused, so it must not be among the applied writes.
                 operation.refused = True
-            world.checks.judge_error(name, error, self._keys.get(key, b""), operation.began)
+            world.checks.check_error(name, error, self._keys.get(key, b""), operation.began)
         world.count(f"atomic {operation.kind} {type(error).__name__ if error else 'ok'}")
         world.schedule.tell(f"{name} {operation.value!r}: {error or operation.seen or 'ok'}")
 
-    def _note(self, asked: Asked, error: KvorumError | None) -> None:
+    def _note(self, asked: PendingOperation, error: KvorumError | None) -> None:
         operation, request, client = asked.operation, asked.request, asked.client
         if isinstance(error, Conflict):
             operation.refused = True
@@ -285,7 +285,7 @@ class Atomic:
         index = order_of(record)[0]
         known = self._applied.setdefault((key, index), (record, name))
         self._first_applied.setdefault(written_by(record)[0], (index, process.machine))
-        if known[0] != record and not self.is_excused:
+        if known[0] != record and not self.may_have_lost_commits:
             self._world.fail(
                 f"split log: {name} applied a different record at log index {index} than {known[1]}"
             )
@@ -300,7 +300,7 @@ class Atomic:
         problems: list[str] = []
         world = self._world
         for name, key in sorted(self._keys.items()):
-            machines = [world.everybody[each] for each in world.ring.owners_of_engine_key(key)]
+            machines = [world.all_machines[each] for each in world.ring.owners_of_engine_key(key)]
             records = [each.stored(key) for each in machines]
             if len(set(records)) > 1:
                 problems.append(f"{name} of the atomic table differs between its owners")
@@ -316,7 +316,7 @@ class Atomic:
         ]
 
     @property
-    def is_excused(self) -> bool:
+    def may_have_lost_commits(self) -> bool:
         """Whether so many disks have lost data that a committed Raft entry may be lost.
 
         A rolled-back disk always counts, because a node cannot detect that it was restored from an
@@ -326,13 +326,13 @@ class Atomic:
         if "rolled_back_disk" in world.faults:
             return True
         lost = sum(
-            machine.destroyed_at >= 0 or machine.volatile for machine in world.everybody.values()
+            machine.destroyed_at >= 0 or machine.volatile for machine in world.all_machines.values()
         )
         return lost > world.plan.n // 2
 
     # Final checks.
 
-    def judge_end(self, reader: "SimulatedClient") -> None:
+    def check_final_state(self, reader: "SimulatedClient") -> None:
         """Read all keys through several nodes, and check that their histories are linearizable."""
         world = self._world
         for asked in self._open:
@@ -341,7 +341,7 @@ class Atomic:
         for name in sorted(self._histories):
             for attempt in range(READ_TRIES):
                 asked = self.read(reader, name, members[attempt // 2 % len(members)])
-                limit = world.schedule.now + PATIENCE
+                limit = world.schedule.now + TIMEOUT_US
                 world.schedule.run_until(limit, lambda: not self._open)
                 if asked.request.error is None:
                     break
@@ -349,22 +349,22 @@ class Atomic:
             else:
                 if isinstance(asked.request.error, UnknownTable) and world.may_forget_tables:
                     return
-                if "rot" in world.faults and self.is_excused:
+                if "rot" in world.faults and self.may_have_lost_commits:
                     continue  # Bit rot may have corrupted every replica of the key.
                 world.fail(f"unavailable: {name} of the atomic table cannot be read")
-        world.schedule.run_until(world.schedule.now + PATIENCE, lambda: not self._busy)
+        world.schedule.run_until(world.schedule.now + TIMEOUT_US, lambda: not self._busy)
         if self._busy:
             world.fail(f"stuck: {', '.join(self._busy)} have open requests for the atomic table")
-        if self.is_excused:
+        if self.may_have_lost_commits:
             return
         written: dict[bytes, list[tuple[int, bytes]]] = {}
         for (key, index), (record, _) in sorted(self._applied.items()):
             written.setdefault(key, []).append((index, record))
         if self._feed is not None:
-            self._feed.judge_end(reader, written, sorted(self._keys.items()))
+            self._feed.check_final_state(reader, written, sorted(self._keys.items()))
         for name, history in sorted(self._histories.items()):
             writes = [
                 written_by(record) for _, record in written.get(self._keys.get(name, b""), [])
             ]
-            if text := objection(writes, history):
+            if text := linearizability_error(writes, history):
                 world.fail(f"not atomic: {name}: {text}")

@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
     from kvorum.simulator.workloads.key_value import SimulatedClient
 
-PAUSE: Final = SECOND // 10  # Pause before a failed request is retried.
-PATIENCE: Final = 60 * SECOND
+RETRY_US: Final = SECOND // 10  # Pause before a failed request is retried.
+TIMEOUT_US: Final = 60 * SECOND
 # Faults after which the current owners may no longer have the old log entries.
 LOSSES: Final = ("join", "leave", "replace")
 
 
-class Feed:
+class FeedConsumer:
     """Consumes the changes of one table from the beginning of each partition's log."""
 
     def __init__(self, world: "World", client: "SimulatedClient", table: str) -> None:
@@ -30,31 +30,31 @@ class Feed:
         self._client = client
         self._table = table
         # The received log indexes and records, by engine key.
-        self._told: dict[bytes, list[tuple[int, bytes]]] = {}
-        self._quiet = 0  # The number of consecutive responses without changes.
+        self._received: dict[bytes, list[tuple[int, bytes]]] = {}
+        self._empty_responses = 0  # The number of consecutive responses without changes.
         # The error that ended the feed because no owner has the next log entries any more.
-        self._over: KvorumError | None = None
+        self._fatal_error: KvorumError | None = None
         self._ask([0] * world.ring.partitions)
 
     def _ask(self, position: list[int]) -> None:
         read = ask_changes(self._table, position, SECOND)
-        self._client.ask(read, lambda: self._take(read, position))
+        self._client.ask(read, lambda: self._on_response(read, position))
 
-    def _take(self, read: Ask[ChangesAnswer], position: list[int]) -> None:
+    def _on_response(self, read: Ask[ChangesAnswer], position: list[int]) -> None:
         if read.error is not None:
             self._world.schedule.tell(f"changes: {read.error}")
             if isinstance(read.error, BadRequest):
-                self._over = read.error
+                self._fatal_error = read.error
             else:
-                self._world.schedule.after(PAUSE, self._ask, position)
+                self._world.schedule.after(RETRY_US, self._ask, position)
             return
         answer = read.outcome()
         for _, index, _, _, key, stored in answer.changes:
-            self._told.setdefault(key, []).append((index, record_of(stored)))
-        self._quiet = 0 if answer.changes else self._quiet + 1
+            self._received.setdefault(key, []).append((index, record_of(stored)))
+        self._empty_responses = 0 if answer.changes else self._empty_responses + 1
         self._ask(answer.position)
 
-    def judge_end(
+    def check_final_state(
         self,
         client: "SimulatedClient",
         applied: dict[bytes, list[tuple[int, bytes]]],
@@ -67,15 +67,17 @@ class Feed:
         """
         world = self._world
         self._client = client
-        self._quiet = 0
-        limit = world.schedule.now + PATIENCE
-        world.schedule.run_until(limit, lambda: self._quiet > 1 or self._over is not None)
-        if self._over is not None:
+        self._empty_responses = 0
+        limit = world.schedule.now + TIMEOUT_US
+        world.schedule.run_until(
+            limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
+        )
+        if self._fatal_error is not None:
             if not world.may_forget_tables and not any(fault in world.faults for fault in LOSSES):
-                world.fail(f"feed: {self._over}")
+                world.fail(f"feed: {self._fatal_error}")
             return
         for name, key in names:
-            received, rows = self._told.get(key, []), applied.get(key, [])
+            received, rows = self._received.get(key, []), applied.get(key, [])
             if received != rows:
                 missing = [index for index, _ in rows if index not in dict(received)]
                 world.fail(

@@ -32,9 +32,9 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.users import OWNER, key_of
 from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
-from kvorum.simulator.checks.read_your_writes import judge_after
+from kvorum.simulator.checks.read_your_writes import check_get_after
 from kvorum.simulator.plans.plan import FIRST_CLIENT, PlannedWork, TablePlan
-from kvorum.simulator.runtime.client_io import SimulatedShell
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS, READ_FIRST
 from kvorum.wire.messages import TableAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
@@ -51,7 +51,7 @@ def key_name(number: int, keys: int) -> str:
     return f"k{number}" if keys < 8 else f"k{number // 3}/s{number % 3}"
 
 
-class Operation:
+class WorkloadOperation:
     """A client operation, which consists of one or two requests."""
 
     def __init__(
@@ -69,7 +69,7 @@ class Operation:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class SimulatedClient(SimulatedShell):
+class SimulatedClient(SimulatedIoAdapter):
     """A client that performs the plan's operations and reports their outcomes to the checkers."""
 
     def __init__(
@@ -84,9 +84,9 @@ class SimulatedClient(SimulatedShell):
         self.only = only
         self.name = f"client{host - FIRST_CLIENT + 1}"
         self.random = world.schedule.random_for(f"client/{host}")
-        self.pending: dict[Operation, None] = {}
+        self.pending: dict[WorkloadOperation, None] = {}
         # The latest context that the client has received, by key name.
-        self.held: dict[str, bytes] = {}
+        self.contexts: dict[str, bytes] = {}
         self._written = 0
         topology = world.ring.topology
         self.home = world.plan.region_of(host) if region is None else region
@@ -96,7 +96,7 @@ class SimulatedClient(SimulatedShell):
         self.random.shuffle(addresses)
         known = self.random.randint(1, len(addresses))
         if only:
-            addresses = [world.address_of(world.everybody[only].name)]
+            addresses = [world.address_of(world.all_machines[only].name)]
         super().__init__(
             world,
             host,
@@ -129,10 +129,10 @@ class SimulatedClient(SimulatedShell):
             self.world.atomic.work(self, work)
             return
         key = key_name(work.key % plan.keys, plan.keys)
-        operation = Operation(self, work.kind, table, key, work.dice)
+        operation = WorkloadOperation(self, work.kind, table, key, work.dice)
         self.call_session(lambda session: self._do(operation))
 
-    def _do(self, operation: Operation) -> None:
+    def _do(self, operation: WorkloadOperation) -> None:
         self.world.operations += 1
         self.world.count(f"operation {operation.kind}")
         if operation.kind in ("get", "update", "reread"):
@@ -142,9 +142,11 @@ class SimulatedClient(SimulatedShell):
         elif operation.kind == "range":
             self.read_range(operation, operation.random.random() < 0.5)
         else:
-            self._put(operation, self.held.get(operation.name), b"")
+            self._put(operation, self.contexts.get(operation.name), b"")
 
-    def get(self, operation: Operation, r: int | None, target: int = 0, after: bytes = b"") -> None:
+    def get(
+        self, operation: WorkloadOperation, r: int | None, target: int = 0, after: bytes = b""
+    ) -> None:
         if operation.kind == "reread" and operation.random.random() < 0.5:
             r = operation.random.randint(1, self.world.plan.n)
         key, _, sort_key = operation.key.partition("/")
@@ -158,14 +160,18 @@ class SimulatedClient(SimulatedShell):
         request.target = target
         self._submit(operation, request)
 
-    def get_after(self, operation: Operation) -> None:
+    def get_after(self, operation: WorkloadOperation) -> None:
         """Get a key with ``after=`` set to a context that any of the clients has received."""
         random, clients = operation.random, self.world.clients
-        known = [client.held[operation.name] for client in clients if operation.name in client.held]
+        known = [
+            client.contexts[operation.name]
+            for client in clients
+            if operation.name in client.contexts
+        ]
         self.get(operation, random.choice((None, 1)), after=random.choice([*known] or [b""]))
 
     def read_range(
-        self, operation: Operation, reverse: bool, r: int | None = None, target: int = 0
+        self, operation: WorkloadOperation, reverse: bool, r: int | None = None, target: int = 0
     ) -> None:
         """Read all records of the operation's partition key."""
         key = operation.key.partition("/")[0]
@@ -174,7 +180,7 @@ class SimulatedClient(SimulatedShell):
         request.target = target
         self._submit(operation, request)
 
-    def _submit(self, operation: Operation, request: Get | Put | Ask[RangeAnswer]) -> None:
+    def _submit(self, operation: WorkloadOperation, request: Get | Put | Ask[RangeAnswer]) -> None:
         operation.started_at = self.world.schedule.now
         operation.request = request
         request.on_done = partial(self.world.schedule.after, 0, self._conclude, operation)
@@ -187,7 +193,7 @@ class SimulatedClient(SimulatedShell):
             write.text = f"{self.name} {operation.kind} {request.counter} of {operation.name}"
             self.world.history.sent(write)
 
-    def _put(self, operation: Operation, context: bytes | None, value: bytes) -> None:
+    def _put(self, operation: WorkloadOperation, context: bytes | None, value: bytes) -> None:
         plan = self.world.plan
         random = operation.random
         w: int | None = None
@@ -207,7 +213,7 @@ class SimulatedClient(SimulatedShell):
 
     def write(
         self,
-        operation: Operation,
+        operation: WorkloadOperation,
         context: bytes | None,
         value: bytes,
         w: int | None,
@@ -247,7 +253,9 @@ class SimulatedClient(SimulatedShell):
         )
         self._submit(operation, put)
 
-    def put_plainly(self, operation: Operation, context: bytes | None, random: Random) -> None:
+    def put_plainly(
+        self, operation: WorkloadOperation, context: bytes | None, random: Random
+    ) -> None:
         """Put a new value with the table's default quorum and durability level."""
         self._written += 1
         value = self._value(random)
@@ -263,7 +271,7 @@ class SimulatedClient(SimulatedShell):
     def _on_dropped(self, table: str, drop: Ask[TableAnswer], began: int) -> None:
         """Handle the response to a drop, and tell the checkers if every node has confirmed it."""
         world = self.world
-        world.checks.judge_moment(f"the drop of {table}", began)
+        world.checks.check_deadline(f"the drop of {table}", began)
         world.count("table drops" if drop.error is None else "table drops that failed")
         if drop.result is not None and not drop.result.unreached:
             world.schedule.tell(f"{table} is dropped everywhere")
@@ -274,14 +282,14 @@ class SimulatedClient(SimulatedShell):
         tail = b"." * random.randrange(size + 1)
         return f"{self.name}-{self._written}".encode() + tail
 
-    def _conclude(self, operation: Operation) -> None:
+    def _conclude(self, operation: WorkloadOperation) -> None:
         request = operation.request
         assert request is not None
         del self.pending[operation]
         what = f"{operation.kind} {operation.name} of {self.name}"
-        self.world.checks.judge_moment(what, operation.started_at)
-        if self.world.promptness is not None:
-            self.world.promptness.on_end(operation)
+        self.world.checks.check_deadline(what, operation.started_at)
+        if self.world.liveness is not None:
+            self.world.liveness.on_end(operation)
         if isinstance(request, Put):
             self._conclude_put(operation, request)
             return
@@ -289,7 +297,7 @@ class SimulatedClient(SimulatedShell):
         if error is not None:
             self.world.count(f"get {type(error).__name__}")
             key = self._engine_key(request)
-            self.world.checks.judge_error(operation.name, error, key, operation.started_at)
+            self.world.checks.check_error(operation.name, error, key, operation.started_at)
             self.world.schedule.tell(f"{self.name} {operation.kind} {operation.name}: {error}")
             return
         found = request.outcome()
@@ -297,28 +305,28 @@ class SimulatedClient(SimulatedShell):
         key = self._engine_key(request)
         if isinstance(request, AskAfter):
             after = request.question.context
-            judge_after(self.world, key, operation.name, operation.started_at, after, found)
+            check_get_after(self.world, key, operation.name, operation.started_at, after, found)
         elif isinstance(request, Ask):
-            self._judge_range(operation, request, found)
+            self._check_range(operation, request, found)
             return
         shown = b", ".join(sibling.value or b"-" for sibling in found.siblings)[:80].decode()
         self.world.schedule.tell(f"{self.name} {operation.kind} {operation.name}: [{shown}]")
-        if self._is_judged(found.coordinator):
-            self.world.checks.judge_get(
+        if self._is_checked(found.coordinator):
+            self.world.checks.check_get(
                 key, operation.table, operation.name, operation.started_at, found
             )
-        self.held[operation.name] = found.context
+        self.contexts[operation.name] = found.context
         if operation.kind == "update":
             operation.kind = "merge"
             value = self._value(operation.random)
             self.call_session(lambda session: self._put(operation, found.context, value))
 
-    def _is_judged(self, coordinator: int) -> bool:
+    def _is_checked(self, coordinator: int) -> bool:
         """Return whether to check a response, which is skipped if its region was declared lost."""
-        return not self.world.everybody[coordinator].is_given_up
+        return not self.world.all_machines[coordinator].is_declared_lost
 
-    def _judge_range(
-        self, operation: Operation, request: Ask[RangeAnswer], answer: RangeAnswer
+    def _check_range(
+        self, operation: WorkloadOperation, request: Ask[RangeAnswer], answer: RangeAnswer
     ) -> None:
         """Check each row of a range like a get, and check that the omitted keys were deleted."""
         world = self.world
@@ -331,9 +339,9 @@ class SimulatedClient(SimulatedShell):
             found = decode_found(payload)
             name = f"{table.name}/{partition_key}"
             name += f"/{sort_key.decode()}" if sort_key else ""
-            if self._is_judged(found.coordinator):
-                world.checks.judge_get(prefix + sort_key, table, name, operation.started_at, found)
-            self.held[name] = found.context
+            if self._is_checked(found.coordinator):
+                world.checks.check_get(prefix + sort_key, table, name, operation.started_at, found)
+            self.contexts[name] = found.context
         world.schedule.tell(f"{self.name} range {operation.name}: {len(shown)} rows")
         # An omitted key does not show which replicas were read. Unless all nodes agreed on the
         # topology, they may have been former owners with outdated data.
@@ -343,7 +351,7 @@ class SimulatedClient(SimulatedShell):
             return
         if answer.resume is None and not answer.flags & (MAY_MISS | FALLBACK_READ):
             r = min(request.question.r or table.r, world.plan.n)
-            world.checks.judge_left_out(prefix, shown, table, operation.started_at, ring, r)
+            world.checks.check_omitted_keys(prefix, shown, table, operation.started_at, ring, r)
 
     def _ring_that_answered(self, request: Request[Any]) -> Ring | None:
         """Return the ring of the region that answered a range, or None if it cannot be judged.
@@ -353,9 +361,9 @@ class SimulatedClient(SimulatedShell):
         """
         if not self.world.plan.regions:
             return self.world.ring
-        if request.contact is None or not self._is_judged(request.contact.member):
+        if request.contact is None or not self._is_checked(request.contact.member):
             return None
-        return self.world.ring_near(request.contact.member)
+        return self.world.ring_of_member(request.contact.member)
 
     def _engine_key(self, request: Request[Any]) -> bytes:
         sort_key = request.sort_key if isinstance(request, Get | Put) else b""
@@ -365,7 +373,7 @@ class SimulatedClient(SimulatedShell):
             self.world.ring.hash_key, request.table_id, request.partition_key, sort_key
         )
 
-    def _conclude_put(self, operation: Operation, put: Put) -> None:
+    def _conclude_put(self, operation: WorkloadOperation, put: Put) -> None:
         write = operation.write
         assert write is not None
         world = self.world
@@ -375,14 +383,14 @@ class SimulatedClient(SimulatedShell):
             write.outcome = OK
             write.acked_at = world.schedule.now
             stored = put.outcome()
-            if self._is_judged(stored.coordinator):
-                world.checks.judge_put(write, stored)
-            self.held[operation.name] = stored.context
+            if self._is_checked(stored.coordinator):
+                world.checks.check_put(write, stored)
+            self.contexts[operation.name] = stored.context
         elif isinstance(error, OutcomeUnknown):
             write.outcome = UNKNOWN
-            world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
+            world.checks.check_error(write.text, error, self._engine_key(put), operation.started_at)
         else:
-            world.checks.judge_error(write.text, error, self._engine_key(put), operation.started_at)
+            world.checks.check_error(write.text, error, self._engine_key(put), operation.started_at)
             write.outcome = REFUSED
             if write.mints:
                 world.fail(
