@@ -1,16 +1,17 @@
-"""What programs talk to a cluster with: one session, which does no I/O, and two shells around it.
+"""The Python clients: a session that does no I/O, and a blocking and an asyncio client around it.
 
-A put by the blocking client passes these modules, each of which calls the next:
+A put by the blocking client passes through these modules, in this order:
 
-- ``client/api/sync_table_methods.py``, made of ``client/api/async_table_methods.py``: the method that a program calls;
-- ``arguments.py``: what the program gives, checked and turned into bytes;
-- ``client/ops/requests.py``: the put, its frame, and the reading of its answer;
-- ``sync_client.py``: chooses a driver that belongs to this process and is free;
-- ``client/net/driver.py``: threads take turns with the session;
-- ``client/core/session.py``: what becomes of the put if things go wrong;
-- ``client/core/routing.py``: the node that it is sent to;
-- ``client/net/sockets.py``: what the system is asked for.
+- ``api/sync_table_methods.py`` has the method that the application calls. It is generated from
+  ``api/async_table_methods.py``.
+- ``arguments.py`` validates the arguments and converts them to bytes.
+- ``ops/requests.py`` encodes the put, and later decodes its response.
+- ``sync_client.py`` chooses a driver that belongs to this process and that the thread can use.
+- ``net/driver.py`` gives one thread at a time access to the session.
+- ``core/session.py`` handles timeouts, retries and failures.
+- ``core/routing.py`` chooses the node to which the put is sent.
+- ``net/sockets.py`` makes the system calls.
 
-``client/core/connection_pool.py`` has what comes before it, greetings and TLS, and finds connections that lead
-nowhere. ``client/core/node_connection.py`` has what is known of each one.
+``core/connection_pool.py`` opens connections, performs the TLS and protocol handshakes, and detects
+dead connections. ``core/node_connection.py`` holds the state of each connection.
 """

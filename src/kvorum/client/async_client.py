@@ -1,8 +1,8 @@
-"""The asyncio client: the same store as coroutines, on whatever event loop runs.
+"""The asyncio client.
 
-Requests of many tasks share the connections, which work like those of the blocking client
-(``client/net/watchers.py`` connects them to the event loop). The requests that tasks make within one iteration
-of the loop are sent in one write per connection, and one timer covers all deadlines.
+All tasks share the client's connections, which work like those of the blocking client.
+``client/net/watchers.py`` attaches them to the event loop. The requests that tasks make within one
+iteration of the loop are sent in one write per connection, and one timer covers all deadlines.
 
 A client belongs to the event loop that connected it. In a forked process it moves to the event loop
 that uses it first, with new connections and new put ids.
@@ -48,7 +48,7 @@ def _running_loop() -> asyncio.AbstractEventLoop:
 
 
 class _Call(Call):
-    """A task that waits."""
+    """A task that waits for responses."""
 
     __slots__ = ("future",)
 
@@ -62,15 +62,21 @@ class _Call(Call):
 
 
 class AsyncTable(AsyncTableCalls[V]):
-    """One table: ``await table[key]`` reads the one value, ``await table.set(...)`` replaces it.
+    """A table of the asyncio client, as returned by ``client.table(name)``.
 
-    Its methods are those of ``Table``, as coroutines. There is no assignment, ``del`` or ``in``:
-    Python cannot wait within them.
+    It has the methods of ``Table``, as coroutines. ``await table[key]`` returns a key's value.
+    Assignment, ``del`` and ``in`` cannot be awaited, so use ``set``, ``delete`` and ``get``
+    instead.
+
+    Keys and sort keys are ``bytes`` or ``str``. Any request can raise ``UnknownTable``,
+    ``NotAllowed``, ``Throttled``, ``Overloaded``, ``QuorumNotMet`` or ``NoNodeReachable``, and any
+    write can raise ``OutcomeUnknown``.
     """
 
     __slots__ = ()
 
-    if not TYPE_CHECKING:  # Type checkers say by themselves that there is no such thing.
+    # Hidden from type checkers, so that they report these operations as errors.
+    if not TYPE_CHECKING:
 
         def __setitem__(self, key, value):
             raise TypeError("an assignment cannot be awaited: write await table.set(key, value)")
@@ -83,9 +89,10 @@ class AsyncTable(AsyncTableCalls[V]):
 
 
 class AsyncClient(AsyncStoreCalls):
-    """An asyncio client of a cluster; made by ``kvorum.aconnect``.
+    """An asyncio client of a cluster. Create one with ``kvorum.aconnect``.
 
-    ``async with`` connects and closes it. ``await`` only connects it.
+    ``async with`` connects and closes it, and ``await`` only connects it. Use ``table`` to read and
+    write keys. All tasks of one event loop can share a client.
     """
 
     _call = _Call
@@ -101,7 +108,10 @@ class AsyncClient(AsyncStoreCalls):
         zone: str = "",
         region: str = "",
     ) -> None:
-        """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
+        """Create an unconnected client. See ``kvorum.connect`` for the arguments.
+
+        ``software`` is the name that the client reports to nodes in the handshake.
+        """
         super().__init__()
         self._zone = zone
         self._region = region
@@ -114,15 +124,19 @@ class AsyncClient(AsyncStoreCalls):
         self._loop: asyncio.AbstractEventLoop
         self._sockets: Sockets
         self._watcher: watchers.Watcher
-        self._pid = 0  # of the process that owns the sockets; 0 while there are none
+        self._pid = 0  # The process that owns the sockets, or 0 if there are none.
         self._has_connected = False
         self._is_closed = False
-        self._is_flushing = False  # at the end of this round of the loop
+        self._is_flushing = False  # Whether a flush is scheduled in the event loop.
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_at = 0
 
     async def connect(self) -> Self:
-        """Connect; ``async with`` does it by itself."""
+        """Connect to the cluster and return this client. ``async with`` and ``await`` call this.
+
+        Raises ``NoNodeReachable`` if no node responds, ``NotAllowed`` if TLS or the credentials are
+        rejected, and ``Refused`` if the client has been connected before.
+        """
         if self._session is not None:
             raise Refused("a client connects once; make another one")
         _running_loop()
@@ -150,7 +164,7 @@ class AsyncClient(AsyncStoreCalls):
             await self._run(session.updates.make_question())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
-                    warnings.warn(problem, stacklevel=4)  # the line that connects
+                    warnings.warn(problem, stacklevel=4)  # Point at the caller of connect.
         except BaseException:
             await self.close()
             raise
@@ -187,9 +201,10 @@ class AsyncClient(AsyncStoreCalls):
         return session
 
     async def close(self) -> None:
-        """Close all connections. Requests of other tasks end with an error.
+        """Save the positions of change feeds, and close all connections.
 
-        In a forked process, this does not affect the parent's connections.
+        Pending requests of other tasks fail: writes that were already sent raise
+        ``OutcomeUnknown``. In a forked process, this does not affect the parent's connections.
         """
         try:
             await self._save_positions()
@@ -228,17 +243,20 @@ class AsyncClient(AsyncStoreCalls):
     ) -> None:
         await self.close()
 
-    # The store.
+    # Tables.
 
     @overload
     def table(self, name: str) -> AsyncTable: ...
     @overload
     def table(self, name: str, *, values: Codec[V]) -> AsyncTable[V]: ...
     def table(self, name: str, *, values: Codec[Any] = BYTES) -> AsyncTable[Any]:
-        """Return a table by name; nothing is asked until its first use.
+        """Return the table with this name. The table ``default`` always exists.
 
-        The table ``default`` is always there. ``values`` says what the values are: ``kvorum.TEXT``,
-        ``kvorum.JSON`` or a codec of one's own; bytes if it is left out.
+        ``values`` is the codec for the table's values: ``kvorum.TEXT``, ``kvorum.JSON`` or your own
+        ``kvorum.Codec``. Without it, values are ``bytes``.
+
+        This call sends no request. If the table does not exist, its first use raises
+        ``UnknownTable``.
         """
         return AsyncTable(self, arguments.table_name(name), arguments.codec_of(values))
 
@@ -282,11 +300,11 @@ class AsyncClient(AsyncStoreCalls):
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         if self._session is not None:
             for put in puts:
-                if put.client_id == self._session.client_id:  # not one from before a fork
+                if put.client_id == self._session.client_id:  # Skip puts from before a fork.
                     self._session.release(put)
 
     def _check_loop(self) -> None:
-        """Refuse a caller in another event loop: what it hands over here would never be run."""
+        """Reject a call from another event loop, whose requests would never be processed."""
         if _running_loop() is not self._loop:
             raise Refused(OTHER_LOOP)
 
@@ -301,7 +319,7 @@ class AsyncClient(AsyncStoreCalls):
         self._sockets.flush()
 
     def _on_events(self, session: Session) -> None:
-        """Called by the loop when something has arrived or can be sent."""
+        """Called by the event loop when a socket is readable or writable."""
         if self._is_inherited(session):
             return
         self._sockets.now = monotonic_ns() // 1000
@@ -319,7 +337,7 @@ class AsyncClient(AsyncStoreCalls):
         self._set_alarm(session)
 
     def _set_alarm(self, session: Session) -> None:
-        """Set the alarm for what falls due next, unless it rings before that anyway."""
+        """Set the timer to the session's next deadline, unless it will fire earlier anyway."""
         deadline = session.next_deadline()
         if deadline < 0 or (self._alarm is not None and self._alarm_at <= deadline):
             return

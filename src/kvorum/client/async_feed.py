@@ -37,9 +37,9 @@ from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
 if TYPE_CHECKING:
     from kvorum.client.api.async_table_methods import AsyncCalls
 
-# Durations are in microseconds.
-SAVE_INTERVAL: Final = 1_000_000  # between saves while a batch is being handled
-SAVE_TIMEOUT: Final = 3_000_000  # so that an outage does not hold up deliveries or a shutdown
+SAVE_INTERVAL: Final = 1_000_000  # Time between saves while a batch is being handled.
+# Kept short, so that an outage does not delay deliveries or a shutdown.
+SAVE_TIMEOUT: Final = 3_000_000
 SAVE_RETRY_INTERVAL: Final = 5_000_000
 FIRST_RETRY_PAUSE: Final = 50_000
 LONGEST_RETRY_PAUSE: Final = 1_000_000
@@ -65,14 +65,14 @@ class AsyncReader(Generic[V]):
         self._start_error: KvorumError | None = None
         self._save_due_at = 0
         self._save_postponed_until = 0
-        self._abandoned_position: list[int] | None = None  # whose last save has failed
-        self._retry_pause = 0  # 0 unless the last request for changes has failed
+        self._abandoned_position: list[int] | None = None  # The position whose final save failed.
+        self._retry_pause = 0  # Nonzero only while requests for changes are failing.
 
     async def start(self, retry: bool) -> None:
-        """Fix the point from which an unnamed consumer receives changes.
+        """Determine the position from which an unnamed consumer receives changes.
 
-        An error is kept for the first ``next``, where programs expect it. Without ``retry`` a
-        temporary error only delays the start until then.
+        An error is not raised here but by the first ``next``, where applications expect it. Without
+        ``retry``, a transient error only postpones the start until then.
         """
         deadline = self._deadline()
         try:
@@ -90,7 +90,7 @@ class AsyncReader(Generic[V]):
 
     @property
     def has_started(self) -> bool:
-        """Whether ``start`` has succeeded, or has failed for good."""
+        """Whether ``start`` has succeeded or has failed permanently."""
         return self._start_error is not None or min(self.consumer.batch.position()) >= 0
 
     def raise_start_error(self) -> None:
@@ -157,7 +157,11 @@ class AsyncReader(Generic[V]):
         return not is_complete
 
     async def _fetch(self, wait: int) -> tuple[bool, bool]:
-        """Return whether the position has advanced, and whether all logs were read to the end."""
+        """Fetch the next batch, waiting up to ``wait`` microseconds for a change.
+
+        Returns whether the position has advanced, and whether every partition's log was read to its
+        end.
+        """
         request = self.consumer.changes_request(wait)
         request.patience = WAIT_PATIENCE - LONGEST_POLL + wait
         request.timeout = wait + self.client._timeout
@@ -178,7 +182,10 @@ class AsyncReader(Generic[V]):
         self._retry_pause = min(2 * self._retry_pause or FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE)
 
     async def _pause_or_raise(self, error: KvorumError, deadline: int | None) -> None:
-        """Pause after a temporary error. At the deadline raise it: the feed may not be drained."""
+        """Pause after a transient error, or raise the error if the deadline has passed.
+
+        Ending the iteration silently would wrongly suggest that no changes are left.
+        """
         left = None if deadline is None else deadline - self.client._now()
         if left is not None and left <= 0:
             raise error
@@ -191,7 +198,7 @@ class AsyncReader(Generic[V]):
     # The stored position.
 
     async def _load_position(self) -> None:
-        """Find the stored position, after earlier feeds of this name have saved theirs."""
+        """Load the stored position, after closed feeds with the same name have saved theirs."""
         consumer = self.consumer
         for other in list(self.client._readers):
             if other.is_closed and other.consumer.key == consumer.key:
@@ -216,7 +223,8 @@ class AsyncReader(Generic[V]):
         now = self.client._now()
         if now < self._save_postponed_until:
             return
-        # Set first, so that a caller who keeps cancelling a slow save still gets changes.
+        # Set before the save, so that a caller that keeps cancelling a slow save still gets
+        # changes.
         self._save_postponed_until = now + SAVE_RETRY_INTERVAL
         try:
             await self.save(min(SAVE_TIMEOUT, self.client._timeout))
@@ -261,7 +269,9 @@ class AsyncReader(Generic[V]):
         self.consumer.saved = position
 
     async def save_or_warn(self) -> None:
-        """Save for the last time. A failure is only logged, because it merely causes repeats."""
+        """Save the position a final time. A failure is only logged, since it only
+        repeats changes.
+        """
         # A forked child must not overwrite the parent's progress with the state that it inherited.
         if self._needs_position or self._process != os.getpid():
             return
@@ -315,7 +325,11 @@ class AsyncChangeFeed(AsyncLifecycle, AsyncGenerator[Change[V], None]):
         return change
 
     async def commit(self) -> None:
-        """Count every delivered change as handled, and save the position now or raise."""
+        """Mark every delivered change as handled, and save the position now.
+
+        Raises a ``KvorumError`` if the position cannot be saved. A feed without a name saves
+        nothing.
+        """
         reader = self._reader
         reader.acknowledge()
         await reader.save(reader.client._timeout)

@@ -24,8 +24,8 @@ from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 if TYPE_CHECKING:
     from kvorum.client.core.node_connection import Contact
 
-Item = dict[str, dict[str, Any]]  # in DynamoDB JSON
-# Microseconds to wait for a node that is alive before another node is sent the same request.
+Item = dict[str, dict[str, Any]]  # An item in DynamoDB JSON.
+# How long to wait for a responsive node before the request is also sent to another node.
 PATIENCE: Final = 8_000_000
 _ERRORS: Final[dict[str, type[KvorumError]]] = {
     "AccessDeniedException": NotAllowed,
@@ -37,7 +37,7 @@ _ERRORS: Final[dict[str, type[KvorumError]]] = {
 
 
 class AskDynamo(Ask[DynamoAnswer]):
-    """One DynamoDB operation. Pass its answer to ``body_of``."""
+    """A request for one DynamoDB operation. Pass its response to ``body_of``."""
 
     __slots__ = ()
 
@@ -76,13 +76,13 @@ def error_of(document: dict[str, Any], table: str) -> KvorumError:
 class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
     """A DynamoDB table, as the operation ``DescribeKeys`` describes it."""
 
-    name: str  # without the prefix ``dynamodb.``
+    name: str  # Without the prefix ``dynamodb.``.
     # The name and type (S, N or B) of the partition key, and of the sort key if there is one.
     keys: list[tuple[str, str]]
-    storage: str  # the name of the native table that has the items
+    storage: str  # The name of the native table that stores the items.
 
     def key_value(self, position: int, given: bytes) -> dict[str, str]:
-        """Return the attribute value for a partition key (0) or sort key (1) as people type it."""
+        """Convert a partition key (0) or sort key (1) from user input to an attribute value."""
         name, kind = self.keys[position]
         try:
             return {kind: (b64encode(given) if kind == "B" else given).decode()}
@@ -90,7 +90,7 @@ class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
             raise BadRequest(f"the key attribute {name} is text, and must be UTF-8") from None
 
     def key_bytes(self, position: int, item: Item) -> bytes:
-        """Return the partition key (0) or sort key (1) of an item as people would type it."""
+        """Return the partition key (0) or sort key (1) of an item in the form that users type."""
         if position == len(self.keys):
             return b""
         name, kind = self.keys[position]

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from kvorum.client.async_feed import AsyncReader
     from kvorum.client.feed import Reader
 
-_collector = threading.local()  # ``is_running``: this thread is collecting reference cycles
+# Its ``is_running`` is true while this thread runs the cycle collector.
+_collector = threading.local()
 
 
 def _note_collection(phase: str, details: dict[str, int]) -> None:
@@ -35,7 +36,7 @@ class Lifecycle:
             return
         if _note_collection not in gc.callbacks:
             gc.callbacks.append(_note_collection)
-        weakref.finalize(self, _close_discarded, reader)  # It also runs when the program exits.
+        weakref.finalize(self, _close_discarded, reader)  # Also runs when the program exits.
 
     def _started(self) -> None:
         """Do nothing, because the constructor has waited for the start."""
@@ -50,10 +51,11 @@ def _close_discarded(reader: Reader[Any]) -> None:
 
 
 class AsyncLifecycle:
-    """An asyncio feed starts and saves in tasks, because neither moment can be awaited.
+    """An asyncio feed starts and saves in tasks, because constructors and finalizers cannot await.
 
-    The client holds back later requests until the start has been answered. So a write that follows
-    ``changes()`` in the program is delivered, even if the program does not wait for the start.
+    The client holds back later requests until the feed has started. A write that follows
+    ``changes()`` in the program is therefore delivered, even if the program does not wait for the
+    start.
     """
 
     _starting: asyncio.Task[None] | None = None
@@ -62,7 +64,7 @@ class AsyncLifecycle:
         import asyncio  # Imported here so that the blocking client does not load it.
 
         self._unstarted = None if reader.consumer.key else reader
-        self._loop: list[asyncio.AbstractEventLoop] = []  # set when the feed is first used
+        self._loop: list[asyncio.AbstractEventLoop] = []  # Filled when the feed is first used.
         if reader.consumer.key:
             weakref.finalize(self, _schedule_close, self._loop, reader).atexit = False
             return

@@ -1,4 +1,4 @@
-"""Tables and copies in detail, as the clients give them to those who look closer."""
+"""The results of the client's inspection calls: table descriptions and one node's records."""
 
 from dataclasses import dataclass, field
 from typing import cast
@@ -19,51 +19,89 @@ from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.messages import LocalAnswer, StatusAnswer, TableAnswer
 from kvorum.wire.messages.stale_copies import AsideAnswer
 
-# By the name of each node, its status, or why it does not answer.
+# Maps each node's name to its status, or to the error of the status request.
 Statuses = dict[str, StatusAnswer | KvorumError]
 
 
 def answers_in(statuses: Statuses) -> dict[str, StatusAnswer]:
-    """Return the status of each node that answers."""
+    """Return the statuses of the nodes that responded."""
     return {name: one for name, one in statuses.items() if isinstance(one, StatusAnswer)}
 
 
 @dataclass(frozen=True, slots=True)
 class LocalCopy:
-    """One node's own copy of a key, read without asking other nodes and without repair."""
+    """What one node stores for a key, as returned by ``client.local_get_many``.
 
-    values: tuple[bytes, ...]  # alive, in no order that means anything
-    known: bool  # it holds a record, if only of a delete
-    damaged: bool  # its copy is damaged; the next good one heals it
-    on_disk: bool  # all that it holds is on its disk
-    hint_for: tuple[int, ...] = ()  # owners for whom it keeps what follows, beside its own copy
+    - ``values``: the current values, in no particular order.
+    - ``known``: whether the node has a record for the key, even if it is only a tombstone.
+    - ``damaged``: whether the record is corrupt. An intact record from another replica repairs it.
+    - ``on_disk``: whether everything that the node stores for the key is synced to disk.
+    - ``hint_for``: the member ids of the owners for which the node holds a hint for this key.
+    - ``hint_values``: the values in that hint.
+    - ``hint_seconds``: the age of that hint.
+    """
+
+    values: tuple[bytes, ...]
+    known: bool
+    damaged: bool
+    on_disk: bool
+    hint_for: tuple[int, ...] = ()
     hint_values: tuple[bytes, ...] = ()
-    hint_seconds: float = 0.0  # how long that has waited
+    hint_seconds: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class AsideCopy:
-    """A copy that a node has set aside, because it had missed that deletes were forgotten.
+    """A record that a node has set aside, as returned by ``client.list_aside``.
 
-    It is never served. Whether what it holds is still wanted only a person can say.
+    A node sets a record aside if it has missed the removal of tombstones, because the record might
+    bring back deleted values. The record is never served. An operator must decide whether its
+    values are still needed.
+
+    - ``table_id``, ``key``, ``sort_key``: identify the record.
+    - ``siblings``: its versions, including tombstones.
+    - ``hint_for``: if the record was a hint, the member ids of the owners that it was meant for.
+    - ``position``: its position in the node's list, for paging.
+    - ``digest``: a hash of its contents, so that ``discard_aside`` cannot delete a different
+      record.
     """
 
     table_id: bytes
     key: bytes
     sort_key: bytes
-    siblings: tuple[Sibling, ...]  # deletes included
-    hint_for: tuple[int, ...]  # owners for whom the node kept it; empty: its own copy
-    position: bytes  # among all that are set aside there
-    digest: bytes  # of what it holds, so that no other copy is discarded in its place
+    siblings: tuple[Sibling, ...]
+    hint_for: tuple[int, ...]
+    position: bytes
+    digest: bytes
 
     @property
     def values(self) -> tuple[bytes, ...]:
+        """The record's values, without tombstones."""
         return tuple(one.value for one in self.siblings if one.value is not None)
 
 
 @dataclass(frozen=True, slots=True)
 class TableDescription:
-    """A table and its settings, as a node told them."""
+    """A table's settings and size, as reported by a node.
+
+    - ``name``, ``table_id``: the table's name and unique id.
+    - ``r``, ``w``: how many replicas must respond to a read, and acknowledge a write.
+    - ``resolution``: the table type: ``"siblings"``, ``"lww"``, ``"set"``, ``"map"``, ``"counter"``
+      or ``"atomic"``.
+    - ``durability``: how many of the ``w`` replicas must sync a write to disk: ``"none"``,
+      ``"one"``, ``"quorum"`` or ``"all"``.
+    - ``sloppy``: whether fallback nodes count toward a quorum.
+    - ``ttl_seconds``: the default time to live of values, or 0 if they do not expire.
+    - ``max_siblings``: the maximum number of siblings or elements in a record.
+    - ``max_record_bytes``: the maximum total size of a record's values.
+    - ``unreached``: the ids of the members that have not confirmed the change yet.
+    - ``conflict``: whether another table has the same name. If so, drop one of them.
+    - ``limits``: the rate limits, if any, as ``"requests"`` and ``"bytes"`` per second and node,
+      for all clients together.
+    - ``records``, ``record_bytes``: the number of records and their total size before replication,
+      or None if the responding node does not know them.
+    - ``about``: whether those two figures are estimates.
+    """
 
     name: str
     table_id: bytes
@@ -72,22 +110,19 @@ class TableDescription:
     resolution: str
     durability: str
     sloppy: bool
-    ttl_seconds: int  # 0: values do not expire
+    ttl_seconds: int
     max_siblings: int
     max_record_bytes: int
-    unreached: tuple[int, ...] = ()  # members that have not confirmed the change yet
-    conflict: bool = False  # another table carries the same name; drop one of them
-    # "requests" and "bytes" a second at each node, for all clients together, if there are limits.
+    unreached: tuple[int, ...] = ()
+    conflict: bool = False
     limits: dict[str, int] = field(default_factory=dict, hash=False)
-    # How many records the table has, and the bytes of one copy of each; None if the node that was
-    # asked does not know.
     records: int | None = field(default=None, compare=False)
     record_bytes: int | None = field(default=None, compare=False)
-    about: bool = field(default=True, compare=False)  # These figures may be somewhat wrong.
+    about: bool = field(default=True, compare=False)
 
     @property
     def options(self) -> TableOptions:
-        """The settings, as ``create_table`` takes them."""
+        """The settings as keyword arguments: ``client.create_table("copy", **table.options)``."""
         return cast(TableOptions, {name: getattr(self, name) for name in OPTION_TYPES})
 
 
@@ -113,7 +148,7 @@ def describe_tables(answer: TableAnswer) -> list[TableDescription]:
 
 
 def decode_copies(answer: LocalAnswer) -> list[LocalCopy]:
-    """Return one node's own copies. Raises ``MessageInvalid``."""
+    """Decode one node's local records. Raises ``MessageInvalid`` if one is malformed."""
     return [
         LocalCopy(
             _alive(copy.record),
@@ -129,7 +164,7 @@ def decode_copies(answer: LocalAnswer) -> list[LocalCopy]:
 
 
 def decode_aside(answer: AsideAnswer) -> list[AsideCopy]:
-    """Return the copies that one node has set aside. Raises ``MessageInvalid``."""
+    """Decode the records that a node set aside. Raises ``MessageInvalid`` if one is malformed."""
     return [
         AsideCopy(
             copy.key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET],

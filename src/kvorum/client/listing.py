@@ -1,9 +1,10 @@
-"""Reads page by page: the keys of a table, their values, and the records under one key.
+"""Paginated reads: the keys of a table, its records, and the range of records under one key.
 
-A page names the position from which the next one goes on, at any node. So a page that was not
-answered is asked for again elsewhere, and nothing is missed or comes twice.
+Each page contains the position at which the next page starts, and any node can continue from it. A
+failed page can therefore be retried on another node without skipping or repeating anything.
 
-The classes say what to ask next and take the answers; the clients' tables wait in between.
+These classes do no I/O. They build the next request and process its response, and the table's
+methods send the requests.
 """
 
 from __future__ import annotations
@@ -37,32 +38,38 @@ from kvorum.wire.framing import GET_OK
 from kvorum.wire.messages.listing import KeyPair, KeysAnswer, KeysQuery
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 
-PAGE_KEYS: Final = 1000  # the most that a node takes
-PAGE_ROWS: Final = 1000  # of a range, too
-ATTEMPTS: Final = 4  # for one page, without any progress
-READ_FIRST_COUNT: Final = 32  # records, until their size is known
+PAGE_KEYS: Final = 1000  # The largest page size that nodes accept.
+PAGE_ROWS: Final = 1000  # The page size of a range read.
+ATTEMPTS: Final = 4  # Attempts for one page without any progress.
+READ_FIRST_COUNT: Final = 32  # Records to read in the first batch, when their size is unknown.
 READ_COUNT_MAX: Final = 1000
-READ_BYTES: Final = 8 << 20  # of values that are kept at a time
+READ_BYTES: Final = 8 << 20  # Target size of the values that are held in memory at once.
 
 
 class Record(NamedTuple, Generic[V]):
-    """One record of a table: its key, its sort key if it has one, and what a get finds."""
+    """One record from ``Table.records`` or ``Table.range``.
 
-    key: Any  # bytes or str, as the table's values are
+    - ``key``, ``sort_key``: ``bytes``, or ``str`` if the table was opened with ``values=`` and the
+      key is valid UTF-8. The sort key is empty if the record has none.
+    - ``found``: the record's values and context, as ``Table.get`` returns them.
+    """
+
+    key: Any
     sort_key: Any
     found: Found[V]
 
     @property
     def value(self) -> V:
-        """The one value. Raises ``SiblingsError`` if there are several."""
+        """The record's value. Raises ``SiblingsError`` if it has several."""
         return cast(V, self.found.value)  # Listings and ranges leave out deleted records.
 
 
 def ask_keys(table: str, prefix: bytes, start: bytes) -> Ask[KeysAnswer]:
-    """Return the question for one page of a listing.
+    """Return the request for one page of keys.
 
-    Nodes list at the pace of background work. A second node asked for the same page would only
-    add to their load, so that it is asked for elsewhere only when the first one is gone.
+    Nodes list keys as low-priority background work, so a slow response is normal, and sending the
+    request to a second node would only add load. The page is retried elsewhere only after the first
+    node has failed.
     """
     ask = Ask(KeysQuery(0, b"", prefix, start, PAGE_KEYS), KeysAnswer, table)
     ask.repeatable = False
@@ -70,7 +77,7 @@ def ask_keys(table: str, prefix: bytes, start: bytes) -> Ask[KeysAnswer]:
 
 
 class Listing:
-    """The keys of a table that begin with a prefix, in the order of the ring."""
+    """Pages through the keys of a table that begin with a prefix, in ring order."""
 
     __slots__ = ("_asked", "_failures", "_prefix", "_start", "_table", "_table_id", "done")
 
@@ -78,18 +85,18 @@ class Listing:
         self._table = table
         self._prefix = key_bytes(prefix) if prefix else b""
         self._start = b""
-        self._table_id = b""  # of the first page
-        self._failures = 0  # since the last progress
+        self._table_id = b""  # The table id of the first page, to detect a recreated table.
+        self._failures = 0  # Failures since the last progress.
         self._asked: Ask[KeysAnswer] | None = None
         self.done = False
 
     def next_page(self) -> Ask[KeysAnswer]:
-        """Return the request for the next page; its result goes to ``read_page``."""
+        """Return the request for the next page. Pass its result to ``read_page``."""
         self._asked = ask_keys(self._table, self._prefix, self._start)
         return self._asked
 
     def read_page(self, result: KeysAnswer | KvorumError) -> list[KeyPair]:
-        """Return the keys of the page that was asked for; none if it is to be asked for again."""
+        """Return the keys of the requested page, or an empty list if the page must be retried."""
         assert self._asked is not None
         if isinstance(result, KvorumError):
             self._note_failure(result)
@@ -106,16 +113,16 @@ class Listing:
         return result.keys
 
     def _note_failure(self, error: KvorumError) -> None:
-        """Let the page be asked for again, or raise the error if that is of no use."""
+        """Count a failure, and raise the error if it is permanent or no attempts are left."""
         self._failures += 1
         if not isinstance(error, PASSING) or self._failures >= ATTEMPTS:
-            if isinstance(error, OutcomeUnknown):  # Nothing was to be changed.
+            if isinstance(error, OutcomeUnknown):  # A listing writes nothing, so report a refusal.
                 raise NoNodeReachable(str(error)) from error
             raise error
 
 
 class KeyWalk(Listing):
-    """The keys of a table, each of them once, whatever sort keys it has."""
+    """Lists each key of a table once, even if it has several sort keys."""
 
     __slots__ = ("_as_text", "_last")
 
@@ -125,19 +132,20 @@ class KeyWalk(Listing):
         self._last = b""
 
     def take_keys(self, result: KeysAnswer | KvorumError) -> list[Any]:
-        """Return the keys of a page, in the type that the user's keys have."""
+        """Return the new keys of a page, as bytes or str depending on the table's codec."""
         keys = []
         for key, _ in self.read_page(result):
-            if key != self._last:  # The records of one key follow each other.
+            if key != self._last:  # The records of one key are adjacent.
                 self._last = key
                 keys.append(key_of(key, self._as_text))
         return keys
 
 
 class RecordWalk:
-    """The records of a table with their values.
+    """Lists the records of a table and reads their values.
 
-    The next page is under way while values are read, and so many of these that they fit in memory.
+    The next page of keys is fetched while values are being read. The number of records per batch
+    adapts to their size, to limit memory use.
     """
 
     __slots__ = (
@@ -154,7 +162,7 @@ class RecordWalk:
         codec: Codec[Any],
         plain: bool,
     ) -> None:
-        """With ``plain``, records that have a sort key are left out."""
+        """If ``plain`` is true, records that have a sort key are skipped."""
         self._table = table
         self._r = r
         self._sloppy = sloppy
@@ -162,13 +170,15 @@ class RecordWalk:
         self._as_text = codec is not BYTES
         self._plain = plain
         self._listing = Listing(table, prefix)
-        self._pairs: list[KeyPair] = []  # listed, and not read yet
+        self._pairs: list[KeyPair] = []  # Keys that were listed but not yet read.
         self._count = READ_FIRST_COUNT
         self._gets: list[Get[Any]] = []
         self._page_asked = False
 
     def next_requests(self) -> list[Request[Any]]:
-        """Return what to ask for now; nothing at the end. All results go to ``read_page``."""
+        """Return the next requests, or an empty list at the end. Pass the results
+        to ``read_page``.
+        """
         pairs = self._pairs[: self._count]
         del self._pairs[: self._count]
         self._gets = [
@@ -179,7 +189,7 @@ class RecordWalk:
         return [self._listing.next_page(), *self._gets] if self._page_asked else [*self._gets]
 
     def read_page(self, results: list[Any]) -> list[Record[Any]]:
-        """Return the records that were read; those that are gone by now are left out."""
+        """Return the records that were read, except those deleted since they were listed."""
         if self._page_asked:
             listed = self._listing.read_page(results[0])
             self._pairs += [pair for pair in listed if not (self._plain and pair[1])]
@@ -200,7 +210,7 @@ class RecordWalk:
 def range_query(
     key: Key, start: Key | None, end: Key | None, reverse: bool, r: int | None, sloppy: bool | None
 ) -> RangeQuery:
-    """Return the question for the records of a key between two sort keys."""
+    """Return the query for the records of a key between two sort keys."""
     return RangeQuery(
         0,
         b"",
@@ -216,21 +226,21 @@ def range_query(
 
 
 class RangeWalk:
-    """The records of a range in order, until there are no more or ``limit`` is reached."""
+    """Pages through a range of records, until the range ends or ``limit`` is reached."""
 
     __slots__ = ("_codec", "_left", "_page", "_query", "_table", "_table_id", "done")
 
     def __init__(self, table: str, query: RangeQuery, limit: int | None, codec: Codec[Any]) -> None:
         self._table = table
-        self._query = query  # for the next page
+        self._query = query  # The query for the next page.
         self._left = None if limit is None else whole("limit", limit, 0)
         self._codec = codec
-        self._table_id = b""  # of the first page
+        self._table_id = b""  # The table id of the first page, to detect a recreated table.
         self._page: Ask[RangeAnswer] | None = None
         self.done = self._left == 0
 
     def next_page(self) -> Ask[RangeAnswer]:
-        """Return the request for the next page; its result goes to ``read_page``."""
+        """Return the request for the next page. Pass its result to ``read_page``."""
         query = self._query
         if self._left is not None:
             query.limit = min(self._left, PAGE_ROWS)
@@ -238,7 +248,7 @@ class RangeWalk:
         return self._page
 
     def read_page(self, answer: RangeAnswer) -> list[Record[Any]]:
-        """Return the records of the page that was asked for."""
+        """Return the records of the requested page."""
         assert self._page is not None
         self._table_id = self._table_id or self._page.table_id
         if self._page.table_id != self._table_id:
@@ -261,7 +271,7 @@ class RangeWalk:
 
 
 def key_of(key: bytes, as_text: bool) -> Key:
-    """Return a key as bytes, or as text if it is wanted and the key is UTF-8."""
+    """Return a key as str if ``as_text`` is true and the key is valid UTF-8, otherwise as bytes."""
     if as_text:
         try:
             return key.decode()

@@ -1,8 +1,6 @@
-"""The types of what a client gives back.
+"""The results of gets and writes, and the base classes of both clients and their tables.
 
-The blocking client returns the values below, the asyncio client coroutines of them. Times and
-durations that a user meets carry their unit in the name. Programs that annotate what they give to
-a client import those types from here, too.
+Applications pickle results, so the names of these classes and their attributes must not change.
 """
 
 from __future__ import annotations
@@ -34,38 +32,54 @@ LEVEL_NAMES = ("memory", "os", "disk")
 
 
 class Ack(NamedTuple):
-    """One replica that holds a write, and how durably it did when the answer was sent."""
+    """One node's acknowledgment of a write.
+
+    - ``member``: the node's member id.
+    - ``level``: how durable the write was on that node when the response was sent: ``"memory"``,
+      ``"os"`` (survives a crash of the process) or ``"disk"`` (synced).
+    - ``fallback``: whether the node is a fallback node, which stores the write as a hint for an
+      unreachable owner.
+    """
 
     member: int
-    level: str  # "memory", "os" (survives the process) or "disk" (synced)
-    fallback: bool  # it stands in for an owner, with a hint
+    level: str
+    fallback: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Stored(Generic[V]):
-    """A write that is done: what to go on from, and who holds it."""
+    """The result of a successful write.
 
-    # The context given, and this write: for this writer's next put, and for ``get(after=)``.
+    - ``context``: the context that was given, plus this write. Pass it to your next write of the
+      key, or to ``get(after=...)``.
+    - ``acks``: an ``Ack`` for each node that had the write when the response was sent.
+    - ``w``: the number of acknowledgments that were required.
+    - ``coordinator``: the member id of the node that coordinated the write.
+    - ``put_id``: the unique id of the write, which also appears in ``Found.put_ids``.
+    - ``value``: the value that was written, or the sum after ``Table.add``. It is None for deletes,
+      touches, bulk writes, and changes of sets, maps and counters.
+    - ``sibling_count``: the number of other values that the key has. 255 means 255 or more.
+    """
+
     context: bytes
     acks: tuple[Ack, ...]
-    w: int  # the acks that were needed
+    w: int
     coordinator: int
     put_id: bytes
-    # What was written; None for a delete or touch, and where many were written at once.
     value: V | None = field(default=None, hash=False)
-    # Other values that stand beside what was written; 255: so many or more.
     sibling_count: int = 0
 
     @property
     def context_text(self) -> str:
-        """The context as text, for a cookie, a URL or JSON; every ``context=`` takes it, too."""
+        """The context as text, for a cookie, a URL or JSON. ``context=`` accepts this form too."""
         return to_base64url(self.context).decode()
 
     @property
     def index(self) -> int:
-        """A number that only grows with the writes of a key, in an atomic table; 0 for a delete.
+        """In an atomic table, a number that increases with each write of the key; 0 for a delete.
 
-        Whoever guards something with a lock can refuse a holder with a lower one.
+        It can serve as a fencing token: a resource that is protected by a lock can reject requests
+        from a former lock holder, whose index is lower.
         """
         from kvorum.model.records.causal_context import context_clock
 
@@ -73,43 +87,57 @@ class Stored(Generic[V]):
 
     @property
     def replicas(self) -> tuple[int, ...]:
-        """The members that held the write when the answer was sent."""
+        """The member ids of the nodes that acknowledged the write."""
         return tuple(ack.member for ack in self.acks)
 
     @property
     def primaries_acked(self) -> int:
-        """The number of the key's owners that held the write."""
+        """The number of the key's owners that acknowledged the write."""
         return sum(not ack.fallback for ack in self.acks)
 
     @property
     def fallbacks_acked(self) -> int:
-        """The number of fallbacks that held it for an owner, which gets it when it is back."""
+        """The number of fallback nodes that acknowledged the write in place of an owner."""
         return sum(ack.fallback for ack in self.acks)
 
     @property
     def on_disk(self) -> int:
-        """The number of them that had it on disk; others may have followed since."""
+        """The number of nodes that had synced the write to disk when the response was sent."""
         return sum(ack.level == "disk" for ack in self.acks)
 
 
 @dataclass(frozen=True, slots=True)
 class Sibling(Generic[V]):
-    """One value alive under a key, a delete among them, with all that is known of its write."""
+    """One current version of a key, which is a value or a tombstone, with its metadata.
 
-    value: V | None  # None: a delete
+    - ``value``: the value, or None for a tombstone.
+    - ``dot``: the version's unique identifier.
+    - ``clock``: the hybrid clock time of the write, in microseconds since the Unix epoch.
+    - ``expiry``: when the value expires, in microseconds since the Unix epoch, or 0 for never.
+    - ``content_type``: the content type that was stored with the value.
+    - ``put_id``: the id of the write, as in ``Stored.put_id``.
+    """
+
+    value: V | None
     dot: bytes
-    clock: int  # hybrid clock of the write, microseconds since the Unix epoch
-    expiry: int  # when it ends, microseconds since the Unix epoch; 0: never
+    clock: int
+    expiry: int
     content_type: str
     put_id: bytes
 
 
 class Found(Generic[V]):
-    """The answer to a get: the values alive under a key, and the context to write with.
+    """The result of a get: the current values of a key, and the context for the next write.
 
-    It is true if there is a value. A key that was never written, and one that was deleted, both
-    have none; the second has a context all the same, and a put should carry it. Two are equal if
-    they found the same writes, whichever nodes were asked.
+    Use ``value`` if you expect one value, and ``values`` if the key can have siblings. The object
+    is true if the key has a value. Two results are equal if they contain the same versions,
+    regardless of which nodes were read.
+
+    - ``context``: identifies the versions that were read. Pass it to ``put`` or ``delete`` to
+      replace them. A deleted key has a context too, which the next put should pass.
+    - ``data``: the values as a tuple of ``bytes``, before decoding.
+    - ``replicas``: the member ids of the nodes that were read.
+    - ``coordinator``: the member id of the node that coordinated the read.
     """
 
     __slots__ = ("_codec", "_flags", "_key", "_values", "_versions", "context", "coordinator",
@@ -125,48 +153,56 @@ class Found(Generic[V]):
         codec: Codec[Any] = BYTES,
         key: bytes = b"",
     ) -> None:
-        """``flags`` are those of the node's answer (``wire/client_frames.py``)."""
+        """Create a result from a node's response. ``wire/client_frames.py`` defines ``flags``."""
         self._versions = versions
         self._codec = codec
         self._key = key
         self.data = data_of(versions)
-        # Decoded when they are asked for, so that one that cannot be is in no other's way.
+        # Values are decoded on first access, so that an undecodable value does not fail the get.
         self._values: Any = self.data if codec is BYTES else None
         self.context = context
         self._flags = flags
         self.coordinator = coordinator
-        self.replicas = replicas  # the members that were read
+        self.replicas = replicas
 
     @property
     def context_text(self) -> str:
-        """The context as text, for a cookie, a URL or JSON; every ``context=`` takes it, too."""
+        """The context as text, for a cookie, a URL or JSON. ``context=`` accepts this form too."""
         return to_base64url(self.context).decode()
 
     @property
     def known(self) -> bool:
-        """True if the key has a record, if only of a delete."""
+        """Whether a record is stored for the key, even if it is only a tombstone."""
         return self._flags & FOUND != 0
 
     @property
     def may_miss_acknowledged(self) -> bool:
-        """True if an owner was counted that is still catching up after an unclean stop."""
+        """Whether the result may lack acknowledged writes.
+
+        This happens when the read had to count an owner that is still catching up, for example
+        after a crash.
+        """
         return self._flags & MAY_MISS != 0
 
     @property
     def fallback_read(self) -> bool:
-        """True if too few owners answered, and a fallback was counted in an owner's stead."""
+        """Whether a fallback node was read because too few owners responded.
+
+        The result may then lack recent writes.
+        """
         return self._flags & FALLBACK_READ != 0
 
     @property
     def resolution(self) -> Resolution:
-        """``SET`` or ``MAP`` if the values are elements."""
+        """The table's type, if it is ``SET`` or ``MAP``. The values are then elements or fields."""
         return Resolution(self._flags >> RESOLUTION_SHIFT)
 
     @property
     def values(self) -> tuple[V, ...]:
-        """All current values. Raises ``UndecodableValue``; ``data`` still has their bytes.
+        """All current values, as a tuple. It has several items if the key has siblings.
 
-        With a codec, the one value of a map is the dict of its fields.
+        With a codec, a map has one value, which is the dict of its fields. Raises
+        ``UndecodableValue`` if the codec rejects a value; ``data`` still has the bytes.
         """
         if self._values is None:
             if self.resolution is Resolution.MAP:
@@ -178,7 +214,11 @@ class Found(Generic[V]):
 
     @property
     def value(self) -> V | None:
-        """The one value; None if there is none. Raises ``SiblingsError`` if there are several."""
+        """The key's value, or None if it has none.
+
+        Raises ``SiblingsError`` if there are several values, and ``UndecodableValue`` if the codec
+        rejects the value.
+        """
         values = self.values
         if len(values) > 1:
             error = SiblingsError(values, self.context)
@@ -192,7 +232,10 @@ class Found(Generic[V]):
 
     @property
     def fields(self) -> dict[str, V]:
-        """The fields of a map. Of concurrent writes to one field, the latest is shown."""
+        """The fields of a map, as a dict. Of concurrent writes to one field, the latest wins.
+
+        Raises ``BadRequest`` if the table is not a table of maps.
+        """
         if self.resolution is not Resolution.MAP:
             raise BadRequest("only a table with resolution map has fields; read .value instead")
         versions = sorted(self._versions, key=lambda version: (version.clock, version.dot))
@@ -204,12 +247,14 @@ class Found(Generic[V]):
 
     @property
     def deleted(self) -> bool:
-        """True if the key was written once and has no value now."""
+        """Whether the key has a tombstone and no value. It is false once the
+        tombstone is removed.
+        """
         return self.known and not self.data
 
     @property
     def siblings(self) -> tuple[Sibling[V], ...]:
-        """Everything alive under the key in detail, deletes included."""
+        """All current versions with their metadata, including tombstones."""
         values: Iterator[Any]
         if self.resolution is Resolution.MAP and self._codec is not BYTES:
             values = (
@@ -225,9 +270,10 @@ class Found(Generic[V]):
 
     @property
     def expires_at(self) -> datetime | None:
-        """The time when the value expires, in UTC, or the first of several; None: it does not.
+        """When the value expires, in UTC, or None if it does not expire.
 
-        Elements expire together, with the last one.
+        For siblings this is the earliest expiry. For a set or map it is the latest, because the
+        elements expire together.
         """
         ends = [one.expiry for one in self._versions if not one.tombstone]
         if self.resolution >= Resolution.SET:
@@ -238,7 +284,7 @@ class Found(Generic[V]):
 
     @property
     def put_ids(self) -> tuple[bytes, ...]:
-        """The ids of the puts and deletes that left what is alive under the key."""
+        """The ids of the puts and deletes that wrote the current versions."""
         return tuple(version.put_id for version in self._versions)
 
     def _decode(self, data: bytes) -> V:
@@ -276,7 +322,7 @@ class Found(Generic[V]):
 
 
 def sibling_of(version: Value, value: V | None) -> Sibling[V]:
-    """Return what is known of one version, whose decoded value is ``value``."""
+    """Return the ``Sibling`` for a version whose decoded value is ``value``."""
     return Sibling(
         value,
         version.dot,
@@ -288,12 +334,12 @@ def sibling_of(version: Value, value: V | None) -> Sibling[V]:
 
 
 def oldest_first(found: Found[V]) -> list[Sibling[V]]:
-    """Return the siblings in the order of their clocks, which is the one that people expect."""
+    """Return the siblings sorted by the time of their writes, for display."""
     return sorted(found.siblings, key=lambda sibling: (sibling.clock, sibling.dot))
 
 
 class AnyTable(Generic[V]):
-    """The common part of the tables of both clients."""
+    """The base class of ``Table`` and ``AsyncTable``. ``name`` is the table's name."""
 
     __slots__ = ("_values", "name")
 
@@ -307,19 +353,19 @@ class AnyTable(Generic[V]):
     def _one_value(self, key: Key, found: Found[V]) -> V:
         if not found:
             raise KeyError(key)
-        return cast(V, found.value)  # None is a value too, where the codec knows it.
+        return cast(V, found.value)  # None can be a real value, such as JSON null.
 
     if not TYPE_CHECKING:
-        # Without it, Python would try the keys 0, 1, 2 and so on.
+        # Without ``__iter__``, Python would iterate by trying the keys 0, 1, 2 and so on.
         def __iter__(self):
             raise TypeError("a table is not a list of keys: use table.keys() or table.items()")
 
 
-Table = AnyTable  # what annotates the tables of either client
+Table = AnyTable  # For annotations that accept a table of either client.
 
 
 class Store:
-    """The common part of both clients: a cluster as its users see it."""
+    """The base class of the blocking client and the asyncio client."""
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -332,9 +378,10 @@ class Store:
 
 
 class _OfTables:
-    """Stands on a client for a method of tables, and says so.
+    """A descriptor that raises a helpful error when a table method is looked up on a client.
 
-    Not ``__getattr__``: with that, Python looks up each attribute of a client the slow way.
+    ``__getattr__`` is not used for this, because it would slow down every attribute lookup on a
+    client.
     """
 
     def __init__(self, name: str) -> None:
@@ -349,7 +396,7 @@ class _OfTables:
 
 
 def refer_to_tables(client: type[Store], table: type[AnyTable[Any]]) -> None:
-    """Let clients of a class say of the methods that only their tables have where these are."""
+    """Add a ``_TableMethodHint`` to a client class for each method that only its tables have."""
     for name in dir(table):
         if (
             not name.startswith("_")

@@ -53,34 +53,45 @@ class _Context(NamedTuple):
 
     pid: int
     uses_greenlets: bool
-    nesting: int  # how many calls of the same thread are interrupted
+    nesting: int  # The number of interrupted calls in the same thread.
 
 
 class Table(TableCalls[V]):
-    """One table: a dict that others write to as well.
+    """A table of the blocking client, as returned by ``client.table(name)``.
 
-    ``table[key]`` reads the one value, ``table[key] = value`` replaces what is there. The methods
-    say more, and take more: options, contexts, merge functions.
+    ``table[key]``, ``table[key] = value``, ``del table[key]`` and ``key in table`` work as with a
+    dict. Methods such as ``get``, ``set``, ``put`` and ``update`` add options, contexts and
+    conflict handling.
+
+    Keys and sort keys are ``bytes`` or ``str``. Any request can raise ``UnknownTable``,
+    ``NotAllowed``, ``Throttled``, ``Overloaded``, ``QuorumNotMet`` or ``NoNodeReachable``, and any
+    write can raise ``OutcomeUnknown``.
     """
 
     __slots__ = ()
 
     def __setitem__(self, key: Key, value: V) -> None:
+        """Replace the value of a key, like ``set``."""
         self.set(key, value)
 
     def __delitem__(self, key: Key) -> None:
-        """Delete all values that there are; ``KeyError`` if there is none."""
+        """Delete all values of a key. Raises ``KeyError`` if it has none."""
         found = self.get(key)
         if not found:
             raise KeyError(key)
         self.delete(key, found.context)
 
     def __contains__(self, key: Key) -> bool:
+        """Read a key, and return whether it has a value."""
         return bool(self.get(key))
 
 
 class Client(StoreCalls):
-    """A blocking client of a cluster; made by ``kvorum.connect``, closed by ``close``."""
+    """A blocking client of a cluster. Create one with ``kvorum.connect``.
+
+    Use ``table`` to read and write keys. Threads can share a client, and it remains usable after a
+    fork. Close it with ``close``, or use it in a ``with`` statement.
+    """
 
     _call = BlockingCall
 
@@ -95,11 +106,16 @@ class Client(StoreCalls):
         zone: str = "",
         region: str = "",
     ) -> None:
-        """``secure`` is a file with the cluster's CA, unless ``addresses`` has it."""
+        """Connect to a cluster. See ``kvorum.connect`` for the arguments.
+
+        ``software`` is the name that the client reports to nodes in the handshake. Raises
+        ``NoNodeReachable`` if no node responds, and ``NotAllowed`` if TLS or the credentials are
+        rejected.
+        """
         super().__init__()
         self._zone = zone
         self._region = region
-        # What may be refused comes first: there is nothing to close then.
+        # Validate the arguments before opening anything, so that an error leaves nothing to close.
         login = self._login = read_login(addresses, secure)
         self._trust = login.trust()
         self._timeout = arguments.timeout_microseconds(timeout_seconds)
@@ -130,7 +146,7 @@ class Client(StoreCalls):
             self._run(session.updates.make_question())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
-                    warnings.warn(problem, stacklevel=4)  # the line that connects
+                    warnings.warn(problem, stacklevel=4)  # Point at the caller of connect.
         except BaseException:
             self.close()
             raise
@@ -192,17 +208,20 @@ class Client(StoreCalls):
                 return driver
         return None
 
-    # The store.
+    # Tables.
 
     @overload
     def table(self, name: str) -> Table: ...
     @overload
     def table(self, name: str, *, values: Codec[V]) -> Table[V]: ...
     def table(self, name: str, *, values: Codec[Any] = BYTES) -> Table[Any]:
-        """Return a table by name; nothing is asked until its first use.
+        """Return the table with this name. The table ``default`` always exists.
 
-        The table ``default`` is always there. ``values`` says what the values are: ``kvorum.TEXT``,
-        ``kvorum.JSON`` or a codec of one's own; bytes if it is left out.
+        ``values`` is the codec for the table's values: ``kvorum.TEXT``, ``kvorum.JSON`` or your own
+        ``kvorum.Codec``. Without it, values are ``bytes``.
+
+        This call sends no request. If the table does not exist, its first use raises
+        ``UnknownTable``.
         """
         return Table(self, arguments.table_name(name), arguments.codec_of(values))
 
@@ -215,9 +234,10 @@ class Client(StoreCalls):
         return self._driver_for(threading.get_ident()).session
 
     def close(self) -> None:
-        """Close all connections. Requests of other threads end with an error.
+        """Save the positions of change feeds, and close all connections.
 
-        In a forked process, this does not affect the parent's connections.
+        Pending requests of other threads fail: writes that were already sent raise
+        ``OutcomeUnknown``. In a forked process, this does not affect the parent's connections.
         """
         try:
             self._save_positions()
@@ -274,7 +294,11 @@ class Client(StoreCalls):
             self._continued(call, made, caller).wait(call, made, caller)
 
     def _continued(self, call: BlockingCall, made: list[Any], caller: int) -> Driver:
-        """Return the driver of a call, which may have run the program's own code in between."""
+        """Return the driver on which a call continues, after checking that it is still usable.
+
+        Application code, such as a merge function, may have forked or switched greenlets since the
+        call's last step.
+        """
         driver = call.driver
         if driver is None or driver.pid != getpid():
             raise interrupted(made, FORKED)
@@ -291,4 +315,4 @@ class Client(StoreCalls):
 
 
 refer_to_tables(Client, Table)
-BlockingTable = Table  # its name where Table was that of both clients' tables
+BlockingTable = Table  # The name of ``Table`` in earlier releases.

@@ -1,4 +1,4 @@
-"""Users as clients see them."""
+"""The client's types for users, and the encoding of their rights and rate limits."""
 
 from __future__ import annotations
 
@@ -17,21 +17,33 @@ LEVELS: Final = {level.name.lower(): level for level in Level}
 
 
 class User(NamedTuple):
-    """A user with its rights."""
+    """A user of the cluster, as returned by ``client.users()``.
+
+    - ``name``: the user's name.
+    - ``rights``: the access level for each table name, ``prefix*`` pattern or ``@monitor``.
+    - ``keys``: the numbers of the user's valid keys.
+    - ``limits``: the rate limits, if any, as ``"requests"`` and ``"bytes"`` per second and node.
+    """
 
     name: str
-    rights: dict[str, str]  # by table, ``prefix*`` or ``@monitor``
-    keys: tuple[int, ...]  # the numbers of those that hold
-    limits: dict[str, int]  # "requests" and "bytes" a second at each node, if there are limits
+    rights: dict[str, str]
+    keys: tuple[int, ...]
+    limits: dict[str, int]
 
 
 class UserChanged(NamedTuple):
-    """The result of a change of a user."""
+    """The result of ``client.change_user``.
 
-    user: User | None  # None: it was removed
-    key: str  # of a user that was added or got another one; it is shown only now
-    unreached: tuple[int, ...]  # members that have not heard of it yet
-    ca: bytes = b""  # with a key: the certificates by which its programs know the cluster, in DER
+    - ``user``: the user after the change, or None if the user was removed.
+    - ``key``: the newly issued key, if any. Store it, because it is not shown again.
+    - ``unreached``: the ids of the members that have not confirmed the change yet.
+    - ``ca``: if a key was issued, the CA certificates that its clients must trust, in DER.
+    """
+
+    user: User | None
+    key: str
+    unreached: tuple[int, ...]
+    ca: bytes = b""
 
 
 def decode_users(registers: Iterable[Register]) -> list[User]:
@@ -54,7 +66,7 @@ def decode_change(answer: UserAnswer) -> UserChanged:
 
 
 def encode_rights(rights: Mapping[str, str], limits: Mapping[str, int]) -> list[tuple[str, int]]:
-    """Return rights and limits as nodes take them; raises ``BadRequest`` for an unknown one."""
+    """Return rights and limits in their wire form. Raises ``BadRequest`` if one is invalid."""
     unknown = [right for right in rights.values() if right not in LEVELS]
     if unknown:
         raise BadRequest(f"right {unknown[0]!r}: must be one of {', '.join(LEVELS)}")
@@ -63,7 +75,7 @@ def encode_rights(rights: Mapping[str, str], limits: Mapping[str, int]) -> list[
 
 
 def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
-    """Return limits as nodes take them; raises ``BadRequest`` for one that there cannot be."""
+    """Return rate limits in their wire form. Raises ``BadRequest`` if one is invalid."""
     if not isinstance(limits, Mapping):
         raise BadRequest(f'limits={limits!r}: must be as {{"requests": 500, "bytes": 2_000_000}}')
     try:

@@ -1,6 +1,8 @@
-"""What a client can be asked about tables, members, users and copies, as coroutines.
+"""The asyncio client's methods for administering tables, members and users, and inspecting
+replicas.
 
-The blocking ones in ``sync_admin_methods.py`` are made of them, as ``async_table_methods.py`` says.
+``python -m scripts.unasync`` generates the blocking versions in ``sync_admin_methods.py`` from this
+file.
 """
 
 from __future__ import annotations
@@ -35,18 +37,21 @@ if TYPE_CHECKING:
 
 
 class AsyncStoreCalls(Store, AsyncCalls):
-    """Requests about tables, members, users and copies."""
+    """The methods of a client that manage and inspect the cluster."""
 
     @property
     def topology(self) -> Topology:
-        """The members and the owners of keys, as last learned from a node."""
+        """The cluster's members and the owners of each partition, as last learned from a node.
+
+        Reading this property sends no request. Call ``learn_topology`` to refresh it.
+        """
         topology = self._entered().routes.topology
         assert topology is not None
         return topology
 
     @property
     def _near(self) -> Topology:
-        """The topology as it would be if there was only the region that this client is in."""
+        """The topology, restricted to the client's region."""
         return view_of(self.topology, self._entered().routes.region or "")
 
     @overload
@@ -54,11 +59,13 @@ class AsyncStoreCalls(Store, AsyncCalls):
     @overload
     def sets(self, name: str, *, values: Codec[V]) -> AsyncElementTable[AsyncSet[V]]: ...
     def sets(self, name: str, *, values: Codec[Any] = JSON) -> AsyncElementTable[AsyncSet[Any]]:
-        """Return a table that was created with ``resolution="set"``; ``sets(name)[key]`` is a set.
+        """Return a table of sets, so that ``client.sets(name)[key]`` is the set under a key.
 
-        Its elements are what JSON can say, unless ``values`` says otherwise.
+        The table must have been created with ``resolution="set"``. ``values`` is the codec for the
+        elements, which are stored as JSON by default. This call sends no request.
         """
-        from kvorum.client.api.crdt_types import (  # Few programs use them.
+        # Imported here because few applications need them.
+        from kvorum.client.api.crdt_types import (
             AsyncElementTable,
             AsyncSet,
         )
@@ -70,16 +77,20 @@ class AsyncStoreCalls(Store, AsyncCalls):
     @overload
     def maps(self, name: str, *, values: Codec[V]) -> AsyncElementTable[AsyncMap[V]]: ...
     def maps(self, name: str, *, values: Codec[Any] = JSON) -> AsyncElementTable[AsyncMap[Any]]:
-        """Return a table that was created with ``resolution="map"``; ``maps(name)[key]`` is a map.
+        """Return a table of maps, so that ``client.maps(name)[key]`` is the map under a key.
 
-        Its values are what JSON can say, unless ``values`` says otherwise.
+        The table must have been created with ``resolution="map"``. ``values`` is the codec for the
+        values of the fields, which are stored as JSON by default. This call sends no request.
         """
         from kvorum.client.api.crdt_types import AsyncElementTable, AsyncMap
 
         return AsyncElementTable(AsyncMap, self, name, values)
 
     def counters(self, name: str) -> AsyncElementTable[AsyncCounter]:
-        """Return a table of ``resolution="counter"``; ``counters(name)[key]`` is a counter."""
+        """Return a table of counters, so that ``client.counters(name)[key]`` is a counter.
+
+        The table must have been created with ``resolution="counter"``. This call sends no request.
+        """
         from kvorum.client.api.crdt_types import AsyncCounter, AsyncElementTable
 
         return AsyncElementTable(AsyncCounter, self, name, JSON)
@@ -87,10 +98,18 @@ class AsyncStoreCalls(Store, AsyncCalls):
     async def create_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableOptions]
     ) -> TableDescription:
-        """Create a table and return its settings; what is left out is as in ``default``.
+        """Create a table, and return its description.
 
-        Creating it again is fine, unless a setting that is given differs from the table's.
-        ``limits`` are "requests" and "bytes" a second at each node, for all clients together.
+        Settings that you omit are copied from the table ``default``. See
+        ``kvorum.TableDescription`` for their meanings: ``resolution``, ``r``, ``w``,
+        ``durability``, ``sloppy``, ``ttl_seconds``, ``max_siblings`` and ``max_record_bytes``.
+
+        ``limits`` sets rate limits per second and per node, for all clients together, for example
+        ``{"requests": 500, "bytes": 2_000_000}``.
+
+        The call also succeeds if the table already exists with the given settings, so an
+        application can make it at every start. Raises ``BadRequest`` if a setting is invalid or
+        differs from that of the existing table. Use ``set_table`` to change settings.
         """
         return describe_tables(await self._run(control_requests.ask_create(name, options, limits)))[
             0
@@ -99,31 +118,43 @@ class AsyncStoreCalls(Store, AsyncCalls):
     async def set_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableChanges]
     ) -> TableDescription:
-        """Change settings of a table, and return all; what is left out stays as it is.
+        """Change the given settings of a table, and return its new description.
 
-        A limit of 0 ends the limit.
+        The arguments are those of ``create_table``, except that ``resolution`` cannot be changed.
+        Settings that you omit keep their values. A rate limit of 0 removes that limit.
+
+        Raises ``UnknownTable`` if the table does not exist, and ``BadRequest`` for an invalid
+        setting.
         """
         return describe_tables(await self._run(control_requests.ask_set(name, options, limits)))[0]
 
     async def drop_table(self, name: str, *, table_id: bytes | str | None = None) -> None:
-        """Drop a table for good.
+        """Permanently delete a table and all its records.
 
-        Where two tables have the name, ``table_id`` says which, as bytes or in hexadecimal.
+        If two tables have the same name, ``table_id`` selects one of them. Give it as bytes or as a
+        hexadecimal string. Raises ``UnknownTable`` if the table does not exist.
         """
         await self._run(control_requests.ask_drop(name, table_id))
 
     async def tables(self) -> list[TableDescription]:
-        """Return the settings of every table, by name."""
+        """Return a description of every table, sorted by name."""
         return describe_tables(await self._run(control_requests.ask_tables()))
 
     async def status(self, node: str | int) -> StatusAnswer:
-        """Return the status of one node, which is given by its name or member id."""
+        """Return the status that one node reports about itself.
+
+        ``node`` is the node's name or member id. Raises ``BadRequest`` if there is no such member,
+        and ``NoNodeReachable`` if the node does not respond.
+        """
         return await self._run(control_requests.ask_status(await self._member_named(node)))
 
     async def statuses(self) -> dict[str, StatusAnswer | KvorumError]:
-        """Return the status of every member by name; for one that did not answer, the error."""
+        """Return the status of every node, in a dict keyed by node name.
+
+        If the request to a node fails, its entry is the exception, which is not raised.
+        """
         answers: dict[int, Any] = {}
-        while True:  # Who has joined meanwhile is asked in the next round.
+        while True:  # Repeat, because members may have joined during the previous round.
             members = self.topology.members
             new = [member.id for member in members if member.id not in answers]
             if not new:
@@ -135,12 +166,17 @@ class AsyncStoreCalls(Store, AsyncCalls):
             answers |= zip(new, (await self._run_many(asks, True))[1:], strict=True)
 
     async def learn_topology(self) -> Topology:
-        """Return the topology as a node knows it now: members, owners, and moves under way."""
+        """Fetch the current topology from a node, and return it.
+
+        The topology lists the members, the owners of each partition, and the moves that are in
+        progress.
+        """
         await self._run(self._entered().updates.make_question())
-        return self.topology  # What another node has told may be newer.
+        # Not the response itself, because another node may have sent a newer one.
+        return self.topology
 
     async def _member_named(self, node: str | int) -> int:
-        """Return the id of a member, which may have joined only now."""
+        """Return a member's id, refreshing the topology first if the member is unknown."""
         routes = self._entered().routes
         if routes.member_named(node) is None:
             await self.learn_topology()
@@ -159,9 +195,16 @@ class AsyncStoreCalls(Store, AsyncCalls):
         wall: int = 0,
         region: str = "home",
     ) -> JoinAnswer:
-        """Let a new node into the cluster; ``kvorum serve --join`` does this for itself.
+        """Admit a new node to the cluster. ``kvorum serve --join`` makes this call itself.
 
-        ``wall`` is the node's clock in microseconds, which must not be far off; 0: not checked.
+        - ``name``, ``address``: the node's name, and its ``HOST:PORT``.
+        - ``zone``, ``region``: where the node runs.
+        - ``weight``: the node's share of the data, relative to the weights of the other nodes.
+        - ``wall``: the node's clock, in microseconds since the Unix epoch. The node is refused if
+          it differs too much from the cluster's. 0 skips this check.
+
+        Returns the cluster's response, which contains the new topology. Raises a subclass of
+        ``Refused`` if the cluster does not admit the node.
         """
         return await self._run(control_requests.ask_join(name, address, zone, weight, wall, region))
 
@@ -176,10 +219,19 @@ class AsyncStoreCalls(Store, AsyncCalls):
         fewer_copies: bool = False,
         of_region: bool = False,
     ) -> int:
-        """Let a node leave, stay after all, or be lost, or set its address, zone or weight.
+        """Change a member of the cluster, and return the epoch of the resulting topology.
 
-        With ``of_region``, ``name`` is a region, all of whose nodes leave, or stay after all.
-        Returns the epoch of the topology that has the change.
+        ``action`` is one of:
+
+        - ``"leave"``: move the node's data to other nodes, and then remove it. ``fewer_copies``
+          allows this even if fewer nodes remain than the replication factor.
+        - ``"stay"``: cancel an earlier ``"leave"``.
+        - ``"lose"``: force-remove a dead node. Data stored only on that node is lost.
+        - ``"set"``: change the node's ``address``, ``zone`` or ``weight``.
+        - ``"home"``: make the region ``name`` the primary region.
+
+        With ``of_region``, ``name`` is a region, and all its nodes leave or stay. The call does not
+        wait for data to move. Raises a subclass of ``Refused`` if the cluster rejects the change.
         """
         return (
             await self._run(
@@ -190,7 +242,7 @@ class AsyncStoreCalls(Store, AsyncCalls):
         ).epoch
 
     async def users(self) -> list[User]:
-        """Return all users with their rights and limits."""
+        """Return all users, with their rights, valid key numbers and rate limits."""
         return decode_users((await self._run(control_requests.ask_users())).users)
 
     async def change_user(
@@ -202,7 +254,22 @@ class AsyncStoreCalls(Store, AsyncCalls):
         limits: Mapping[str, int] | None = None,
         serial: int = 0,
     ) -> UserChanged:
-        """Create, change or drop a user; return what came of it, such as a new key."""
+        """Create, change or remove a user.
+
+        ``action`` is one of:
+
+        - ``"add"``: create the user, with ``rights``, ``limits`` and a first key.
+        - ``"set"``: change the given ``rights`` and ``limits``.
+        - ``"key"``: issue an additional key.
+        - ``"end"``: revoke the keys whose numbers are at most ``serial``.
+        - ``"remove"``: remove the user.
+
+        ``rights`` maps table names or patterns to ``"none"``, ``"read"``, ``"write"`` or
+        ``"admin"``, for example ``{"orders*": "write"}``. ``limits`` is as in ``create_table``.
+
+        Returns a ``UserChanged``, which contains the new key if one was issued. Raises
+        ``BadRequest`` for an unknown right or an invalid limit.
+        """
         return decode_change(
             await self._run(
                 control_requests.ask_user(
@@ -217,9 +284,14 @@ class AsyncStoreCalls(Store, AsyncCalls):
         *,
         regions: Iterable[str] = (),
     ) -> int:
-        """Let the cluster go on though most voters are lost for good; return the new epoch.
+        """Declare nodes or regions permanently lost, and return the new topology's epoch.
 
-        Or though whole ``regions`` are. Nodes there that live stand still when they hear of it.
+        Data stored only on the lost nodes is lost. ``without`` names lost nodes, and is needed when
+        a majority of the topology voters is gone. ``regions`` names lost regions. Any nodes that
+        are still running in those regions are fenced when they learn of the change: they refuse all
+        requests.
+
+        Raises a subclass of ``Refused`` if the cluster rejects the change.
         """
         return (await self._run(control_requests.ask_recovery(without, regions))).epoch
 
@@ -233,9 +305,13 @@ class AsyncStoreCalls(Store, AsyncCalls):
         sort_key: Key = b"",
         needed: int | None = None,
     ) -> TraceAnswer:
-        """Get a key, or put ``value``, and return how that went step by step.
+        """Run a get, or a put if ``value`` is given, and return a trace of its steps.
 
-        ``needed`` is the ``r`` or ``w``. A traced put is sent once, and never repeated.
+        ``context`` is the put's context. ``needed`` is the quorum: ``r`` for a get, and ``w`` for a
+        put. The result has the attributes ``coordinator`` and ``events``.
+
+        A traced put really writes the value. It is sent only once and never retried, so it raises
+        ``OutcomeUnknown`` if no response arrives.
         """
         return await self._run(
             control_requests.ask_trace(
@@ -246,7 +322,11 @@ class AsyncStoreCalls(Store, AsyncCalls):
     async def local_get_many(
         self, table: str, keys: Iterable[Key], *, node: str | int, sort_key: Key = b""
     ) -> list[LocalCopy]:
-        """Return one node's own copies of up to 1,000 keys, without repairing them."""
+        """Return what one node stores for each of up to 1,000 keys, in the order of the keys.
+
+        ``node`` is the node's name or member id. No other node is read, and no read repair takes
+        place. Raises ``TooLarge`` if there are too many keys.
+        """
         member = await self._member_named(node)
         return decode_copies(
             await self._run(control_requests.ask_local(table, keys, sort_key, member))
@@ -255,19 +335,30 @@ class AsyncStoreCalls(Store, AsyncCalls):
     async def list_aside(
         self, node: str | int, *, start: bytes = b"", limit: int = 256
     ) -> list[AsideCopy]:
-        """Return up to 256 copies that one node has set aside, from position ``start`` on.
+        """Return one page of the records that a node has set aside. See ``kvorum.AsideCopy``.
 
-        Large copies make a page shorter. The next one starts at the last ``position`` and a zero
-        byte; the list is complete when a page is empty.
+        ``node`` is the node's name or member id. The page starts at the position ``start``, and has
+        at most ``limit`` records. It never has more than 256, and can be shorter if the records are
+        large.
+
+        To get the next page, pass the last record's ``position`` followed by a zero byte as
+        ``start``. An empty page marks the end of the list.
         """
         member = await self._member_named(node)
         return decode_aside(await self._run(control_requests.ask_aside(member, start, limit)))
 
     async def discard_aside(self, node: str | int, copies: Iterable[AsideCopy]) -> int:
-        """Delete up to 256 copies that one node has set aside; return how many there were."""
+        """Permanently delete records that a node has set aside, and return how many it deleted.
+
+        ``node`` is the node's name or member id, and ``copies`` are results of ``list_aside``.
+        Raises ``TooLarge`` if there are more than 256.
+        """
         member = await self._member_named(node)
         return (await self._run(control_requests.ask_discard(member, copies))).count
 
     async def explain(self, table: str, key: Key, *, sort_key: Key = b"") -> ExplainAnswer:
-        """Return who owns a key, and what each owner holds of it, without repairing it."""
+        """Return the owners of a key and the record that each one stores, without read repair.
+
+        Raises ``UnknownTable`` if the table does not exist.
+        """
         return await self._run(control_requests.ask_explain(table, key, sort_key))

@@ -1,8 +1,8 @@
-"""What a table can be asked, as coroutines; ``sync_table_methods.py`` has the same for the blocking client.
+"""The methods of a table, as coroutines.
 
-These methods are written here and in ``async_admin_methods.py`` alone: ``python -m
-scripts.unasync`` makes the blocking ones of them. The signatures stand in full, for editors and
-type checkers. What the methods do stands in ``client/ops/requests.py`` and ``client/ops/multi_request.py``.
+``python -m scripts.unasync`` generates the blocking versions in ``sync_table_methods.py`` from this
+file. The signatures are written out in full for editors and type checkers. The requests themselves
+are implemented in ``client/ops/requests.py`` and ``client/ops/multi_request.py``.
 """
 
 from __future__ import annotations
@@ -50,19 +50,19 @@ T = TypeVar("T")
 class AsyncCalls(AsyncRuntime):
     """Runs the requests of one client."""
 
-    _call: type[Call]  # who waits for requests
+    _call: type[Call]  # The class that waits for this client's requests.
 
     @abstractmethod
     def _submit(self, made: list[Any], call: Any) -> None:
-        """Send requests, and count them as open for the call."""
+        """Send requests, and add them to the call's count of open requests."""
 
     @abstractmethod
     async def _wait(self, call: Any, made: list[Any]) -> None:
-        """Wait until no more than ``call.enough`` of the requests ``made`` are open."""
+        """Wait until at most ``call.enough`` of the requests are still open."""
 
     @abstractmethod
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
-        """Forget puts that are not sent again."""
+        """Release held puts that will not be sent again."""
 
     async def _save_positions(self) -> None:
         """Save the positions of all change feeds. Called before the client is closed."""
@@ -83,7 +83,11 @@ class AsyncCalls(AsyncRuntime):
         return_exceptions: bool,
         window: int = multi_request.WINDOW,
     ) -> list[Any]:
-        """Return the results in order; errors among them, or else the first one is raised."""
+        """Run requests in a pipeline, and return their results in order.
+
+        With ``return_exceptions``, a failed request's result is its error. Otherwise the first
+        error is raised after all requests have finished.
+        """
         if self._starting_feeds:
             await self._wait_for_feeds()
         pipeline = multi_request.Pipeline(made, window)
@@ -115,7 +119,7 @@ class AsyncCalls(AsyncRuntime):
 
 
 class AsyncTableCalls(AnyTable[V]):
-    """Reads and writes of the keys of one table."""
+    """The methods that read and write the records of one table."""
 
     __slots__ = ("_client",)
 
@@ -124,7 +128,10 @@ class AsyncTableCalls(AnyTable[V]):
         self._client = client
 
     async def __getitem__(self, key: Key) -> V:
-        """Return the one value. Raises ``KeyError`` for none, ``SiblingsError`` for several."""
+        """Return the value of a key.
+
+        Raises ``KeyError`` if the key has no value, and ``SiblingsError`` if it has several.
+        """
         return self._one_value(key, await self.get(key))
 
     async def get(
@@ -137,10 +144,19 @@ class AsyncTableCalls(AnyTable[V]):
         after: Context | None = None,
         **unknown: NoSuchArgument,
     ) -> Found[V]:
-        """Read a key from ``r`` replicas: its values, and the context to write with.
+        """Read a key, and return a ``Found`` with its values and the context for the next write.
 
-        With ``after``, the context of a get or write of this key, the answer has seen all that this
-        has. If that cannot be found in time it raises ``QuorumNotMet``.
+        A missing key is not an error: the result is then false, and its ``value`` is None.
+
+        - ``sort_key``: selects one of the key's records. The default is the record without a sort
+          key.
+        - ``r``: how many replicas must respond. The default is the table's setting.
+        - ``sloppy``: whether fallback nodes count toward ``r``. The default is the table's setting.
+        - ``after``: the context of an earlier get or write of this key. The result then reflects
+          every write that the context includes (read-your-writes).
+
+        Raises ``QuorumNotMet`` if too few replicas respond, or if ``after`` cannot be satisfied in
+        time.
         """
         if default:
             raise no_default("await table.get(key)")
@@ -168,10 +184,13 @@ class AsyncTableCalls(AnyTable[V]):
         retry: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
-        """Write a value in place of all that a read would find now.
+        """Write a value that replaces the key's current values, and return a ``Stored``.
 
-        The node reads first, in the same request. What others write meanwhile is not replaced: it
-        stays as a sibling. ``retry`` is as in ``put``.
+        The coordinator reads the key and writes the value in a single request. In a table that
+        keeps siblings, a concurrent write by another client is not replaced, and remains as a
+        sibling.
+
+        The options and errors are as in ``put``. Use ``put`` for a conditional write.
         """
         if unknown:
             raise no_such_argument(self.set, unknown)
@@ -199,13 +218,30 @@ class AsyncTableCalls(AnyTable[V]):
         if_absent: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
-        """Write a value over what ``context`` has seen.
+        """Write a value that replaces the versions in ``context``, and return a ``Stored``.
 
-        Without a context this is a blind write: a sibling of whatever is there. With ``retry``
-        a put whose outcome is in doubt is sent to other nodes too, under the same put id.
+        Without a context this is a blind write: in a table that keeps siblings, the value is stored
+        beside the existing values. To overwrite a key, use ``set``.
 
-        An atomic table raises ``Conflict``, with what is there, if that is not what ``context`` has
-        seen; or with ``if_absent``, if the key has any value.
+        - ``context``: the context from an earlier get or write of this key. In an atomic table, the
+          put succeeds only if the key has not changed since then (compare-and-set).
+        - ``if_absent``: in an atomic table, write only if the key has no value.
+        - ``sort_key``: selects one of the key's records.
+        - ``ttl_seconds``: the value's time to live, as a number or a ``timedelta``.
+        - ``w``: how many replicas must acknowledge the write.
+        - ``durability``: how many of those must have synced it to disk: ``"none"``, ``"one"``,
+          ``"quorum"`` or ``"all"``.
+        - ``sloppy``: whether fallback nodes count toward ``w``.
+        - ``content_type``: stored with the value for HTTP clients. The default is the codec's.
+        - ``retry``: if the outcome is unknown, also send the put to other nodes. The value may then
+          be stored twice. Reads show it once, but it can reappear after another client has replaced
+          it.
+
+        ``ttl_seconds``, ``w``, ``durability`` and ``sloppy`` default to the table's settings.
+
+        Raises ``Conflict`` if the condition fails; its ``found`` is the key's current state. That
+        and every other subclass of ``Refused`` means that nothing was written. ``OutcomeUnknown``
+        means that the write may or may not have been applied.
         """
         if unknown:
             raise no_such_argument(self.put, unknown)
@@ -228,10 +264,15 @@ class AsyncTableCalls(AnyTable[V]):
         ttl_seconds: Lifetime | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
-        """Add a number to the one that an atomic table has there, or to 0; return the sum.
+        """Atomically add ``number`` to the number under a key. The table must be atomic.
 
-        It counts once, however often it has to be sent. Raises ``Conflict``, and changes nothing,
-        if the sum would be below ``at_least`` or above ``at_most``. Numbers are decimal texts.
+        A missing key counts as 0, and numbers are stored as decimal text. The addition is applied
+        only once, however often the client has to resend it. ``sort_key`` and ``ttl_seconds`` are
+        as in ``put``.
+
+        Returns a ``Stored`` whose ``value`` is the sum, decoded by the table's codec. Raises
+        ``Conflict`` and changes nothing if the sum would be below ``at_least`` or above
+        ``at_most``.
         """
         if unknown:
             raise no_such_argument(self.add, unknown)
@@ -254,7 +295,14 @@ class AsyncTableCalls(AnyTable[V]):
         retry: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
-        """Delete what ``context`` has seen; without one, all that the node reads first."""
+        """Delete a record, and return a ``Stored``.
+
+        With ``context``, only the versions in that context are deleted. Without it, the coordinator
+        reads the record first and deletes all values that it finds. A missing key is not an error.
+        Records with other sort keys are not affected.
+
+        The options and errors are as in ``put``.
+        """
         if unknown:
             raise no_such_argument(self.delete, unknown)
         options = put_options(w, durability, sloppy, retry)
@@ -275,12 +323,15 @@ class AsyncTableCalls(AnyTable[V]):
         retry: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V] | None:
-        """Give the value of a key another time to live, from now on; None if there is no value.
+        """Restart the time to live of a key's value, without changing the value.
 
-        Without ``ttl_seconds`` it is that of the table. What others write meanwhile stays. With the
-        ``context`` of a get or put, in an atomic table, it is done only if the key has not changed
-        since, and raises ``Conflict`` else. Raises ``TooManySiblings`` if there are several values,
-        which have to be merged first.
+        The value expires ``ttl_seconds`` from now; the default is the table's setting. Concurrent
+        writes by other clients are kept. The other options are as in ``put``. Sets, maps and
+        counters cannot be touched.
+
+        Returns a ``Stored``, or None if the key has no value. Raises ``TooManySiblings`` if the key
+        has several values, which must be merged first. In an atomic table, raises ``Conflict`` if
+        ``context`` is given and the key has changed since.
         """
         if unknown:
             raise no_such_argument(self.touch, unknown)
@@ -305,14 +356,17 @@ class AsyncTableCalls(AnyTable[V]):
         attempts: int = DEFAULT_ATTEMPTS,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
-        """Read the key, pass the tuple of its values to ``merge``, and write the result.
+        """Read a key, pass the tuple of its values to ``merge``, and write the result.
 
-        A result of None deletes the key. ``merge`` may be called more than once:
+        The tuple is empty if the key has no value. If ``merge`` returns None, the key is deleted.
+        Returns the ``Stored`` of the write. The options and errors are as in ``get`` and ``put``.
+
+        ``merge`` may be called more than once, so it should have no side effects:
 
         - In an atomic table, if another write comes first, the update is retried after a random
           pause. ``Conflict`` is raised when the client's timeout has passed.
-        - If the outcome of the write is unknown and a read does not find it, the update is
-          retried, up to five times in all.
+        - If the outcome of the write is unknown and a read does not find it, the update is retried,
+          up to five attempts in all.
 
         An explicit ``attempts`` replaces both limits with a maximum number of calls of ``merge``.
         """
@@ -333,10 +387,13 @@ class AsyncTableCalls(AnyTable[V]):
         r: int | None = None,
         sloppy: bool | None = None,
     ) -> Found[V]:
-        """Wait until a get would find something else than ``found``, and return that.
+        """Wait until a key changes, and return its new state as a ``Found``.
 
-        Without ``found`` this waits until there is a value. If the time is over, it returns what
-        is there then.
+        ``found`` is the result of an earlier get, and the call returns when a get would find
+        something different. Without ``found``, it waits until the key has a value.
+
+        Reaching ``timeout_seconds`` is not an error: the call then returns the key's current state,
+        changed or not. The other options and the errors are as in ``get``.
         """
         if found is not None and not isinstance(found, Found):
             raise BadRequest(f"found={found!r}: must be what a get has returned, or None")
@@ -344,7 +401,8 @@ class AsyncTableCalls(AnyTable[V]):
         began = -1
         question = control_requests.ask_mark(self.name, key, sort_key)
         while True:
-            # The mark comes first, so that no write between the two is missed.
+            # Fetch the key's change marker before the get, so that a write between the two requests
+            # is not missed.
             mark = (await self._client._run(question)).mark
             began = question.submitted_at if began < 0 else began
             get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
@@ -383,11 +441,13 @@ class AsyncTableCalls(AnyTable[V]):
         after: After | None = None,
         return_exceptions: bool = False,
     ) -> list[Found[V]] | list[Found[V] | KvorumError]:
-        """Read many keys, pipelined; the answers stand in the order of the keys.
+        """Read many keys in a pipeline, and return a list of ``Found`` in the order of the keys.
 
-        A key may be a pair of key and sort key. ``after`` maps keys to contexts, as in ``get``.
-        All are read. If any failed the first failure is raised at the end, unless
-        ``return_exceptions`` asks for the exceptions in the places of their answers.
+        Each key may be a ``(key, sort_key)`` pair. ``after`` is a dict from keys to contexts. It
+        has the same effect as in ``get``, and so do ``r`` and ``sloppy``.
+
+        Every key is read even if some reads fail, and the first failure is raised at the end. With
+        ``return_exceptions``, the list contains the exception for each failed key instead.
         """
         made = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
         return await self._client._run_many(made, return_exceptions)
@@ -431,9 +491,14 @@ class AsyncTableCalls(AnyTable[V]):
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
-        """Write many values in place of what is there, pipelined, as ``set`` does with one.
+        """Run ``set`` for many keys in a pipeline, and return a list of ``Stored`` in order.
 
-        Of a key that comes twice the later value stays. Failures are told as by ``get_many``.
+        ``items`` is a dict, or an iterable of ``(key, value)`` pairs. If a key occurs twice, the
+        later value wins. The options are as in ``put``.
+
+        The batch is not atomic. Every item is attempted, and the first failure is raised at the
+        end. With ``return_exceptions``, the list contains the exception for each failed item
+        instead.
         """
         if unknown:
             raise no_such_argument(self.set_many, unknown)
@@ -481,9 +546,14 @@ class AsyncTableCalls(AnyTable[V]):
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
-        """Write many (key, value) or (key, value, context), pipelined, in no promised order.
+        """Run ``put`` for many keys in a pipeline, and return a list of ``Stored`` in order.
 
-        All are sent. Failures are told as by ``get_many``.
+        ``items`` is a dict, or an iterable of ``(key, value)`` or ``(key, value, context)`` tuples.
+        The writes may be applied in any order. The options are as in ``put``.
+
+        The batch is not atomic. Every item is attempted, and the first failure is raised at the
+        end. With ``return_exceptions``, the list contains the exception for each failed item
+        instead.
         """
         if unknown:
             raise no_such_argument(self.put_many, unknown)
@@ -525,9 +595,12 @@ class AsyncTableCalls(AnyTable[V]):
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
-        """Delete all that is there under many keys, pipelined, as ``delete`` does with one.
+        """Run ``delete`` for many keys in a pipeline, and return a list of ``Stored`` in order.
 
-        Failures are told as by ``get_many``.
+        Each key may be a ``(key, sort_key)`` pair. The options are as in ``put``.
+
+        The batch is not atomic. Every key is attempted, and the first failure is raised at the end.
+        With ``return_exceptions``, the list contains the exception for each failed key instead.
         """
         if unknown:
             raise no_such_argument(self.delete_many, unknown)
@@ -536,10 +609,13 @@ class AsyncTableCalls(AnyTable[V]):
         return await self._client._run_many(made, return_exceptions)
 
     async def keys(self, *, prefix: Key = b"") -> AsyncIterator[Any]:
-        """Yield every key that begins with ``prefix``, once, in no order that means anything.
+        """Yield each key that begins with ``prefix`` once, in no particular order.
 
-        They are asked for as they are needed, and are what single replicas hold. Keys are bytes
-        where values are; with ``values=`` they are text, but for those that are not UTF-8.
+        Keys are fetched page by page, from single replicas instead of a quorum, so the listing can
+        miss recent writes. They are ``bytes`` by default. If the table was opened with ``values=``,
+        keys that are valid UTF-8 are ``str``.
+
+        Raises ``UnknownTable`` if the table does not exist or is dropped during the listing.
         """
         walk = KeyWalk(self.name, prefix, self._values)
         while not walk.done:
@@ -550,9 +626,10 @@ class AsyncTableCalls(AnyTable[V]):
     async def items(
         self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
     ) -> AsyncIterator[tuple[Any, Found[V]]]:
-        """Yield every key as ``keys`` gives it, and what ``get`` finds there.
+        """Yield a ``(key, Found)`` pair for each key that begins with ``prefix``.
 
-        What stands under sort keys is left out; ``records`` has it.
+        Keys are listed as in ``keys``, and read as in ``get`` with ``r`` and ``sloppy``. Records
+        that have a sort key are skipped; use ``records`` to include them.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
         while made := walk.next_requests():
@@ -562,7 +639,11 @@ class AsyncTableCalls(AnyTable[V]):
     async def records(
         self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
     ) -> AsyncIterator[Record[V]]:
-        """Yield every record: key, sort key and what ``get`` finds there."""
+        """Yield a ``Record`` for each record whose key begins with ``prefix``.
+
+        Unlike ``items``, this includes records that have a sort key. Keys are listed as in
+        ``keys``, and read as in ``get`` with ``r`` and ``sloppy``.
+        """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
         while made := walk.next_requests():
             for record in walk.read_page(await self._client._run_many(made, True)):
@@ -579,10 +660,15 @@ class AsyncTableCalls(AnyTable[V]):
         r: int | None = None,
         sloppy: bool | None = None,
     ) -> AsyncIterator[Record[V]]:
-        """Yield the records of a key from sort key ``start`` up to ``end``, excluded, in order.
+        """Yield the records of one key as ``Record`` objects, in the order of their sort keys.
 
-        With ``reverse`` the last ones come first. Each is what ``get`` would find; together they
-        are not a snapshot. They are asked for as they are needed, ``limit`` at most.
+        - ``start``: the lowest sort key to include.
+        - ``end``: the sort key at which to stop. It is not included.
+        - ``reverse``: yield the same records in descending order.
+        - ``limit``: the maximum number of records.
+
+        Records are fetched page by page. Each one is as up to date as a get would return it, but
+        together they are not a snapshot. ``r``, ``sloppy`` and the errors are as in ``get``.
         """
         query = range_query(key, start, end, reverse, r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
@@ -604,7 +690,7 @@ class AsyncTableCalls(AnyTable[V]):
         change has arrived for that long, and can be resumed. If an outage lasts that long, its
         error is raised. Changes are kept for a day; an older position raises ``BadRequest``.
         """
-        # Imported here because few programs need them.
+        # Imported here because few applications need them.
         from kvorum.client.async_feed import AsyncChangeFeed
         from kvorum.client.changes import Consumer
 

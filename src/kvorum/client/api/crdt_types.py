@@ -1,7 +1,8 @@
-"""Sets, maps and counters that merge by themselves.
+"""Client objects for sets, maps and counters, which the nodes merge automatically (CRDTs).
 
-``client.maps("carts")["alice"]`` is the map under a key. A change names its elements alone, and the
-node merges it with those of others. Nothing is read for it here.
+``client.maps("carts")["alice"]`` is the map under one key. A change names only the elements that it
+affects, and the node merges it with concurrent changes. The client therefore does not have to read
+before it writes.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ class AnyElementTable(Generic[E]):
         self._values = codec_of(values)
 
     def __getitem__(self, key: RecordKey) -> E:
+        """Return the set, map or counter under a key, without sending a request."""
         partition_key, sort_key = split_key(key)
         return self._kind(self._client, self._name, partition_key, sort_key, self._values)
 
@@ -100,17 +102,19 @@ class AnyElementTable(Generic[E]):
     def _table(self) -> Any:
         return self._client.table(self._name, values=self._values)
 
-    if not TYPE_CHECKING:  # Without it, Python would try the keys 0, 1, 2 and so on.
+    # Without ``__iter__``, Python would iterate by trying the keys 0, 1, 2 and so on.
+    if not TYPE_CHECKING:
 
         def __iter__(self):
             raise TypeError("a table is not a list of keys: use its keys() or items()")
 
 
 class ElementTable(AnyElementTable[E]):
-    """A table that has a set, map or counter under each key: ``carts["alice"]``.
+    """A table that has a set, map or counter under each key, such as ``carts["alice"]``.
 
-    A key may be a pair of key and sort key. ``items`` and ``get_many`` return the contents as a
-    plain ``set``, ``dict`` or ``int``.
+    ``client.sets``, ``client.maps`` and ``client.counters`` return it. A key may be a
+    ``(key, sort_key)`` pair. ``items`` and ``get_many`` return the contents as a plain ``set``,
+    ``dict`` or ``int``.
     """
 
     __slots__ = ()
@@ -121,14 +125,20 @@ class ElementTable(AnyElementTable[E]):
         return keys
 
     def items(self: ElementTable[_Contents[T]], *, prefix: Key = b"") -> Iterator[tuple[Any, T]]:
-        """Iterate over the keys and their contents, leaving out records with a sort key."""
+        """Iterate over ``(key, contents)`` pairs for the keys that begin with ``prefix``.
+
+        Records that have a sort key are skipped.
+        """
         for key, found in self._table.items(prefix=prefix):
             yield key, self[key]._contents(found)
 
     def get_many(
         self: ElementTable[_Contents[T]], keys: Iterable[RecordKey], *, after: After | None = None
     ) -> list[T]:
-        """Return the contents of many keys in their order; a missing key is empty or 0."""
+        """Read many keys, and return their contents in the order of the keys.
+
+        A missing key gives an empty set or dict, or 0. ``after`` is as in ``Table.get_many``.
+        """
         keys = list(several(keys))
         results = self._table.get_many(keys, after=after)
         return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
@@ -147,7 +157,10 @@ class AsyncElementTable(AnyElementTable[E]):
     async def items(
         self: AsyncElementTable[_Contents[T]], *, prefix: Key = b""
     ) -> AsyncIterator[tuple[Any, T]]:
-        """Iterate over the keys and their contents, leaving out records with a sort key."""
+        """Iterate over ``(key, contents)`` pairs for the keys that begin with ``prefix``.
+
+        Records that have a sort key are skipped.
+        """
         async for key, found in self._table.items(prefix=prefix):
             yield key, self[key]._contents(found)
 
@@ -157,22 +170,25 @@ class AsyncElementTable(AnyElementTable[E]):
         *,
         after: After | None = None,
     ) -> list[T]:
-        """Return the contents of many keys in their order; a missing key is empty or 0."""
+        """Read many keys, and return their contents in the order of the keys.
+
+        A missing key gives an empty set or dict, or 0. ``after`` is as in ``Table.get_many``.
+        """
         keys = list(several(keys))
         results = await self._table.get_many(keys, after=after)
         return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
 
 
 class AnyElements(Generic[V]):
-    """The requests of a set, map or counter, which both clients have in common.
+    """Builds the requests of a set, map or counter, for both clients.
 
-    None is repeated at another node. Made twice, a change could undo what came after it: a copy of
-    an add, for example, would bring back what somebody has removed meanwhile.
+    A change is never retried on another node, because applying it twice could undo a later change.
+    For example, a duplicate add would bring back an element that another client has since removed.
     """
 
     __slots__ = ("_client", "_key", "_sort_key", "_table", "_values")
 
-    _kind = b""  # the table's ``resolution``; a table of another one refuses a change
+    _kind = b""  # The ``resolution`` that the table must have. Other tables refuse the change.
 
     def __init__(self, client: Any, table: str, key: Key, sort_key: Key, values: Codec[V]) -> None:
         self._client = client
@@ -183,7 +199,7 @@ class AnyElements(Generic[V]):
 
     @property
     def place(self) -> tuple[str, Key, Key]:
-        """Table, key and sort key."""
+        """The table name, key and sort key that this object refers to."""
         return self._table, self._key, self._sort_key
 
     def _get(self, after: Context | None) -> Request[Any]:
@@ -193,9 +209,9 @@ class AnyElements(Generic[V]):
         return requests.make_get(table, key, sort_key, None, None, self._values)
 
     def _checked(self, found: Found[V]) -> Found[V]:
-        """Refuse the response from a table of another kind, as a write would be refused.
+        """Raise ``BadRequest`` if the response is from a table of another type, as a write would.
 
-        Responses do not tell counters from plain values.
+        A response does not distinguish counters from plain values, so that mistake goes unnoticed.
         """
         actual = found.resolution.name.lower() if found.resolution >= Resolution.SET else ""
         wanted = self._kind.decode()
@@ -223,20 +239,23 @@ class AnyElements(Generic[V]):
 
 
 def set_change(values: Codec[V], add: Iterable[V], remove: Iterable[V]) -> bytes:
-    """Return a change of a set. Raises ``BadRequest`` for what cannot be an element."""
+    """Encode a change of a set. Raises ``BadRequest`` if an element cannot be encoded."""
     kind = _kind_of(values)
     parts = [removed(kind, values.encoded(element)) for element in remove]
     return b"".join(parts + [written(kind, values.encoded(element)) for element in add])
 
 
 def _kind_of(values: Codec[Any]) -> bytes:
-    """Return the content type of an element. JSON has none: it would be most of a short element."""
+    """Return the content type to store with an element.
+
+    It is omitted for JSON, because it would be longer than a typical element.
+    """
     kind = values.content_type or "application/octet-stream"
     return b"" if kind == JSON.content_type else kind.encode()
 
 
 def elements_of(found: Found[V]) -> set[V]:
-    """Return the elements of a set; lists among them become tuples."""
+    """Return the elements of a set. Lists are converted to tuples, so that they are hashable."""
     return {cast(V, _hashable(value)) for value in found.values}
 
 
@@ -245,7 +264,7 @@ def _hashable(value: object) -> object:
 
 
 def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) -> bytes:
-    """Return a change of a map. Raises ``BadRequest`` for what cannot be a name or value."""
+    """Encode a change of a map. Raises ``BadRequest`` for an invalid field name or value."""
     if isinstance(remove, str):
         raise BadRequest(f"remove is a list of names, not the one name {remove!r}")
     kind = _kind_of(values)
@@ -268,13 +287,13 @@ def _name_bytes(name: str) -> bytes:
 
 
 def counter_change(amount: int) -> bytes:
-    """Return a change of a counter. Raises ``BadRequest`` for anything but a whole number."""
+    """Encode a change of a counter. Raises ``BadRequest`` unless the amount is an integer."""
     given = number("amount", amount)
     return b"%d" % whole("amount", given, -WHOLE_MAX, WHOLE_MAX, "9223372036854775807")
 
 
 def document_of(found: Found[bytes]) -> Any:
-    """Return the elements under a key as JSON shows them: a list or an object."""
+    """Return a set as a list, or a map as a dict, in a form that can be written as JSON."""
     alive = [(each, each.value) for each in oldest_first(found) if each.value is not None]
     if found.resolution is not Resolution.MAP:
         return [_plain(data, each.content_type) for each, data in alive]
@@ -283,7 +302,7 @@ def document_of(found: Found[bytes]) -> Any:
 
 
 def _plain(data: bytes, content_type: str) -> Any:
-    """Return what JSON says, or else a text; other bytes are ``{"base64": ...}``."""
+    """Decode an element as JSON or text. Other bytes become ``{"base64": ...}``."""
     try:
         return data.decode() if content_type else JSON.decode(data)
     except ValueError:
@@ -318,17 +337,20 @@ class AnyCounter(AnyElements[int]):
 
 
 class Set(AnySet[V], MutableSet[V]):
-    """The set under a key, as Python's own sets are used.
+    """The set under one key, as returned by ``client.sets(name)[key]``.
 
-    It is read when it is first looked at, and again after a change of its own; take it anew, as
-    ``client.sets(name)[key]``, to see what others have changed.
+    It supports the operations of a Python set. Its contents are fetched on first use and cached
+    until this object changes them. Call ``read`` to see the changes of other clients.
     """
 
     _client: Calls
-    _held: set[V] | None = None  # what was read last
+    _held: set[V] | None = None  # The result of the last read.
 
     def read(self, *, after: Context | None = None) -> set[V]:
-        """Read the set now; ``after`` is as in ``table.get``."""
+        """Fetch the elements, and return them as a plain set. A missing key gives an empty set.
+
+        ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of sets.
+        """
         self._held = self._contents(self._client._run(self._get(after)))
         return set(self._held)
 
@@ -339,25 +361,28 @@ class Set(AnySet[V], MutableSet[V]):
         *,
         ttl_seconds: Lifetime | None = None,
     ) -> Stored[V] | None:
-        """Add and remove elements, in one request that others see as a whole.
+        """Add and remove elements in one request. Readers see all of the change or none of it.
 
-        An add wins over a remove at the same time. What is added keeps the whole
-        set alive for ``ttl_seconds``, or as long as the table says.
+        An add wins over a concurrent remove. Adding an element keeps the whole set alive for
+        ``ttl_seconds``, which defaults to the table's setting.
+
+        Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
+        the change may or may not have been applied.
         """
         self._held = None
         change = set_change(self._values, add, remove)
         return self._client._run(self._change(change, ttl_seconds)) if change else None
 
     def add(self, *elements: V) -> None:
-        """Add elements, in one request."""
+        """Add elements in one request. See ``change``."""
         self.change(elements)
 
     def discard(self, *elements: V) -> None:
-        """Remove elements, in one request; those that are not there do not matter."""
+        """Remove elements in one request. Elements that are not in the set are ignored."""
         self.change(remove=elements)
 
     def clear(self) -> None:
-        """Remove everything that is there."""
+        """Remove all elements. Elements that other clients add concurrently are kept."""
         self._held = None
         self._client._run(self._delete())
 
@@ -374,8 +399,8 @@ class Set(AnySet[V], MutableSet[V]):
     def __len__(self) -> int:
         return len(self._elements)
 
-    # mypy wants ``|=`` to take whatever ``|`` takes. But ``|`` makes a new set, which may have
-    # elements of other types, so Python's own sets break that rule, too.
+    # mypy requires ``|=`` to accept everything that ``|`` accepts. But ``|`` creates a new set,
+    # which may have elements of other types. Python's built-in sets break this rule too.
     def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override, misc]
         self.add(*others)
         return self
@@ -386,17 +411,21 @@ class Set(AnySet[V], MutableSet[V]):
 
 
 class Map(AnyMap[V], MutableMapping[str, V]):
-    """The map under a key, as Python's own dictionaries are used.
+    """The map under one key, as returned by ``client.maps(name)[key]``.
 
-    It is read when it is first looked at, and again after a change of its own; take it anew, as
-    ``client.maps(name)[key]``, to see what others have changed.
+    It supports the operations of a Python dict, with ``str`` field names as its keys. Its contents
+    are fetched on first use and cached until this object changes them. Call ``read`` to see the
+    changes of other clients.
     """
 
     _client: Calls
-    _held: dict[str, V] | None = None  # what was read last
+    _held: dict[str, V] | None = None  # The result of the last read.
 
     def read(self, *, after: Context | None = None) -> dict[str, V]:
-        """Read the map now; ``after`` is as in ``table.get``."""
+        """Fetch the fields, and return them as a plain dict. A missing key gives an empty dict.
+
+        ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of maps.
+        """
         self._held = self._contents(self._client._run(self._get(after)))
         return dict(self._held)
 
@@ -407,22 +436,26 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         *,
         ttl_seconds: Lifetime | None = None,
     ) -> Stored[V] | None:
-        """Write and remove fields, in one request that others see as a whole.
+        """Write and remove fields in one request. Readers see all of the change or none of it.
 
-        The later of two writes to one field wins, and a write over a remove at the same time. What
-        is written keeps the whole map alive for ``ttl_seconds``, or as long as the table says.
+        The later of two writes to a field wins, and a write wins over a concurrent remove. Writing
+        a field keeps the whole map alive for ``ttl_seconds``, which defaults to the table's
+        setting.
+
+        Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
+        the change may or may not have been applied.
         """
         self._held = None
         change = map_change(self._values, write, remove)
         return self._client._run(self._change(change, ttl_seconds)) if change else None
 
     def clear(self) -> None:
-        """Remove everything that is there."""
+        """Remove all fields. Fields that other clients write concurrently are kept."""
         self._held = None
         self._client._run(self._delete())
 
     def update(self, *fields: Any, **named: V) -> None:
-        """Write several fields in one request, given as ``dict.update`` takes them."""
+        """Write several fields in one request. The arguments are those of ``dict.update``."""
         self.change(dict(*fields, **named))
 
     @property
@@ -436,7 +469,7 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         self.change({name: value})
 
     def __delitem__(self, name: str) -> None:
-        """Remove a field; one that is not there does not matter."""
+        """Remove a field. Unlike with a dict, a missing field is not an error."""
         self.change(remove=[name])
 
     def __iter__(self) -> Iterator[str]:
@@ -447,42 +480,50 @@ class Map(AnyMap[V], MutableMapping[str, V]):
 
 
 class Counter(AnyCounter):
-    """The counter under a key."""
+    """The counter under one key, as returned by ``client.counters(name)[key]``."""
 
     __slots__ = ()
 
     _client: Calls
 
     def read(self, *, after: Context | None = None) -> int:
-        """Return the sum of all that was added; 0 if nothing was. ``after`` is as in ``get``."""
+        """Return the counter's value, or 0 for a missing key. ``after`` is as in ``Table.get``."""
         return self._contents(self._client._run(self._get(after)))
 
     __int__ = read
 
     def add(self, amount: int = 1) -> Stored[int]:
-        """Add a number, which may be negative. Others may add at the same time.
+        """Add an integer, which may be negative, and return a ``Stored``.
 
-        Raises ``OutcomeUnknown`` if the node that should add it has gone: it may have been added.
+        Concurrent additions all count. The result does not contain the new total; call ``read`` for
+        that. Raises ``OutcomeUnknown`` if the addition may or may not have been applied, for
+        example because its coordinator has failed.
         """
         return self._client._run(self._change(counter_change(amount)))
 
     def clear(self) -> None:
-        """Begin at 0 again. What others add at the same time stays."""
+        """Reset the counter to 0. Concurrent additions by other clients are kept."""
         self._client._run(self._delete())
 
 
-# The same for asyncio. They keep nothing, since Python cannot wait where it looks into a set.
+# The asyncio classes cache nothing, because operators such as ``in`` and ``len`` cannot await.
 
 
 class AsyncSet(AnySet[V]):
-    """The set under a key."""
+    """The set under one key, as returned by ``client.sets(name)[key]`` with asyncio.
+
+    It does not support ``in``, ``len`` or iteration. Call ``read`` to get a plain set.
+    """
 
     __slots__ = ()
 
     _client: AsyncCalls
 
     async def read(self, *, after: Context | None = None) -> set[V]:
-        """Read the set; ``after`` is as in ``table.get``."""
+        """Fetch the elements, and return them as a plain set. A missing key gives an empty set.
+
+        ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of sets.
+        """
         return self._contents(await self._client._run(self._get(after)))
 
     async def change(
@@ -492,10 +533,13 @@ class AsyncSet(AnySet[V]):
         *,
         ttl_seconds: Lifetime | None = None,
     ) -> Stored[V] | None:
-        """Add and remove elements, in one request that others see as a whole.
+        """Add and remove elements in one request. Readers see all of the change or none of it.
 
-        An add wins over a remove at the same time. What is added keeps the whole
-        set alive for ``ttl_seconds``, or as long as the table says.
+        An add wins over a concurrent remove. Adding an element keeps the whole set alive for
+        ``ttl_seconds``, which defaults to the table's setting.
+
+        Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
+        the change may or may not have been applied.
         """
         change = set_change(self._values, add, remove)
         if not change:
@@ -503,27 +547,33 @@ class AsyncSet(AnySet[V]):
         return await self._client._run(self._change(change, ttl_seconds))
 
     async def add(self, *elements: V) -> None:
-        """Add elements, in one request."""
+        """Add elements in one request. See ``change``."""
         await self.change(elements)
 
     async def discard(self, *elements: V) -> None:
-        """Remove elements, in one request; those that are not there do not matter."""
+        """Remove elements in one request. Elements that are not in the set are ignored."""
         await self.change(remove=elements)
 
     async def clear(self) -> None:
-        """Remove everything that is there."""
+        """Remove all elements. Elements that other clients add concurrently are kept."""
         await self._client._run(self._delete())
 
 
 class AsyncMap(AnyMap[V]):
-    """The map under a key."""
+    """The map under one key, as returned by ``client.maps(name)[key]`` with asyncio.
+
+    It does not support indexing or iteration. Call ``read`` to get a plain dict.
+    """
 
     __slots__ = ()
 
     _client: AsyncCalls
 
     async def read(self, *, after: Context | None = None) -> dict[str, V]:
-        """Read the map; ``after`` is as in ``table.get``."""
+        """Fetch the fields, and return them as a plain dict. A missing key gives an empty dict.
+
+        ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of maps.
+        """
         return self._contents(await self._client._run(self._get(after)))
 
     async def change(
@@ -533,10 +583,14 @@ class AsyncMap(AnyMap[V]):
         *,
         ttl_seconds: Lifetime | None = None,
     ) -> Stored[V] | None:
-        """Write and remove fields, in one request that others see as a whole.
+        """Write and remove fields in one request. Readers see all of the change or none of it.
 
-        The later of two writes to one field wins, and a write over a remove at the same time. What
-        is written keeps the whole map alive for ``ttl_seconds``, or as long as the table says.
+        The later of two writes to a field wins, and a write wins over a concurrent remove. Writing
+        a field keeps the whole map alive for ``ttl_seconds``, which defaults to the table's
+        setting.
+
+        Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
+        the change may or may not have been applied.
         """
         change = map_change(self._values, write, remove)
         if not change:
@@ -544,32 +598,34 @@ class AsyncMap(AnyMap[V]):
         return await self._client._run(self._change(change, ttl_seconds))
 
     async def update(self, *fields: Any, **named: V) -> None:
-        """Write several fields in one request, given as ``dict.update`` takes them."""
+        """Write several fields in one request. The arguments are those of ``dict.update``."""
         await self.change(dict(*fields, **named))
 
     async def clear(self) -> None:
-        """Remove everything that is there."""
+        """Remove all fields. Fields that other clients write concurrently are kept."""
         await self._client._run(self._delete())
 
 
 class AsyncCounter(AnyCounter):
-    """The counter under a key."""
+    """The counter under one key, as returned by ``client.counters(name)[key]`` with asyncio."""
 
     __slots__ = ()
 
     _client: AsyncCalls
 
     async def read(self, *, after: Context | None = None) -> int:
-        """Return the sum of all that was added; 0 if nothing was. ``after`` is as in ``get``."""
+        """Return the counter's value, or 0 for a missing key. ``after`` is as in ``Table.get``."""
         return self._contents(await self._client._run(self._get(after)))
 
     async def add(self, amount: int = 1) -> Stored[int]:
-        """Add a number, which may be negative. Others may add at the same time.
+        """Add an integer, which may be negative, and return a ``Stored``.
 
-        Raises ``OutcomeUnknown`` if the node that should add it has gone: it may have been added.
+        Concurrent additions all count. The result does not contain the new total; call ``read`` for
+        that. Raises ``OutcomeUnknown`` if the addition may or may not have been applied, for
+        example because its coordinator has failed.
         """
         return await self._client._run(self._change(counter_change(amount)))
 
     async def clear(self) -> None:
-        """Begin at 0 again. What others add at the same time stays."""
+        """Reset the counter to 0. Concurrent additions by other clients are kept."""
         await self._client._run(self._delete())
