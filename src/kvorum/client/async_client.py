@@ -33,7 +33,10 @@ from kvorum.client.ops.requests import Call
 from kvorum.client.results import refer_to_tables
 from kvorum.errors import NoNodeReachable, Refused
 
-OTHER_LOOP = "this client belongs to the event loop that connected it: connect in this one too"
+OTHER_LOOP = (
+    "this client belongs to the event loop that connected it; connect a separate client in "
+    "this loop"
+)
 NO_LOOP = (
     "kvorum.aconnect() needs a running asyncio event loop, and none is running. Use it within "
     "asyncio.run(). Under trio or another library, use kvorum.connect() in a worker thread"
@@ -85,7 +88,7 @@ class AsyncTable(AsyncTableCalls[V]):
             raise TypeError("del cannot be awaited: write await table.delete(key)")
 
         def __contains__(self, key):
-            raise TypeError("in cannot be awaited: write if await table.get(key)")
+            raise TypeError("'in' cannot be awaited: write if await table.get(key)")
 
 
 class AsyncClient(AsyncStoreCalls):
@@ -138,7 +141,7 @@ class AsyncClient(AsyncStoreCalls):
         rejected, and ``Refused`` if the client has been connected before.
         """
         if self._session is not None:
-            raise Refused("a client connects once; make another one")
+            raise Refused("a client can connect only once; create a new client")
         _running_loop()
         attempts = in_turn(self._login.addresses)
         while True:

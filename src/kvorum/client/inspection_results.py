@@ -192,5 +192,5 @@ def _versions(record: bytes) -> list[Value]:
     try:
         check_record(record)
     except RecordInvalid as error:
-        raise MessageInvalid(f"a node holds something that is not a record: {error}") from None
+        raise MessageInvalid(f"a node returned a malformed record: {error}") from None
     return [Value(encoded) for encoded in split_values(record)]

@@ -252,7 +252,7 @@ class RangeWalk:
         assert self._page is not None
         self._table_id = self._table_id or self._page.table_id
         if self._page.table_id != self._table_id:
-            raise UnknownTable(f"table {self._table!r} was dropped while a range of it was read")
+            raise UnknownTable(f"table {self._table!r} was dropped during the range read")
         if self._query.reverse:
             self._query.end = answer.resume
         else:
@@ -264,7 +264,7 @@ class RangeWalk:
 
     def _record(self, sort_key: bytes, payload: bytes) -> Record[Any]:
         if payload[:1] != bytes((GET_OK,)):
-            raise MessageInvalid("a row of a range has no value")
+            raise MessageInvalid("a record in a range response has no value")
         key, as_text = self._query.partition_key, self._codec is not BYTES
         found = decode_found(payload, self._codec, key)
         return Record(key_of(key, as_text), key_of(sort_key, as_text), found)

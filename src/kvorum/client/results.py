@@ -225,7 +225,8 @@ class Found(Generic[V]):
             if self.resolution >= Resolution.SET:
                 kind = self.resolution.name.lower()
                 error.add_note(
-                    f"They are the elements of a {kind}: read client.{kind}s(TABLE)[KEY]"
+                    f"The values are the elements of a {kind}: read them with "
+                    f"client.{kind}s(TABLE)[KEY]"
                 )
             raise error
         return values[0] if values else None
@@ -293,7 +294,7 @@ class Found(Generic[V]):
         except Exception as error:
             key = self._key.decode("utf-8", "backslashreplace")
             raise UndecodableValue(
-                f"the value of key {key!r} cannot be read: {error}; .data has its bytes",
+                f"the value of key {key!r} cannot be decoded: {error}; .data has its bytes",
                 data,
                 self.context,
                 key if key.encode() == self._key else self._key,
@@ -358,7 +359,7 @@ class AnyTable(Generic[V]):
     if not TYPE_CHECKING:
         # Without ``__iter__``, Python would iterate by trying the keys 0, 1, 2 and so on.
         def __iter__(self):
-            raise TypeError("a table is not a list of keys: use table.keys() or table.items()")
+            raise TypeError("a table is not iterable: use table.keys() or table.items()")
 
 
 Table = AnyTable  # For annotations that accept a table of either client.
@@ -386,7 +387,7 @@ class _OfTables:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self.__doc__ = f"Not a method of clients: write client.table(name).{name}(...)."
+        self.__doc__ = f"Not a client method. Use client.table(name).{name}(...)."
 
     def __get__(self, client: object, kind: type) -> NoReturn:
         raise AttributeError(

@@ -37,8 +37,9 @@ from kvorum.errors import NoNodeReachable, Refused
 # must be stopped before it uses up the process's file descriptors.
 NESTING_MAX: Final = 16
 NESTED_TOO_DEEPLY: Final = (
-    f"{NESTING_MAX} calls of this client are under way in this thread, each interrupting the one "
-    "before. Call it less often from signal handlers; with gevent or eventlet, patch threading too"
+    f"{NESTING_MAX} calls of this client are in progress in this thread, each interrupting the "
+    "one before. Call it less often from signal handlers; with gevent or eventlet, patch "
+    "threading too"
 )
 SHARED_THREAD: Final = (
     "another greenlet is using this client in the same thread: let gevent or eventlet patch "

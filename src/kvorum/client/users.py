@@ -77,7 +77,9 @@ def encode_rights(rights: Mapping[str, str], limits: Mapping[str, int]) -> list[
 def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
     """Return rate limits in their wire form. Raises ``BadRequest`` if one is invalid."""
     if not isinstance(limits, Mapping):
-        raise BadRequest(f'limits={limits!r}: must be as {{"requests": 500, "bytes": 2_000_000}}')
+        raise BadRequest(
+            f'limits={limits!r}: must be a dict such as {{"requests": 500, "bytes": 2_000_000}}'
+        )
     try:
         return limit_pairs(
             {

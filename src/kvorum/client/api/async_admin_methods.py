@@ -182,7 +182,7 @@ class AsyncStoreCalls(Store, AsyncCalls):
             await self.learn_topology()
         member = routes.member_named(node)
         if member is None:
-            raise BadRequest(f"the topology has no member {node!r}")
+            raise BadRequest(f"the cluster has no member {node!r}")
         return member.id
 
     async def add_member(

@@ -95,7 +95,7 @@ class AnyElementTable(Generic[E]):
         if not isinstance(changed, AnyElements) or changed.place != there.place:
             name = f"{self._name}[{key!r}]"
             raise TypeError(
-                f"{name} cannot be replaced: change it by its methods, as {name}.clear()"
+                f"{name} cannot be assigned to; change it with its methods, such as {name}.clear()"
             )
 
     @property
@@ -106,7 +106,7 @@ class AnyElementTable(Generic[E]):
     if not TYPE_CHECKING:
 
         def __iter__(self):
-            raise TypeError("a table is not a list of keys: use its keys() or items()")
+            raise TypeError("a table is not iterable: use its keys() or items()")
 
 
 class ElementTable(AnyElementTable[E]):
@@ -266,7 +266,7 @@ def _hashable(value: object) -> object:
 def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) -> bytes:
     """Encode a change of a map. Raises ``BadRequest`` for an invalid field name or value."""
     if isinstance(remove, str):
-        raise BadRequest(f"remove is a list of names, not the one name {remove!r}")
+        raise BadRequest(f"remove must be a list of field names, not the single name {remove!r}")
     kind = _kind_of(values)
     parts = [removed(b"", pack_field(_name_bytes(name), b"")) for name in remove]
     for name, value in write.items():
@@ -276,13 +276,13 @@ def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) 
 
 def _name_bytes(name: str) -> bytes:
     if not isinstance(name, str):
-        raise BadRequest(f"the name of a field is a str, not {type(name).__name__}")
+        raise BadRequest(f"a field name must be a str, not {type(name).__name__}")
     try:
         encoded = name.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise BadRequest(f"the name of a field {name!r} cannot be written as UTF-8") from None
+        raise BadRequest(f"the field name {name!r} cannot be encoded as UTF-8") from None
     if len(encoded) > NAME_BYTES_MAX:
-        raise BadRequest(f"the name of a field has {len(encoded)} bytes; {NAME_BYTES_MAX} at most")
+        raise BadRequest(f"the field name has {len(encoded)} bytes; the limit is {NAME_BYTES_MAX}")
     return encoded
 
 

@@ -177,7 +177,7 @@ class StoreCalls(Store, Calls):
             self.learn_topology()
         member = routes.member_named(node)
         if member is None:
-            raise BadRequest(f"the topology has no member {node!r}")
+            raise BadRequest(f"the cluster has no member {node!r}")
         return member.id
 
     def add_member(

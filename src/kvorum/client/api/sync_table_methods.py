@@ -391,7 +391,7 @@ class TableCalls(AnyTable[V]):
         changed or not. The other options and the errors are as in ``get``.
         """
         if found is not None and not isinstance(found, Found):
-            raise BadRequest(f"found={found!r}: must be what a get has returned, or None")
+            raise BadRequest(f"found={found!r}: must be the result of a get, or None")
         limit = timeout_microseconds(timeout_seconds)
         began = -1
         question = control_requests.ask_mark(self.name, key, sort_key)
