@@ -106,7 +106,7 @@ class MembershipRequest:
                 "there is no region",
                 "was declared lost",
                 GIVEN_UP,
-                "nobody would be left in",
+                "no node would be left in",
             )
         )
 

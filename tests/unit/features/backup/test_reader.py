@@ -90,7 +90,7 @@ def test_a_copy_that_is_good_for_nothing_is_not_backed_up() -> None:
     assert told.partitions == [owned[0], *owned[2:]]
     assert told.behind == [owned[0]]
     text = refusal(one, CopyQuery(5, [foreign << one.ring.shift]))
-    assert text == f"partition {foreign} does not serve partition"
+    assert text == "this node does not serve partition 0 at the moment"
 
 
 def test_an_engine_that_fails_ends_the_page(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -159,7 +159,7 @@ class World:
         """Let a member hear what another one knows."""
         teller, hearer = self.members[one], self.members[other]
         hearer.learn(teller.ring.topology)
-        hearer.following.epochs[one] = teller.ring.epoch
+        hearer.topology_sync.epochs[one] = teller.ring.epoch
 
     def gossip_all(self) -> None:
         for one in self.members:
